@@ -1,3 +1,3 @@
-"""How a node runs: configuration, composition root, command line."""
+"""Running and operating a node: configuration, composition root and command line."""
 
 VERSION = "0.1.0"

@@ -1,15 +1,15 @@
-"""Certificates: between the members of a cluster, one authority, one certificate a node, mutual TLS; and of clients.
+"""Certificates for clients and for mutual TLS between members (one CA per cluster, one certificate per node).
 
-    boreal cert ca                       ca.pem, ca.key        keep the key away from the nodes
-    boreal cert node n1 --host 10.0.0.1  n1.pem, n1.key        ca.pem goes along
-    boreal cert client app               app.pem, app.key      lets in a role, and is no member's
+    boreal cert ca                       ca.pem, ca.key        keep the key off the nodes
+    boreal cert node n1 --host 10.0.0.1  n1.pem, n1.key        install together with ca.pem
+    boreal cert client app               app.pem, app.key      authenticates a role; not valid for a member
     boreal cert token-key                token.pem, token.key  for `boreal token`
 
-A node is whom its certificate names: the subject alternative names hold the node's name, which the accepting side
-compares with the name in a peer's hello (`journal.raft.transport`), and the addresses at which it is dialled, which the
-dialling side's TLS compares with where it has connected to. Whoever has no certificate of the authority does not get
-beyond the handshake. TLS 1.3 only, because both ends are ours. Keys are elliptic-curve (P-256), unencrypted, and
-readable by their owner only: a node has to start without anybody at a keyboard.
+A node's identity comes from the subject alternative names in its certificate. They hold the node's name, which the
+accepting side compares with the name in the peer's hello (`journal.raft.transport`), and the node's addresses, which
+the connecting side's TLS library compares with the address it connected to. A peer without a certificate from the CA
+fails the handshake. Only TLS 1.3 is allowed, because both ends are Boreal. Keys are elliptic-curve (P-256) and readable
+only by their owner. They are not encrypted, because a node must start unattended.
 """
 
 from __future__ import annotations
@@ -45,21 +45,21 @@ OWN_KEY = "own.key"
 TOKEN_PUBLIC_KEY = "token.pem"
 TOKEN_KEY = "token.key"
 _CLOCK_TOLERANCE = datetime.timedelta(hours=1)
-"""Certificates are valid from a little earlier on, for nodes whose clocks are behind."""
+"""Certificates are backdated by this much, for nodes whose clocks are behind."""
 
 
 class CertificateError(BorealError):
-    """A certificate or key cannot be made or used; the message names the file."""
+    """A certificate or key cannot be created or used. The message names the file."""
 
     sqlstate = "F0000"
 
 
 def make_authority(directory: Path, *, name: str = "Boreal cluster authority", days: int = AUTHORITY_DAYS) -> None:
-    """Write `ca.pem` and `ca.key`.
+    """Create a certificate authority and write `ca.pem` and `ca.key`.
 
     Raises:
-        CertificateError: there is one already; it is never replaced, because every node would be locked out.
-        OSError: the directory cannot be written.
+        CertificateError: A CA already exists. It is never replaced, because that would lock out every node.
+        OSError: The directory cannot be written.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -74,15 +74,15 @@ def make_authority(directory: Path, *, name: str = "Boreal cluster authority", d
 
 
 def make_node(name: str, hosts: Sequence[str], authority: Path, directory: Path, *, days: int = NODE_DAYS) -> None:
-    """Write `NAME.pem` and `NAME.key`, signed by the authority in another directory, and a copy of its `ca.pem`.
+    """Write `NAME.pem` and `NAME.key`, signed by the CA in `authority`, and a copy of its `ca.pem`.
 
     Args:
-        name: of the node, as in `node_name` and `members`.
-        hosts: addresses and host names at which other members dial it.
+        name: Name of the node, as in `node_name` and `members`.
+        hosts: IP addresses and host names at which other members connect to the node.
 
     Raises:
-        CertificateError: there is no authority, or the node has a certificate already.
-        OSError: the directory cannot be written.
+        CertificateError: There is no CA, or the node already has a certificate.
+        OSError: The directory cannot be written.
     """
     names = [x509.DNSName(name), *(_general_name(host) for host in dict.fromkeys(hosts) if host != name)]
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -90,13 +90,18 @@ def make_node(name: str, hosts: Sequence[str], authority: Path, directory: Path,
 
 
 def make_client(name: str, authority: Path, directory: Path, *, days: int = CLIENT_DAYS) -> None:
-    """The same for a client that is to come in as the role `name`. It is good for clients only: no member listens to it, even if it is of the members'
-    own authority."""
+    """Write `NAME.pem` and `NAME.key` for a client that logs in as role `name`, and a copy of `ca.pem`.
+
+    The certificate is valid only for clients. Members do not accept it from a peer, even if their own CA signed it.
+    """
     _make(name, authority, directory, days, [ExtendedKeyUsageOID.CLIENT_AUTH], None)
 
 
-def make_own(directory: Path, hosts: Sequence[str]) -> tuple[Path, Path]:
-    """Certificate and key of a node that was given none, made when they are not there. Nobody can verify them."""
+def make_self_signed(directory: Path, hosts: Sequence[str]) -> tuple[Path, Path]:
+    """Return the paths of a self-signed (certificate, key) pair, creating it if it is missing.
+
+    This is the fallback for a node without a configured certificate. Clients cannot verify it.
+    """
     files = directory / OWN_CERTIFICATE, directory / OWN_KEY
     if not all(file.exists() for file in files):
         for file in files:
@@ -112,11 +117,11 @@ def make_own(directory: Path, hosts: Sequence[str]) -> tuple[Path, Path]:
 
 
 def make_token_key(directory: Path) -> None:
-    """Write `token.key`, which signs tokens, and `token.pem`, which nodes need.
+    """Write `token.key`, which signs tokens, and `token.pem`, with which nodes verify them.
 
     Raises:
-        CertificateError: there is one already.
-        OSError: the directory cannot be written.
+        CertificateError: A token key already exists.
+        OSError: The directory cannot be written.
     """
     key = ed25519.Ed25519PrivateKey.generate()
     public = key.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
@@ -124,13 +129,13 @@ def make_token_key(directory: Path) -> None:
 
 
 def load_token_key(file: Path) -> ed25519.Ed25519PrivateKey:
-    """The key of `make_token_key`. Raises CertificateError."""
+    """Load a private key written by `make_token_key`. Raise CertificateError if it is unreadable or invalid."""
     try:
         key = serialization.load_pem_private_key(file.read_bytes(), None)
     except (OSError, ValueError, TypeError) as error:
         raise CertificateError(f"{file}: {error}") from error
     if not isinstance(key, ed25519.Ed25519PrivateKey):
-        raise CertificateError(f"{file} is not a key that `boreal cert token-key` has made")
+        raise CertificateError(f"{file} is not a key created by `boreal cert token-key`")
     return key
 
 
@@ -149,7 +154,7 @@ def _make(
     except (OSError, ValueError, TypeError) as error:
         raise CertificateError(f"no certificate authority in {authority}: {error}") from error
     if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
-        raise CertificateError(f"{key_file} is not a key that `boreal cert ca` has made")
+        raise CertificateError(f"{key_file} is not a key created by `boreal cert ca`")
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     builder = (
@@ -169,10 +174,10 @@ def _make(
 
 
 def peer_contexts(ca_file: str, certificate_file: str, key_file: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """(for accepting, for dialling) with authentication of both sides.
+    """Return (server context, client context) for mutual TLS between members.
 
     Raises:
-        CertificateError: a file is missing, is not PEM, or key and certificate do not match.
+        CertificateError: A file is missing or not PEM, or the key does not match the certificate.
     """
     made = []
     for protocol in (ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT):
@@ -181,7 +186,7 @@ def peer_contexts(ca_file: str, certificate_file: str, key_file: str) -> tuple[s
         context.verify_mode = ssl.CERT_REQUIRED
         try:
             context.load_verify_locations(ca_file)
-        except OSError as error:  # ssl.SSLError is one
+        except OSError as error:  # includes ssl.SSLError
             raise CertificateError(f"peer_ca_file {ca_file}: {error}") from error
         try:
             context.load_cert_chain(certificate_file, key_file)
@@ -193,11 +198,12 @@ def peer_contexts(ca_file: str, certificate_file: str, key_file: str) -> tuple[s
 
 
 def renew_peer_contexts(contexts: Iterable[ssl.SSLContext], ca_file: str, certificate_file: str, key_file: str) -> None:
-    """Let contexts of `peer_contexts` use the files as they are now, for connections made from now on. An authority that was
-    known before stays known, so that members can change to a new one in turn.
+    """Reload the files into contexts from `peer_contexts`. This affects only new connections.
+
+    Previously loaded CAs stay trusted, so that members can switch to a new CA one at a time.
 
     Raises:
-        CertificateError: the files do not fit; the contexts are as before.
+        CertificateError: The files are invalid. The contexts are unchanged.
     """
     peer_contexts(ca_file, certificate_file, key_file)
     for context in contexts:
@@ -206,7 +212,7 @@ def renew_peer_contexts(contexts: Iterable[ssl.SSLContext], ca_file: str, certif
 
 
 def names_in(certificate_file: str) -> list[str]:
-    """The subject alternative names of a certificate. Raises CertificateError."""
+    """Return a certificate's subject alternative names. Raise CertificateError if they cannot be read."""
     try:
         certificate = x509.load_pem_x509_certificate(Path(certificate_file).read_bytes())
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -215,8 +221,11 @@ def names_in(certificate_file: str) -> list[str]:
     return [str(name.value) for name in names]
 
 
-def certificates_end(config: Config) -> dict[str, float]:
-    """When the certificates that settings name end (seconds since the Unix epoch), by setting. One that cannot be read is left out: reloading it says why."""
+def certificate_expiry_times(config: Config) -> dict[str, float]:
+    """Return the expiry time of each configured certificate, in Unix seconds, keyed by setting name.
+
+    An unreadable file is logged and omitted. Reloading the node reports the reason.
+    """
     found = {}
     for setting in ("peer_ca_file", "peer_certificate_file", "tls_certificate_file", "tls_client_ca_file"):
         file = getattr(config, setting)
@@ -272,9 +281,9 @@ def _write(
     directory.mkdir(parents=True, exist_ok=True)
     for name in (certificate_name, key_name):
         if (directory / name).exists():
-            raise CertificateError(f"{directory / name} exists already; remove it if it is to be replaced")
+            raise CertificateError(f"{directory / name} already exists; remove it first to replace it")
     pem = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    # Never readable by others, not even for the moment between creating and chmod.
+    # Create the key with mode 0600, so that it is never readable by others, as it would be before a chmod.
     descriptor = os.open(directory / key_name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(descriptor, "wb") as file:
         file.write(pem)

@@ -1,6 +1,7 @@
-"""The settings of a node: a TOML file, then `BOREAL_*` environment variables, then flags, validated by one model.
+"""Node settings, read from a TOML file, then `BOREAL_*` environment variables, then flags, and validated by one model.
 
-A wrong key or value is a ConfigError that names it and where it came from. Units are last in the names.
+An unknown key or invalid value raises a ConfigError that names the setting and its source. Setting names end with their
+unit.
 """
 
 from __future__ import annotations
@@ -25,17 +26,17 @@ Port = Annotated[int, Meta(ge=0, le=65535)]
 Positive = Annotated[int, Meta(ge=1)]
 Duration = Annotated[float, Meta(ge=0, le=1_000_000)]
 NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$")]
-"""What a certificate can carry as a name."""
+"""A node name must be usable as a DNS name in a certificate."""
 
 
 class ConfigError(BorealError):
-    """A setting is unknown or has a value that does not fit; the message names it."""
+    """A setting is unknown or has an invalid value. The message names the setting."""
 
     sqlstate = "F0000"
 
 
 class MemberSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A founding member: its `node_name`, where it listens for the others, and whether it is a witness."""
+    """A founding member: its `node_name`, its peer address, and whether it is a witness."""
 
     name: NodeName
     host: str
@@ -44,86 +45,115 @@ class MemberSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Everything that can be set, with its default.
+    """All settings of a node, with their defaults.
 
     Attributes:
-        data_directory: where journal and view live; made if missing, used by one node at a time.
-        node_id: number of this node, unique in the cluster; part of transaction ids. Its place in `members`, or a larger one.
-        node_name: name of the node among the members, in its certificate and its log; empty: `node-` and the number. It
-            cannot be changed later.
-        cluster: name that all members share; nodes of another cluster are turned away.
-        region: label of the node.
-        roles: what the node does. All three: a full node. `journal` alone: a witness, which votes and holds no data.
-            `storage` and `frontend`: a follower without a vote.
-        members: the founding members, the same list on every node, this one included. Empty: a single node. A node that the
-            list does not name gets its data from the others, and has to be added to them.
-        joining: this node is named in `members`, but its directory was lost: it is filled from the others, after the node was
-            removed from them and added again.
-        peer_host, peer_port: where this node listens for other members; empty and 0: as `members` says.
-        peer_tls: `mutual`: members prove who they are by certificates; `off`: no encryption, on loopback only.
-        peer_ca_file, peer_certificate_file, peer_key_file: PEM files that `boreal cert` makes.
-        heartbeat_ms: how often a leader is heard of.
-        election_ms: a leader not heard of for so long, or up to twice that, is replaced; the shorter lease counts from this.
-        leader_preferred: name of the member that should lead when it can; the same on every node.
-        fast_commit: with three voters, a COMMIT in the other full region is acknowledged after one round trip.
-        commit_lead_ms: how far commit timestamps lead the clock, so that strong reads by the clock need not wait.
-        read_path: how a transaction learns how far it must read. `auto`: `local` where this node leads with a lease, else
-            `clock` if the clock's error is known and small, else `index`. `local`: the same without `clock`. `index`: always
-            asks the leader. `clock`: by the clock wherever its error is known, also on the leader.
-        clock_error_us: the largest error of any member's clock; -1: what this host's kernel says of its own.
-        closed_ms: how often the leader tells up to when time is closed; 0: with its heartbeats.
-        join_seconds: how long a member waits, when it starts, for a leader and for what was committed meanwhile.
-        faults_file: JSON file with delays, cuts and a clock skew for this node, and what is wrong with its disk, as
-            `boreal cluster` writes it; for tests.
-        pg_host, pg_port: the PostgreSQL listener; port 0 takes a free one.
-        pg_port_shared: other nodes on this host, run by the same user, listen on the same port, and the kernel spreads clients over them.
-        pg_socket_directory: where the Unix socket `.s.PGSQL.PORT` is; empty: in the data directory.
-        http_host, http_port: health, metrics and the change stream.
-        tls_certificate_file, tls_key_file: PEM files for both ports; both or neither. Empty: a node that others can reach makes its own, which nobody
-            can verify.
-        tls_required: clients on other machines come in over TLS only.
-        tls_client_ca_file: PEM file with the authorities of clients' certificates, for `hba_file`. Not the members' own authority.
-        authentication: `trust-loopback`: whoever is on this machine is let in, others need a password. `scram`: everybody needs one, but
-            on the Unix socket root and the user who runs the node come in as any role, others as the role of their name.
-        hba_file: who may come in from where and how, in place of `authentication`: PostgreSQL's pg_hba.conf (operating.md). Empty: there is none.
-        ident_file: the maps that its rules name: PostgreSQL's pg_ident.conf.
-        token_keys_file: PEM file with the public keys of who may sign tokens, for `hba_file`.
-        retention_hours: how long superseded row versions stay readable; 0 keeps all.
-        journal_retention_hours: how long the journal keeps events; at least `retention_hours`. 0: for ever. Older ones are removed file by
-            file, but none that a replication slot or a transaction under way needs.
-        journal_bytes_max: how many bytes of events the journal keeps; the oldest go first, whatever their age. 0: without a limit.
-        slot_bytes_max: how far a replication slot may be behind, in bytes of events, before it is given up; what it needs from the last
-            `retention_hours` is kept in any case. PostgreSQL's max_slot_wal_keep_size.
-        conflict_window_seconds: longest time between a SERIALIZABLE transaction's snapshot and its COMMIT, if others write meanwhile.
-        transaction_bytes_max: rows and index entries that one transaction may write. Of a large one most is on disk before it commits: here, and in the journals of all
-            members.
-        transaction_memory_bytes: those of them that are in memory.
-        temporary_bytes_max: memory that the temporary tables of all sessions may take together.
-        connections_max: client connections at once, as far as the host allows descriptors (operating.md); PostgreSQL's max_connections.
-        superuser_reserved_connections: how many of them are kept for superusers.
-        authentication_seconds: how long a client may take to log in; PostgreSQL's authentication_timeout.
-        cache_bytes: what was read lately may take so much memory: blocks of files, rows, columns.
-        copies_max: long and heavy statements that go on at once in copies of the node, each on a core of its own; more wait or run in
-            slices in the node. 0: all run there, and one that does not give way stops the others.
-        copy_bytes_max: memory that such a statement may take beyond what its copy shares with the node.
-        slice_ms_max: processor time after which a statement that has not given way goes on in a copy. 0: every statement that can does so
-            at once, for tests.
-        optimizations_off: names of optimizations that this node does not use, or `all` (optimizations.md). For diagnosis
-            and tests: results stay the same, and statements may become far slower.
-        check_plans: debug mode in which a plan that has lost an outer reference, copied a volatile call or moved a condition
-            past a security barrier is an internal error. It makes planning slower.
-        busy_poll_us: how long the node looks for a client's next message before it sleeps; 0 sleeps at once.
-        journal_segment_bytes: size of a file of the Raft log, which is compacted beyond two of them; files of the event log are
-            twice as large. Space is taken file by file, so small ones suit small disks.
-        journal_compressed: what large transactions write takes a fifth of the space in the event log. Builds from before 20 December 2026 cannot read it: there
-            is no way back to them for a node that has had this on.
-        drain_seconds: how long SIGTERM lets transactions finish.
-        idle_exit_seconds: the node ends when it has had no client for so long; for gateways, which systemd starts again with the next one.
-            0: never.
-        log_level: of the node's log on standard error.
-        log_format: `text`, or `json`: one object a line. Where journald reads the log, each line also has its level.
-        audit_log: the log tells of logins, refused logins, changes of definitions, roles and rights, and refused statements, whatever its level.
-        log_lock_waits: the log tells who has waited for a lock for longer than `deadlock_timeout`, a parameter of each session, and behind whom.
+        data_directory: Directory for the journal and the storage view. It is created if missing, and only one node can
+            use it at a time.
+        node_id: Number of this node, unique in the cluster and part of its transaction IDs. It must be the node's
+            position in `members` (starting at 1), or a larger number if the node is not listed there.
+        node_name: Name of the node in the cluster, in its certificate and in its log. Empty means `node-` followed by
+            `node_id`. It cannot be changed later.
+        cluster: Cluster name, the same on all members. Connections from nodes of another cluster are rejected.
+        region: Region label of the node.
+        roles: Roles of the node. All three make a full node. `journal` alone makes a witness, which votes but stores no
+            tables. `storage` and `frontend` make a non-voting follower.
+        members: The founding members, including this node if it is one. The list must be the same on every node. Empty
+            means a single node. A node that is not listed must be added with `boreal member add` and gets its data from
+            the others.
+        joining: Set this if the node is listed in `members` but has lost its data directory. After the node has been
+            removed from the cluster and added again, it gets its data from the other members.
+        peer_host, peer_port: Address and port at which this node listens for other members. Empty and 0 mean the values
+            in `members`.
+        peer_tls: `mutual` encrypts connections between members and authenticates both sides with certificates. `off`
+            disables TLS and is allowed only on loopback addresses.
+        peer_ca_file, peer_certificate_file, peer_key_file: PEM files for TLS between members, created by `boreal cert`.
+        heartbeat_ms: Interval between the leader's heartbeats.
+        election_ms: Election timeout. A leader that is silent for between one and two times this long is replaced. The
+            leader lease is derived from this value and is shorter.
+        leader_preferred: Name of the member that should be the leader whenever possible. Must be the same on every
+            node.
+        fast_commit: With three voters, acknowledge a COMMIT in the non-leader full region after one round trip.
+        commit_lead_ms: How far commit timestamps run ahead of the clock, so that strong reads on the `clock` read path
+            need not wait.
+        read_path: How a transaction makes sure that its snapshot includes all earlier commits. `auto` uses the leader
+            lease (`local`) if this node holds it, otherwise `clock` if the clock error is known and small, otherwise
+            `index`. `local` is like `auto` but never uses the clock. `index` always asks the leader. `clock` uses the
+            clock whenever its error is known, even on the leader.
+        clock_error_us: Upper bound on the clock error of every member. -1 uses the error that this host's kernel
+            reports for its own clock.
+        closed_ms: Interval at which the leader publishes the closed timestamp, up to which no further commit can
+            appear. 0 sends it with the heartbeats.
+        join_seconds: How long a starting member waits to find a leader and catch up on the commits it missed.
+        faults_file: For testing. JSON file with the network delays, partitions, clock skew and disk faults to inject on
+            this node, as written by `boreal cluster`.
+        pg_host, pg_port: Address and port of the PostgreSQL listener. Port 0 picks a free port.
+        pg_port_shared: Share the PostgreSQL port with other nodes that the same user runs on this host. The kernel
+            distributes connections among them.
+        pg_socket_directory: Directory of the Unix socket `.s.PGSQL.PORT`. Empty means the data directory.
+        http_host, http_port: Address and port of the HTTP listener, which serves health checks, metrics and the change
+            stream.
+        tls_certificate_file, tls_key_file: PEM files for TLS on the PostgreSQL and HTTP ports. Set both or neither. If
+            they are empty, a node that listens on a non-loopback address creates a self-signed certificate, which
+            clients cannot verify.
+        tls_required: Require TLS for clients on other machines.
+        tls_client_ca_file: PEM file with the CAs that sign client certificates, for use with `hba_file`. Do not use the
+            members' CA.
+        authentication: `trust-loopback` trusts all connections from this machine and requires a password from others.
+            `scram` requires a password from all clients, except on the Unix socket. There, root and the user that runs
+            the node can log in as any role, and other users as the role with their user name.
+        hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf (see operating.md), used instead
+            of `authentication`. Empty means no file.
+        ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
+        token_keys_file: PEM file with the public keys that verify login tokens, for use with `hba_file`.
+        retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
+        journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
+            forever. Older events are removed one file at a time, unless a replication slot or an open transaction needs
+            them.
+        journal_bytes_max: Maximum total size of the events in the journal. The oldest are removed first, regardless of
+            age. 0 means no limit.
+        slot_bytes_max: How far a replication slot may fall behind, in bytes of events, before it is invalidated. Events
+            that it needs from the last `retention_hours` are always kept. Corresponds to PostgreSQL's
+            max_slot_wal_keep_size.
+        conflict_window_seconds: Maximum time between a SERIALIZABLE transaction's snapshot and its COMMIT, if other
+            transactions write in the meantime.
+        transaction_bytes_max: Maximum size of the rows and index entries that one transaction may write. Most of a
+            large transaction is written to disk before it commits, on this node and in the journals of all members.
+        transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.
+        temporary_bytes_max: Maximum total memory for the temporary tables of all sessions.
+        connections_max: Maximum number of concurrent client connections. It is lowered if the file descriptor limit is
+            too small (see operating.md). Corresponds to PostgreSQL's max_connections.
+        superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
+        authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's
+            authentication_timeout.
+        cache_bytes: Memory for caching recently read file blocks, rows and columns.
+        copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
+            own core. Further statements wait, or run in time slices in the main process. With 0, all statements run in
+            the main process, where one that does not yield blocks the others.
+        copy_bytes_max: Maximum memory for a statement in a forked worker, not counting memory shared with the main
+            process.
+        slice_ms_max: CPU time after which a statement that has not yielded is offloaded to a forked worker. 0 offloads
+            every eligible statement immediately, for testing.
+        optimizations_off: Names of the optimizations to disable on this node, or `all` (see optimizations.md). For
+            diagnosis and testing. Results do not change, but statements may become much slower.
+        check_plans: Debug mode that raises an internal error if a plan has lost an outer reference, duplicated a
+            volatile call or moved a condition past a security barrier. It slows down planning.
+        busy_poll_us: How long the node polls for a client's next message before it sleeps. 0 disables busy polling.
+        journal_segment_bytes: Size of a Raft log file. The Raft log is compacted when it exceeds two files, and event
+            log files are twice this size. Space is allocated one file at a time, so use a small value on a small disk.
+        journal_compressed: Compress large transactions in the event log, to about a fifth of their size. Builds older
+            than 20 December 2026 cannot read compressed events, so a node that has had this enabled cannot be
+            downgraded to them.
+        drain_seconds: How long open transactions may take to finish after SIGTERM.
+        idle_exit_seconds: Stop the node after it has had no client for this long. Intended for gateways, which systemd
+            restarts on the next connection. 0 disables this.
+        log_level: Minimum level of the messages that the node logs to standard error.
+        log_format: `text`, or `json` for one object per line. When logging to journald, each line is also prefixed with
+            its priority.
+        audit_log: Log logins, failed logins, DDL, changes to roles and privileges, and denied statements, regardless of
+            `log_level`.
+        log_lock_waits: Log the waiting and the blocking session when a lock wait exceeds the session's
+            `deadlock_timeout`.
     """
 
     data_directory: str = "./boreal-data"
@@ -193,60 +223,60 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     @property
     def name(self) -> str:
-        """This node's name."""
+        """Return this node's name: `node_name`, or `node-ID` by default."""
         return self.node_name or f"node-{self.node_id}"
 
     @property
     def own_member(self) -> MemberSetting | None:
-        """This node among the founding members."""
+        """Return this node's entry in `members`, or None if it is not a founding member."""
         return next((member for member in self.members if member.name == self.name), None)
 
     @property
     def is_reachable(self) -> bool:
-        """Whether clients on other machines can be meant."""
+        """Check whether the node listens for clients on a non-loopback address."""
         hosts = [self.http_host] if self.is_witness else [self.http_host, self.pg_host]
         return not all(map(_is_loopback, hosts))
 
     @property
     def is_witness(self) -> bool:
-        """Whether the journal is all there is."""
+        """Check whether the node has only the journal role."""
         return set(self.roles) == {"journal"}
 
     @property
     def joins(self) -> bool:
-        """Whether an empty directory is to be filled from the others."""
+        """Check whether the node must fill an empty data directory from the other members."""
         return bool(self.members) and (self.joining or self.own_member is None)
 
     @property
     def peer_address(self) -> tuple[str, int]:
-        """Where to listen for other members."""
+        """Return the (host, port) at which the node listens for other members."""
         own = self.own_member
         host = self.peer_host or (own.host if own is not None else "127.0.0.1")
         return host, self.peer_port or (own.port if own is not None else 0)
 
     @property
     def peers(self) -> list[Peer]:
-        """The other founding members."""
+        """Return the founding members other than this node."""
         return [Peer(each.name, each.host, each.port, each.witness) for each in self.members if each.name != self.name]
 
 
 def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object]) -> Config:
-    """The effective configuration.
+    """Merge the file, environment and flags into a validated configuration. Later sources take precedence.
 
     Args:
         file: TOML file, or None.
-        environment: the process environment; `BOREAL_PG_PORT` sets pg_port, lists are comma-separated, and members
-            written as `name=host:port` or, a witness, `name=host:port/witness`.
-        flags: command line values by setting name; None means not given.
+        environment: The process environment. For example, `BOREAL_PG_PORT` sets pg_port. Lists are comma-separated, and
+            a member is written as `name=host:port`, or `name=host:port/witness` for a witness.
+        flags: Command line values by setting name. None means not given.
 
     Raises:
-        ConfigError: unreadable file, unknown key, value of the wrong type or out of range.
+        ConfigError: The file is unreadable, a key is unknown, a value is invalid, or settings conflict.
     """
     values: dict[str, Any] = {}
     if file is not None:
         try:
             values.update(tomllib.loads(file.read_text("utf-8")))
-        except (OSError, ValueError) as error:  # not readable, not UTF-8, not TOML
+        except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
         _check(values, f"configuration file {file}")
     known = set(Config.__struct_fields__)
@@ -265,7 +295,7 @@ def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, 
 
 
 def _check(values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:
-    """Validate a part of the configuration, naming its source in the error; returns the converted values."""
+    """Validate some of the settings and return their converted values. Errors name `source`."""
     try:
         converted = msgspec.convert(values, Config, strict=strict)
     except msgspec.ValidationError as error:
@@ -278,7 +308,7 @@ def _check(values: dict[str, Any], source: str, *, strict: bool = True) -> dict[
 
 
 def _from_text(key: str, text: str, source: str) -> object:
-    """A list is written with commas."""
+    """Parse an environment variable's value. List settings are comma-separated; others are returned as text."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
     if key in ("roles", "optimizations_off"):
         return parts
@@ -303,16 +333,16 @@ _ROLES = (
 
 
 def _check_together(config: Config) -> None:
-    """Settings that need one another."""
+    """Raise ConfigError if settings conflict or a required companion setting is missing."""
     if bool(config.tls_certificate_file) != bool(config.tls_key_file):
-        raise ConfigError("tls_certificate_file and tls_key_file go together")
+        raise ConfigError("tls_certificate_file and tls_key_file must be set together")
     if config.hba_file and config.authentication != "trust-loopback":
-        raise ConfigError("authentication is of no use with hba_file, which says who may come in")
+        raise ConfigError("authentication cannot be combined with hba_file, whose rules replace it")
     for key in ("ident_file", "token_keys_file", "tls_client_ca_file"):
         if getattr(config, key) and not config.hba_file:
-            raise ConfigError(f"{key} is of no use without hba_file, whose rules need it")
+            raise ConfigError(f"{key} requires hba_file")
     if config.tls_client_ca_file and not config.tls_certificate_file:
-        raise ConfigError("tls_client_ca_file is of no use without tls_certificate_file")
+        raise ConfigError("tls_client_ca_file requires tls_certificate_file")
     if config.superuser_reserved_connections >= config.connections_max:
         raise ConfigError(
             f"superuser_reserved_connections {config.superuser_reserved_connections} must be less than connections_max "
@@ -321,7 +351,7 @@ def _check_together(config: Config) -> None:
     if config.journal_retention_hours and not 0 < config.retention_hours <= config.journal_retention_hours:
         raise ConfigError(
             f"journal_retention_hours {config.journal_retention_hours:g} is less than retention_hours {config.retention_hours:g}"
-            f"{'' if config.retention_hours else ' (for ever)'}: the past of the tables is made of the journal"
+            f"{'' if config.retention_hours else ' (forever)'}: old row versions are rebuilt from the journal, so it must be kept at least as long"
         )
     hosts = [(key, getattr(config, key)) for key in ("pg_host", "http_host", "peer_host")]
     for key, host in hosts + [("members", member.host) for member in config.members]:
@@ -335,8 +365,8 @@ def _check_together(config: Config) -> None:
         )
     if set(config.roles) not in _ROLES:
         raise ConfigError(
-            "roles: all of journal, storage and frontend; or journal alone (a witness); or storage and frontend (a "
-            "follower without a vote)"
+            "roles: must be all of journal, storage and frontend; or journal alone (a witness); or storage and frontend (a "
+            "non-voting follower)"
         )
     if not config.members:
         _check_alone(config)
@@ -344,43 +374,47 @@ def _check_together(config: Config) -> None:
     _check_members(config)
     _check_peer_tls(config)
     if config.leader_preferred and config.leader_preferred not in {member.name for member in config.members}:
-        raise ConfigError(f"leader_preferred: members has no {config.leader_preferred}")
+        raise ConfigError(f"leader_preferred: {config.leader_preferred} is not listed in members")
 
 
 def _check_alone(config: Config) -> None:
     if len(set(config.roles)) != 3:
-        raise ConfigError("roles: a single node needs all of journal, storage and frontend; others need members")
+        raise ConfigError(
+            "roles: a single node needs all of journal, storage and frontend; other combinations require members"
+        )
     for key in ("joining", "peer_host", "peer_port", "peer_ca_file", "peer_certificate_file", "peer_key_file"):
         if getattr(config, key):
-            raise ConfigError(f"{key} is of no use without members")
+            raise ConfigError(f"{key} requires members")
 
 
 def _check_members(config: Config) -> None:
     names = [member.name for member in config.members]
     for name in names:
         if names.count(name) > 1:
-            raise ConfigError(f"members: {name} is there twice")
+            raise ConfigError(f"members: {name} is listed twice")
     addresses = [(member.host, member.port) for member in config.members]
     for host, port in addresses:
         if addresses.count((host, port)) > 1:
-            raise ConfigError(f"members: {host}:{port} is there twice")
+            raise ConfigError(f"members: {host}:{port} is listed twice")
     if all(member.witness for member in config.members):
-        raise ConfigError("members: there are only witnesses, nobody has data")
+        raise ConfigError("members: all members are witnesses; at least one must store data")
     own = config.own_member
     if own is None:
         if config.node_id <= len(names):
             raise ConfigError(
-                f"node_id {config.node_id}: numbers up to {len(names)} belong to the nodes that members names"
+                f"node_id {config.node_id}: IDs up to {len(names)} are reserved for the nodes listed in members"
             )
         if not config.peer_port:
-            raise ConfigError(f"peer_port: members does not name {config.name}, so it must say where this node listens")
+            raise ConfigError(f"peer_port: must be set because {config.name} is not listed in members")
         return
     if config.node_id != names.index(own.name) + 1:
         raise ConfigError(f"node_id {config.node_id}: {own.name} is number {names.index(own.name) + 1} in members")
     if own.witness != config.is_witness:
-        raise ConfigError(f"members says that {own.name} is {'' if own.witness else 'not '}a witness; roles differ")
+        raise ConfigError(
+            f"members says that {own.name} is {'' if own.witness else 'not '}a witness, which contradicts roles"
+        )
     if "journal" not in config.roles and not config.joining:
-        raise ConfigError(f"members names {own.name} as a voter, but its roles are without journal")
+        raise ConfigError(f"members lists {own.name} as a voter, but its roles do not include journal")
 
 
 def _check_peer_tls(config: Config) -> None:
@@ -391,7 +425,7 @@ def _check_peer_tls(config: Config) -> None:
         return
     for key in ("peer_ca_file", "peer_certificate_file", "peer_key_file"):
         if not getattr(config, key):
-            raise ConfigError(f"{key} is needed with members (see `boreal cert`)")
+            raise ConfigError(f"{key} is required when members is set (see `boreal cert`)")
 
 
 def _is_loopback(host: str) -> bool:

@@ -1,7 +1,7 @@
-"""A data directory belongs to one process: an flock on the file `lock`, which also holds the process id.
+"""Exclusive use of a data directory, enforced by an flock on the file `lock`, which also holds the process ID.
 
-The kernel releases the lock with the process, however it ends, so there are no stale locks; the number is for people and for
-`boreal drain`, and is believed only while the lock is held.
+The kernel releases the lock when the process exits for any reason, so there are no stale locks. The process ID is for
+operators and for `boreal drain`, and is trusted only while the lock is held.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from journal.errors import BorealError
 
 LOCK_NAME = "lock"
 ATTEMPTS_MAX = 5
-"""Whoever asks for the `holder` has a shared lock for a moment; that is not somebody who uses the directory."""
+"""Locking is retried because `holder` briefly takes a shared lock, which does not mean that the directory is in use."""
 
 
 RESTORING_NAME = "restoring"
-"""The file that is there while a backup is restored into the directory."""
+"""Marker file that exists while a backup is being restored into the directory."""
 
 
 class DataDirectoryInUse(BorealError):
@@ -31,18 +31,18 @@ class DataDirectoryInUse(BorealError):
 
 
 class UnfinishedDirectory(BorealError):
-    """There is only a part of a database in the directory."""
+    """The data directory holds an incomplete restore."""
 
     sqlstate = "55000"
 
 
 @contextmanager
 def lock(directory: Path) -> Iterator[None]:
-    """Hold the directory's lock.
+    """Hold the exclusive lock on a data directory.
 
     Raises:
-        DataDirectoryInUse: somebody else does; the message names the process.
-        OSError: the directory cannot be written.
+        DataDirectoryInUse: Another process holds the lock. The message names it.
+        OSError: The directory cannot be written.
     """
     with (directory / LOCK_NAME).open("a+") as file:
         for attempt in range(ATTEMPTS_MAX):
@@ -62,20 +62,20 @@ def lock(directory: Path) -> Iterator[None]:
 
 
 def make_private(directory: Path) -> None:
-    """Close the subdirectories that hold table data to other users, whatever the data directory's own mode is."""
+    """Set mode 0700 on the subdirectories that hold table data, regardless of the data directory's own mode."""
     for name in ("journal", "view", "base"):
         if (directory / name).is_dir():
             (directory / name).chmod(0o700)
 
 
 def refuse_unfinished(directory: Path) -> None:
-    """Raise UnfinishedDirectory where only a part of a backup was restored."""
+    """Raise UnfinishedDirectory if a restore into the directory has not completed."""
     if (directory / RESTORING_NAME).exists():
-        raise UnfinishedDirectory(f"the restoration into {directory} has not ended: run `boreal restore` again")
+        raise UnfinishedDirectory(f"the restore into {directory} did not complete: run `boreal restore` again")
 
 
 def holder(directory: Path) -> int | None:
-    """The process that holds the directory's lock, or None."""
+    """Return the ID of the process that holds the directory's lock, or None."""
     try:
         with (directory / LOCK_NAME).open() as file:
             try:
@@ -89,7 +89,7 @@ def holder(directory: Path) -> int | None:
 
 
 def wait_until_free(directory: Path, seconds_max: float) -> bool:
-    """Whether the lock was released within the time."""
+    """Wait for the directory's lock to be released. Return False on timeout."""
     deadline = time.monotonic() + seconds_max
     while holder(directory) is not None:
         if time.monotonic() > deadline:

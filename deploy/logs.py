@@ -1,8 +1,11 @@
-"""The node's log on standard error: for a person, for journald, or for machines.
+"""The node's log on standard error, formatted for people, for journald or for log processors.
 
-text    2026-12-20 14:03:00,123 INFO deploy.node.server: …
-text    <6>deploy.node.server: …        to journald, which has the time and reads the level; `journalctl -p warning` finds what is wrong
-json    {"time":"2026-12-20T14:03:00.123Z","level":"info","logger":"deploy.node.server","message":"…", …}      one object a line
+text        2026-12-20 14:03:00,123 INFO deploy.node.server: …
+journald    <6>deploy.node.server: …
+json        {"time":"2026-12-20T14:03:00.123Z","level":"info","logger":"deploy.node.server","message":"…", …}
+
+journald adds the time itself and reads the level from the prefix, so `journalctl -p warning` finds problems. The JSON
+format has one object per line.
 """
 
 from __future__ import annotations
@@ -19,35 +22,33 @@ import msgspec
 LogFormat = Literal["text", "json"]
 
 _PRIORITIES = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6), (0, 7))
-"""Level and above: that of syslog."""
+"""(minimum logging level, syslog priority) pairs."""
 
 logger = logging.getLogger("boreal")
 
 
 def goes_to_journal(environment: Mapping[str, str], descriptor: int) -> bool:
-    """Whether journald reads what is written there: systemd says which stream that is (systemd.exec(5))."""
+    """Check whether `descriptor` is connected to journald, according to JOURNAL_STREAM (systemd.exec(5))."""
     status = os.fstat(descriptor)
     return environment.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
 
 class JournalFormatter(logging.Formatter):
-    """Each line begins with its priority; see sd-daemon(3). `inner` formats the rest."""
+    """Prefixes each line formatted by `inner` with its syslog priority (sd-daemon(3))."""
 
     def __init__(self, inner: logging.Formatter) -> None:
         super().__init__()
         self._inner = inner
 
     def format(self, record: logging.LogRecord) -> str:
-        """See logging.Formatter."""
         priority = next(number for level, number in _PRIORITIES if record.levelno >= level)
         return "\n".join(f"<{priority}>{line}" for line in self._inner.format(record).split("\n"))
 
 
 class JsonFormatter(logging.Formatter):
-    """One object a line. What a record has in `facts` is in it by name."""
+    """Formats each record as one line of JSON. Entries of the record's `facts` become top-level fields."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """See logging.Formatter."""
         time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
         found: dict[str, Any] = {
             "time": time.replace("+00:00", "Z"),
@@ -62,7 +63,7 @@ class JsonFormatter(logging.Formatter):
 
 
 def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = False) -> None:
-    """Have this process log to standard error."""
+    """Configure this process to log to standard error. `audits` enables the audit log."""
     is_journal = goes_to_journal(os.environ, sys.stderr.fileno())
     formatter: logging.Formatter
     if form == "json":
@@ -76,4 +77,4 @@ def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = F
     logging.basicConfig(level=level.upper(), handlers=[handler])
     audit = logging.getLogger("boreal.audit")
     audit.disabled = not audits
-    audit.setLevel(logging.INFO)  # whatever the level of the rest
+    audit.setLevel(logging.INFO)  # independent of the general log level

@@ -1,4 +1,4 @@
-"""Tables for people. A line is as long as what it says: neither a terminal, which wraps it, nor a pipe loses anything."""
+"""Text tables for command output. Lines are never truncated, so nothing is lost in a narrow terminal or a pipe."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _WIDTH_MAX = 1000
 
 
 def table(*headings: str, title: str | None = None) -> Table:
-    """An empty table with these columns."""
+    """Return an empty table with these column headings."""
     made = Table(
         box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=(0, 1, 0, 0), title=title, title_justify="left"
     )
@@ -21,9 +21,9 @@ def table(*headings: str, title: str | None = None) -> Table:
 
 
 def show(what: RenderableType) -> None:
-    """Print it to the standard output."""
+    """Print a rich renderable to standard output."""
     console = Console(highlight=False, width=_WIDTH_MAX)
     with console.capture() as captured:
         console.print(what)
     for line in captured.get().splitlines():
-        click.echo(line.rstrip())  # rich fills each line up to the longest
+        click.echo(line.rstrip())  # rich pads every line to the length of the longest

@@ -1,10 +1,10 @@
-"""The errors that a PostgreSQL client can see.
+"""Errors that are reported to PostgreSQL clients.
 
     BorealError (journal/errors.py)          sqlstate, deterministic
       └─ SqlError                            one ErrorResponse: SQLSTATE, message, detail, hint, position, object names
 
-Every place that refuses something raises `SqlError` through one of the constructors below, so that SQLSTATEs are written
-once. An SqlError is always deterministic: it is a result for this client and never harms the node.
+Code that rejects a request raises `SqlError`; the constructors below define the SQLSTATEs of common errors in one
+place. An SqlError is always deterministic: it is a result for one client and never harms the node.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ class SqlError(BorealError):
     """An error reported to the client.
 
     Args:
-        sqlstate: five characters, PostgreSQL Appendix A.
-        message: primary message, PostgreSQL's own wording wherever PostgreSQL has the error.
-        position: 1-based character offset into the statement's text, or None.
-        context: where it happened, e.g. `COPY accounts, line 3: "x"`.
-        routine: the function in which PostgreSQL would have raised it, where drivers look for that and not for the message.
-        severity: ERROR or FATAL (the connection ends after it); WARNING, NOTICE … in a notice.
+        sqlstate: The five-character code from Appendix A of the PostgreSQL manual.
+        message: The primary message, in PostgreSQL's wording if PostgreSQL has the same error.
+        position: The 1-based character offset into the statement text, or None.
+        context: Where the error occurred, such as `COPY accounts, line 3: "x"`.
+        routine: The PostgreSQL function that raises the error, for drivers that check it instead of the message.
+        severity: ERROR, or FATAL if the connection closes afterwards. Notices use WARNING, NOTICE, and so on.
 
     Attributes:
-        rests_on: the view key whose being there, or not being there, is the reason; None: something else is.
+        violating_key: The storage key whose presence or absence caused the error, or None if it has another cause.
     """
 
     deterministic = True
-    rests_on: bytes | None = None
+    violating_key: bytes | None = None
 
     def __init__(
         self,
@@ -64,11 +64,11 @@ class SqlError(BorealError):
 
 
 def unsupported(feature: str, *, position: int | None = None, hint: str | None = None) -> SqlError:
-    """0A000: Boreal does not do this; `feature` completes «… is not supported»."""
+    """Return a 0A000 error with the message "<feature> is not supported"."""
     return SqlError("0A000", f"{feature} is not supported", position=position, hint=hint)
 
 
 def syntax_error(near: str, position: int | None) -> SqlError:
-    """42601 in PostgreSQL's words; an empty `near` means the end of the input."""
+    """Return a 42601 error in PostgreSQL's wording. An empty `near` means the end of the input."""
     message = f'syntax error at or near "{near}"' if near else "syntax error at end of input"
     return SqlError("42601", message, position=position)

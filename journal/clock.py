@@ -1,12 +1,13 @@
-"""The hybrid clock: timestamps that follow the host's clock and never repeat or go back.
+"""Hybrid clock: timestamps that follow the host's clock but never repeat or decrease.
 
-A timestamp is an int, microseconds since the Unix epoch. `now_us` returns the host's time, or one more than the last
-timestamp issued or seen, whichever is larger; `observe` feeds in what other nodes issued. A host clock that jumps back
-therefore costs nothing but recency, and isolation never depends on it: conflicts compare commit timestamps, which are
-log order (architecture §3).
+A timestamp is an int in microseconds since the Unix epoch. `now_us` returns the larger of the host's time and the last
+timestamp issued or observed plus one. `observe` records timestamps that other nodes issued. A host clock that jumps
+back therefore affects only recency. Isolation never depends on the clock, because conflict checks compare commit
+timestamps, which follow log order (architecture §3).
 
-The error bound says how far the host's clock may be from true time: what a synchronization daemon reports. It is None
-while unknown, and then no node may decide by clock (the `clock` read path falls back to `index`).
+The error bound is the maximum difference between the host's clock and true time, as reported by a time synchronization
+daemon. It is None while unknown. In that case the node must not rely on its clock, and the `clock` read path falls back
+to `index`.
 """
 
 from __future__ import annotations
@@ -16,19 +17,19 @@ from journal.errors import BorealError
 
 
 class ClockAhead(BorealError):
-    """Another node's timestamp is so far ahead that following it would spoil this node's clock."""
+    """Another node's timestamp is so far ahead that adopting it would make this node's clock unusable."""
 
     sqlstate = "58000"
 
 
 class HybridClock:
-    """Timestamps for blocks.
+    """Issues strictly increasing timestamps for batches of proposals.
 
     Args:
-        source: the host's clock.
-        error_bound_us: how far the host's clock may be off, or None while unknown.
-        ahead_us_max: `observe` refuses timestamps further than this ahead of the host's clock.
-        lead_us: how far timestamps run ahead of the host's clock (architecture §4, `commit_lead_ms`).
+        source: The host's clock.
+        error_bound_us: Maximum error of the host's clock, or None while unknown.
+        ahead_us_max: `check` rejects timestamps that are more than this ahead of the host's clock.
+        lead_us: How far timestamps run ahead of the host's clock (architecture §4, `commit_lead_ms`).
     """
 
     __slots__ = ("_last_us", "_lead_us", "_source", "ahead_us_max", "error_bound_us")
@@ -49,16 +50,16 @@ class HybridClock:
 
     @property
     def last_us(self) -> int:
-        """The largest timestamp issued or observed."""
+        """Return the largest timestamp issued or observed."""
         return self._last_us
 
     @property
     def present_us(self) -> int:
-        """The time that `now_us` would be made of, or the largest timestamp if that is later. Issues nothing."""
+        """Return the later of `last_us` and the host's time plus the lead, without issuing a timestamp."""
         return max(self._source.wall_us() + self._lead_us, self._last_us)
 
     def now_us(self) -> int:
-        """A timestamp larger than every one issued or observed before."""
+        """Issue a timestamp that is larger than every timestamp issued or observed before."""
         now = self._source.wall_us() + self._lead_us
         if now <= self._last_us:
             now = self._last_us + 1
@@ -66,9 +67,10 @@ class HybridClock:
         return now
 
     def observe(self, timestamp_us: int) -> None:
-        """Never issue anything at or below `timestamp_us` from now on.
+        """Ensure that all future timestamps are greater than `timestamp_us`.
 
-        For timestamps in the committed log, which bind in any case. Use `check` before accepting a peer's offer.
+        Use this for timestamps in the committed log, which are binding regardless of their value. Call `check` before
+        accepting an uncommitted timestamp from a peer.
         """
         if timestamp_us > self._last_us:
             self._last_us = timestamp_us
@@ -80,7 +82,7 @@ class HybridClock:
             raise ClockAhead(f"timestamp {timestamp_us} is {ahead_us} µs ahead of this host's clock")
 
     def uncertainty(self) -> tuple[int, int] | None:
-        """(earliest, latest) true time in µs since the epoch, or None while the error is unknown."""
+        """Return (earliest, latest) possible true time in µs since the epoch, or None if the error is unknown."""
         if self.error_bound_us is None:
             return None
         now = self._source.wall_us()

@@ -1,6 +1,6 @@
-"""Who belongs, as data: members, configurations, and the changes that lead from one to the next.
+"""Cluster membership data types: members, configurations, and configuration changes.
 
-How they are used, and why it is safe: `journal.raft.membership`.
+`journal.raft.membership` describes how they are used and why the changes are safe.
 """
 
 from __future__ import annotations
@@ -19,31 +19,32 @@ MEMBERS_MAX = 32
 
 @dataclass(frozen=True)
 class Peer:
-    """Another replica: its node name and where it listens."""
+    """The node name and listen address of another replica."""
 
     name: str
     host: str
     port: int
     witness: bool = False
-    """Whether it has no role but the journal's (`Member`)."""
+    """Whether the node has only the journal role (see `Member`)."""
 
 
 Added = tuple[int, int]
-"""When a member was added: `Member.added`."""
+"""The (term, index) of the Raft entry that added a member. See `Member.added`."""
 FOUNDER: Added = (0, 0)
 
 
 class Member(msgspec.Struct, array_like=True, frozen=True):
-    """One member.
+    """One member of the cluster.
 
     Attributes:
-        name: of the node.
-        host, port: where it listens for peers.
-        voter: whether it votes; otherwise it is a learner.
-        witness: whether it has no role but the journal's.
-        added: term and index of the Raft entry that added it; (0, 0) for a founder. Of two additions the later one has the
-            greater.
-        directory: identity of the data directory that was given the vote (`journal.raft.identity`); 0 for founders and learners.
+        name: The node name.
+        host, port: The address on which the node listens for peers.
+        voter: True for a voting member, False for a learner.
+        witness: Whether the node has only the journal role.
+        added: Term and index of the Raft entry that added the member, or (0, 0) for a founding member. A later addition
+            compares greater.
+        directory: Identity of the data directory that was granted the vote (`journal.raft.identity`). It is 0 for
+            founding members and learners.
     """
 
     name: str
@@ -56,53 +57,53 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def peer(self) -> Peer:
-        """Its address."""
+        """Return the member's name and address as a `Peer`."""
         return Peer(self.name, self.host, self.port, self.witness)
 
 
 class Configuration(msgspec.Struct, array_like=True, frozen=True):
-    """All members, in the order of their names."""
+    """All members of the cluster, sorted by name."""
 
     members: tuple[Member, ...] = ()
 
     def member(self, name: str) -> Member | None:
-        """The member of this name."""
+        """Return the member with this name, or None."""
         return next((member for member in self.members if member.name == name), None)
 
     @property
     def voters(self) -> list[str]:
-        """Names of those who vote."""
+        """Return the names of the voting members."""
         return [member.name for member in self.members if member.voter]
 
     @property
     def learners(self) -> list[str]:
-        """Names of the others."""
+        """Return the names of the non-voting members."""
         return [member.name for member in self.members if not member.voter]
 
     def with_member(self, member: Member) -> Configuration:
-        """With this member added, or in the place of the one of the same name."""
+        """Return a copy with `member` added, replacing any member of the same name."""
         return configuration_of([*(each for each in self.members if each.name != member.name), member])
 
     def without(self, name: str) -> Configuration:
-        """Without the member of this name."""
+        """Return a copy without the named member."""
         return configuration_of(member for member in self.members if member.name != name)
 
 
 def configuration_of(members: Iterable[Member]) -> Configuration:
-    """A configuration of these members."""
+    """Build a configuration from `members`, sorted by name."""
     return Configuration(tuple(sorted(members, key=lambda member: member.name)))
 
 
 def founding(peers: Iterable[Peer]) -> Configuration:
-    """The configuration of a cluster that begins with these voters."""
+    """Build the initial configuration of a new cluster, in which all `peers` are voters."""
     return configuration_of(Member(peer.name, peer.host, peer.port, True, peer.witness) for peer in peers)
 
 
 class Change(enum.Enum):
-    """What an operator may ask for."""
+    """A membership change that an operator can request."""
 
     ADD = "add"
-    """As a learner."""
+    """Add the member as a learner."""
     PROMOTE = "promote"
     REMOVE = "remove"
 
@@ -113,12 +114,12 @@ _decode = msgspec.msgpack.Decoder(Configuration).decode
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """The Raft entry that makes it the present one."""
+    """Encode the Raft entry that makes `configuration` the current one."""
     return _HEADER + _encode(configuration)
 
 
 def decode_configuration(entry: bytes) -> Configuration:
-    """The inverse; raises CorruptData."""
+    """Decode a membership entry written by `encode_configuration`. Raises CorruptData."""
     if entry[:2] != _HEADER:
         raise CorruptData(f"membership entry of unknown format {entry[:2].hex()}")
     try:
@@ -130,20 +131,25 @@ def decode_configuration(entry: bytes) -> Configuration:
 def changed(
     configuration: Configuration, change: Change, member: Member, leader: str, added: Added, directory: int = 0
 ) -> Configuration | str:
-    """The configuration after a change, or why there is none. `added`: for who is added now; `directory`: for who is promoted."""
+    """Return the configuration after a change, or a message that explains why the change is rejected.
+
+    Args:
+        added: Term and index to record for a member that is being added.
+        directory: Data directory identity to record for a member that is being promoted.
+    """
     known = configuration.member(member.name)
     if change is Change.ADD:
         if known is not None:
-            return f"{member.name} is a member already"
+            return f"{member.name} is already a member"
         if len(configuration.members) >= MEMBERS_MAX:
-            return f"there are {MEMBERS_MAX} members already"
+            return f"the cluster already has the maximum of {MEMBERS_MAX} members"
         return configuration.with_member(msgspec.structs.replace(member, voter=False, added=added))
     if known is None:
         return f"{member.name} is not a member"
     if change is Change.PROMOTE:
         if known.voter:
-            return f"{member.name} votes already"
+            return f"{member.name} is already a voter"
         return configuration.with_member(msgspec.structs.replace(known, voter=True, directory=directory))
     if member.name == leader:
-        return f"{member.name} leads; transfer the leadership first"
+        return f"{member.name} is the leader; transfer the leadership first"
     return configuration.without(member.name)

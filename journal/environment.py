@@ -1,12 +1,13 @@
-"""Time, randomness, disk and network as things that can be replaced.
+"""Injectable interfaces for time, randomness, disk and network.
 
-Journal code never calls `time`, `random` or `os` itself: it is handed an `Environment`. A real node uses
-`real_environment()`. Tests and the simulation put a `SimulatedDisk` and a manual clock in its place
-(`journal/runtime/simulated.py`), so that a whole cluster can run in one process under a seed and lose its un-synced writes at
-any moment.
+Journal code never calls `time`, `random` or `os` directly. It receives an `Environment` instead. A real node uses
+`real_environment()`. Tests and the simulation substitute a `SimulatedDisk` and a manual clock
+(`journal/runtime/simulated.py`), so that a whole cluster can run in one process from a seed and lose its unsynced
+writes at any time.
 
-The disk's contract is the weakest one that real disks keep: a write is in the cache until `synchronize` returns, in any
-order and possibly in part; a name (create, rename, remove) is in the cache until `synchronize_directory` returns.
+The disk interface makes only the weakest guarantees of real disks. Until `fsync` returns, writes may reach the disk in
+any order, partially, or not at all. A directory change (create, rename, remove) is not durable until `fsync_directory`
+returns.
 """
 
 from __future__ import annotations
@@ -23,26 +24,26 @@ ConnectionHandler = Callable[[PeerReader, asyncio.StreamWriter], Awaitable[None]
 
 
 class WallClock(Protocol):
-    """Where time comes from."""
+    """A source of wall-clock and monotonic time."""
 
     def wall_us(self) -> int:
-        """Microseconds since the Unix epoch; may jump either way."""
+        """Return microseconds since the Unix epoch. The value may jump forward or backward."""
         ...
 
     def monotonic(self) -> float:
-        """Seconds since some moment; never goes back."""
+        """Return seconds since an arbitrary starting point. The value never decreases."""
         ...
 
 
 class RandomSource(Protocol):
-    """Where chance comes from; `random.Random` is one."""
+    """A source of random numbers, such as `random.Random`."""
 
     def random(self) -> float:
-        """A float in [0, 1)."""
+        """Return a random float in [0, 1)."""
         ...
 
     def getrandbits(self, count: int, /) -> int:
-        """An int of `count` random bits."""
+        """Return an int with `count` random bits."""
         ...
 
 
@@ -54,69 +55,80 @@ class DiskFile(Protocol):
         ...
 
     def read(self, length: int, offset: int) -> bytes:
-        """Read up to `length` bytes; shorter only at the end of the file."""
+        """Read `length` bytes at `offset`. The result is shorter only at the end of the file."""
         ...
 
     def written(self, start: int, end: int) -> list[tuple[int, int]]:
-        """The parts between `start` and `end` that may have been written to, in order. All others read as zeros."""
+        """Return the (start, end) byte ranges within the given range that may hold data, in order.
+
+        All other bytes in the range read as zeros.
+        """
         ...
 
-    def synchronize(self) -> None:
-        """Return when everything written before is durable."""
+    def fsync(self) -> None:
+        """Block until all earlier writes are durable."""
         ...
 
     def truncate(self, size: int) -> None:
-        """Set the file's size; growth reads as zeros."""
+        """Set the file's size. Any added bytes read as zeros."""
         ...
 
     def allocate(self, size: int) -> None:
-        """Make the file at least `size` bytes long, reading as zeros, with blocks reserved: later writes within that
-        size cannot meet a full disk, and synchronizing them need not change the file's length."""
+        """Extend the file with zeros to at least `size` bytes and reserve its disk blocks.
+
+        Later writes within that size cannot fail because the disk is full, and their fsync does not have to update the
+        file's length.
+        """
         ...
 
     def size(self) -> int:
-        """Current size in bytes."""
+        """Return the current size in bytes."""
         ...
 
     def close(self) -> None:
-        """Close; does not synchronize."""
+        """Close the file without an fsync."""
         ...
 
     def fileno(self) -> int:
-        """The operating system's descriptor, or -1 if there is none."""
+        """Return the operating system's file descriptor, or -1 if there is none."""
         ...
 
 
 Done = Callable[[OSError | None], None]
-"""Called in the loop's thread when the synchronization has ended."""
+"""Callback that runs in the event loop's thread when an fsync completes. It receives the error, or None on success."""
 
 
 class Synchronizer(Protocol):
-    """Runs one synchronization at a time."""
+    """Runs one fsync at a time on behalf of the event loop."""
 
     def start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> bool:
-        """Begin to synchronize `file`. True: that has succeeded already. Otherwise `done` is called later, never from within this call.
-        `may_block`: no client would notice that the loop waits."""
+        """Start an fsync of `file`, and return True if it has already completed successfully.
+
+        If the result is False, `done` is called later, never from within this call.
+
+        Args:
+            may_block: True if blocking the event loop would not delay any client.
+        """
         ...
 
     def close(self) -> None:
-        """Release what it holds; nothing may be in flight."""
+        """Release all resources. No fsync may be in flight."""
         ...
 
 
 class Disk(Protocol):
-    """A directory tree."""
+    """File system operations on a directory tree."""
 
     def open(self, path: str, *, create: bool = False) -> DiskFile:
-        """Open for reading and writing. FileNotFoundError unless `create`."""
+        """Open a file for reading and writing. Raises FileNotFoundError if it is missing and `create` is False."""
         ...
 
     def names(self, directory: str) -> list[str]:
-        """Names in a directory, sorted; empty if there is no such directory."""
+        """Return the sorted names in a directory, or an empty list if the directory does not exist."""
         ...
 
     def make_directory(self, directory: str) -> None:
-        """Create it, and its parents, unless it exists."""
+        """Create the directory and its parents if they do not exist."""
         ...
 
     def rename(self, source: str, target: str) -> None:
@@ -127,16 +139,16 @@ class Disk(Protocol):
         """Remove a file."""
         ...
 
-    def synchronize_directory(self, directory: str) -> None:
-        """Return when names created, renamed and removed in it are durable."""
+    def fsync_directory(self, directory: str) -> None:
+        """Block until all file creations, renames and removals in the directory are durable."""
         ...
 
 
 class Listening(Protocol):
-    """A port on which connections are accepted."""
+    """A listening socket."""
 
     def close(self) -> None:
-        """Accept no more."""
+        """Stop accepting connections."""
         ...
 
 
@@ -144,7 +156,7 @@ class Network(Protocol):
     """Byte streams between nodes."""
 
     async def listen(self, handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLContext | None) -> Listening:
-        """Accept connections."""
+        """Start listening, and call `handler` for each accepted connection."""
         ...
 
     async def connect(
@@ -155,38 +167,39 @@ class Network(Protocol):
 
 
 class ClockErrorSource(Protocol):
-    """Who knows how good the host's clock is."""
+    """A source of the error bound of the host's clock."""
 
     def error_us(self) -> int | None:
-        """The largest difference, in µs, that the clock may have from true time; None while that is not known."""
+        """Return the maximum difference between the clock and true time in µs, or None while it is unknown."""
         ...
 
 
 class UnknownClockError:
-    """The error is not known."""
+    """A clock error source for hosts whose clock error is unknown."""
 
     def error_us(self) -> int | None:
-        """None."""
+        """Return None, because the error is unknown."""
         return None
 
 
 @dataclass(frozen=True)
 class FixedClockError:
-    """The operator has configured it."""
+    """A clock error bound configured by the operator."""
 
     bound_us: int
 
     def error_us(self) -> int | None:
-        """What was configured."""
+        """Return the configured bound in µs."""
         return self.bound_us
 
 
 @dataclass(frozen=True)
 class Environment:
-    """Everything that journal code takes from outside.
+    """All external dependencies of the journal code.
 
     Attributes:
-        synchronizer: how to wait for the disk; None: the best that the host has (`journal.log.fsync`).
+        synchronizer: Factory for the object that runs fsyncs. None selects the best implementation that the host
+            supports (`journal.log.fsync`).
     """
 
     clock: WallClock

@@ -1,42 +1,42 @@
-"""The root of Boreal's errors.
+"""Base classes of Boreal's exceptions.
 
-    BorealError                deterministic = True   a result: every replica gets the same one, the node goes on
-      ├─ NodeFatal             deterministic = False  the node must stop: disk lied, an invariant broke
-      │    ├─ CorruptData      what a CRC, a hash chain or a format check found
-      │    └─ MemberRemoved    the node does not belong to its cluster any more
-      └─ frontend.errors.SqlError                     what a client sees
+    BorealError                deterministic = True   every replica gets the same error, and the node continues
+      ├─ NodeFatal             deterministic = False  the node must stop: disk failure or a violated invariant
+      │    ├─ CorruptData      a CRC, hash chain or format check failed
+      │    └─ MemberRemoved    the node is no longer a member of its cluster
+      └─ frontend.errors.SqlError                     an error reported to a client
 
-There is no third kind: an error that is not a result stops the node.
+There is no third category: any error that is not a deterministic result stops the node.
 """
 
 from __future__ import annotations
 
 
 class BorealError(Exception):
-    """Base of every error that Boreal raises on purpose."""
+    """Base class of every exception that Boreal raises deliberately."""
 
     sqlstate: str = "XX000"
     deterministic: bool = True
 
 
 class NodeFatal(BorealError):
-    """The node cannot go on without risking a wrong answer; it logs this and exits."""
+    """The node cannot continue without risking wrong results. It logs the error and exits."""
 
     sqlstate = "58000"
     deterministic = False
 
 
 class MemberRemoved(NodeFatal):
-    """The cluster has removed this node, which therefore stops."""
+    """This node has been removed from the cluster and must stop."""
 
     sqlstate = "57P01"
 
 
 class RestartWanted(NodeFatal):
-    """The node stops in the ordinary course of things, and starts again by itself."""
+    """The node stops as part of normal operation and restarts automatically."""
 
 
 class CorruptData(NodeFatal):
-    """A file is not what was written. The message names the file, the offset and the check that failed."""
+    """A file does not contain what was written. The message gives the file, the offset and the failed check."""
 
     sqlstate = "XX001"

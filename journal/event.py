@@ -1,24 +1,26 @@
-"""The words of the journal: proposals, blocks, fragments, events, verdicts, and how each looks in bytes.
+"""The journal's data types (proposals, batches, fragments, events, verdicts) and their binary encodings.
 
     gateway ── Proposal ──▶ leader ── Block of proposals ──▶ Raft ──▶ adjudicator ── Verdict ──▶ gateway
                                                                           └── Event ──▶ event log ──▶ views, streams
 
-Everything is msgpack through msgspec: structures are arrays (no field names on the wire), a writer may append fields at
-the end and an old reader ignores them, and a reader that meets a shorter array fills in defaults. What cannot be
-expressed so gets a new format version: the first two bytes of every Raft entry are its kind and its version, and an
-unknown one is refused by name, never guessed (`UnknownFormat`).
+All types are encoded as msgpack with msgspec. Structs are arrays, so field names are not stored. A writer may append
+fields, which an older reader ignores, and a reader fills in defaults for a shorter array. Any other change needs a new
+format version. The first two bytes of every Raft entry are its kind and version, and an unknown value raises
+`UnknownFormat`.
 
-A *write* is the plain tuple (key, value, kind): the key as the view stores it without the timestamp, that is 4 bytes
-relation storage id (big endian), 2 bytes index id, then the encoded columns; the post-image, b"" for a tombstone; and a
-`WriteKind`, which says how the adjudicator treats the key. A *lock* is (key, `LockStrength`).
+A *write* is the plain tuple (key, value, kind). The key is the storage view's key without the timestamp: 4 bytes of
+relation storage id (big endian), 2 bytes of index id, then the encoded columns. The value is the post-image, or b"" for
+a tombstone. The kind is a `WriteKind`, which determines how the adjudicator checks the key. A *lock* is (key,
+`LockStrength`).
 
-A transaction larger than one block travels as `Fragment`s, then a `Proposal` whose `fragments` counts them. Its event
-is published in parts: several `Event`s with the same position and timestamp, all but the last with `more` set. A view
-writes each part and moves its frontier only with the last one, so that the transaction becomes visible atomically and
-no reader ever holds more than one part in memory. A value that is larger than a fragment is divided, too (`journal.value_chunks`).
+A transaction that does not fit in one batch (`Block`) is sent as `Fragment`s, followed by a `Proposal` whose
+`fragments` field counts them. Its event is published in parts: several `Event`s with the same position and timestamp,
+all but the last with `more` set. A storage view writes each part but advances its frontier only with the last one, so
+the transaction becomes visible atomically and no reader holds more than one part in memory. A value larger than a
+fragment is split into chunks (`journal.value_chunks`).
 
-Hot path. Structs are not garbage-collected (they hold no cycles) and writes are tuples: a proposal of one row encodes
-in about 0.3 µs and decodes in 0.7 µs. tests/journal/bench_commit.py guards it.
+Hot path: the structs are not tracked by the garbage collector (they contain no cycles) and writes are tuples. A one-row
+proposal encodes in about 0.3 µs and decodes in 0.7 µs. tests/journal/bench_commit.py checks this.
 """
 
 from __future__ import annotations
@@ -44,36 +46,40 @@ NO_PROVENANCE: Provenance = (0, "", "")
 
 FORMAT_VERSION = 1
 RELATION_BYTES = 4
-"""Length of the relation prefix of every key, the unit of adjudication for bulk transactions."""
+"""Length of the relation prefix of every key. Bulk transactions are checked for conflicts by this prefix."""
 
 FIRST_TABLE = (1000).to_bytes(RELATION_BYTES)
-"""Relations before it are the system's, such as the catalog. All transactions share them, so that bulk ones are judged by their keys there."""
+"""Lower prefixes belong to system relations such as the catalog. All transactions share those relations, so even bulk
+transactions are checked per key in them.
+"""
 
 
 class WriteKind(enum.IntEnum):
-    """What a write means to the adjudicator (architecture §3). Hot code passes plain ints."""
+    """The type of a write, which determines its conflict check (architecture §3). Hot paths pass plain ints."""
 
     INSERT = 0
     UPDATE = 1
     """Non-key update: compatible with FOR KEY SHARE."""
     DELETE = 2
     KEY_UPDATE = 3
-    """The row's key, or columns that a foreign key may reference, changed: exclusive."""
+    """An update of the row's key or of columns that a foreign key may reference. It is exclusive."""
     ENTRY_PUT = 4
-    """Entry of a non-unique index: never checked, but seen by the range checks of SERIALIZABLE."""
+    """An entry of a non-unique index. Only the range checks of SERIALIZABLE consider it."""
     ENTRY_DELETE = 5
     UNIQUE_PUT = 6
     UNIQUE_DELETE = 7
     UNCHECKED = 8
     """Rows that need no check at all, such as sequence state or statistics."""
     MOVED = 12
-    """A row as it was, in a new storage of its table: nobody else knows that storage, and a change stream passes it over."""
+    """An unchanged row copied to new storage for its table. No other transaction can see that storage, and change
+    streams skip the write.
+    """
     PIECE = 13
-    """A part of the value, which goes on with the next write of the same key; in fragments only (`journal.value_chunks`)."""
+    """A chunk of a value that continues in the next write of the same key. Only in fragments (`journal.value_chunks`)."""
 
 
 class LockStrength(enum.IntEnum):
-    """Row locks. They share the number space of WriteKind (9 to 11 are theirs), so that one table holds the strength of both."""
+    """Row lock modes. They use the values 9 to 11, which WriteKind skips, so that one lookup table covers both."""
 
     KEY_SHARE = 9
     EXCLUSIVE = 10
@@ -82,23 +88,24 @@ class LockStrength(enum.IntEnum):
 
 
 class Proposal(msgspec.Struct, array_like=True, gc=False):
-    """What a gateway submits at COMMIT: post-images and checks, never statements.
+    """The post-images and conflict checks that a gateway submits at COMMIT. It never contains SQL statements.
 
     Attributes:
-        txid: the transaction's id, never used twice (`journal.clock.TransactionIds`), 63 bits.
-        snapshot: commit timestamp (µs) of the last event that the transaction saw.
-        writes: in the order in which they are to be applied; a transaction has one for each row.
-        locks: rows locked but not written.
-        reads: row keys and unique-index keys read; SERIALIZABLE only.
-        ranges: half-open key ranges [low, high) read; SERIALIZABLE only.
-        dependencies: (object id, version) of everything in the catalogue that the transaction relied on; the version is
-            the commit timestamp of the object's last change that the transaction knew of. A change later than both the
-            version and the snapshot is a schema conflict. Object 0 stands for the catalogue as a whole and is an object
-            like any other: who relies on all of it names 0, who changes what concerns everybody lists 0.
-        catalog_changes: object ids whose definition this proposal changes. The id of a transaction is one, too: from then on
-            that transaction cannot commit (`journal.proposals.transaction_status`).
-        provenance: who.
-        fragments: number of `Fragment`s that precede this proposal; they carry further writes and locks.
+        txid: The 63-bit transaction id, which is never reused (`journal.proposals.transaction_ids`).
+        snapshot: Commit timestamp (µs) of the last event visible to the transaction.
+        writes: The writes in the order in which they must be applied, one per row.
+        locks: Rows that were locked but not written.
+        reads: Row keys and unique-index keys that were read. SERIALIZABLE only.
+        ranges: Half-open key ranges [low, high) that were read. SERIALIZABLE only.
+        dependencies: (object id, version) of every catalog object that the transaction relied on. The version is the
+            commit timestamp of the object's last change known to the transaction. A change later than both the version
+            and the snapshot is a schema conflict. Object 0 represents the whole catalog and is checked like any other
+            object: a transaction that relies on the whole catalog lists 0 here, and one whose change affects all
+            transactions lists 0 in `catalog_changes`.
+        catalog_changes: Ids of the objects that this proposal's DDL changes. A transaction id may also be listed, which
+            prevents that transaction from committing (`journal.proposals.transaction_status`).
+        provenance: The gateway node, user and application that ran the transaction.
+        fragments: Number of `Fragment`s that precede this proposal and carry further writes and locks.
     """
 
     txid: int
@@ -114,21 +121,22 @@ class Proposal(msgspec.Struct, array_like=True, gc=False):
 
 
 class Fragment(msgspec.Struct, array_like=True, gc=False):
-    """A bounded piece of a large transaction, ordered by Raft before the proposal that it belongs to.
+    """A size-bounded part of a large transaction, ordered by Raft before the transaction's proposal.
 
     Attributes:
-        txid: the transaction.
-        snapshot: its snapshot.
-        sent_at: the gateway's clock, µs since the Unix epoch. When the last fragment of a transaction is older than the
-            window, in log time, all are dropped.
-        number: 0, 1, 2 … without gaps.
-        writes_count: writes in `packed`.
-        keys_count: those of them, and locks, that the adjudicator checks.
-        relations: what a bulk transaction is judged by: (relation prefix of 4 bytes, the strongest `LockStrength`
-            that the fragment's writes and locks ask of any key in it). Whole keys in place of prefixes are all that the
-            transaction touches of their relation.
-        packed: msgpack of list[Write], decoded with `decode_writes`; passed on unchanged to log and views.
-        locks: further locks.
+        txid: The transaction id.
+        snapshot: The transaction's snapshot.
+        sent_at: The gateway's clock in µs since the Unix epoch. When a transaction's last fragment is older than the
+            conflict window, in log time, all its fragments are dropped.
+        number: Sequence number 0, 1, 2 … without gaps.
+        writes_count: Number of writes in `packed`.
+        keys_count: Number of writes and locks that the adjudicator checks.
+        relations: The pairs that a bulk transaction is checked by: (4-byte relation prefix, strongest `LockStrength`
+            that this fragment's writes and locks request in that relation). If whole keys are listed instead of a
+            prefix, they are the only keys of that relation that the transaction accesses.
+        packed: A list[Write] as msgpack (see `decode_writes`). It is passed unchanged to the event log and storage
+            views.
+        locks: Additional row locks.
     """
 
     txid: int
@@ -143,13 +151,13 @@ class Fragment(msgspec.Struct, array_like=True, gc=False):
 
 
 class Block(msgspec.Struct, array_like=True, gc=False):
-    """The proposals that the leader grouped into one Raft entry.
+    """A batch of proposals that the leader grouped into one Raft entry (group commit).
 
     Attributes:
-        leader: node id of the proposer of the block.
-        timestamp: the leader's hybrid clock, µs since the Unix epoch. Commit timestamps of its events start here.
-        proposals: in judging order.
-        abandoned: transactions whose fragments are to be dropped: their gateway gave up.
+        leader: Node id of the leader that built the batch.
+        timestamp: The leader's hybrid clock in µs since the Unix epoch. The batch's commit timestamps start here.
+        proposals: The proposals in adjudication order.
+        abandoned: Ids of transactions that their gateway abandoned, whose fragments must be dropped.
     """
 
     leader: int
@@ -159,7 +167,7 @@ class Block(msgspec.Struct, array_like=True, gc=False):
 
 
 class _RawBlock(msgspec.Struct, array_like=True, gc=False):
-    """A Block whose proposals are already encoded; the same bytes."""
+    """A Block whose proposals are already encoded. It encodes to the same bytes as a Block."""
 
     leader: int
     timestamp: int
@@ -168,22 +176,23 @@ class _RawBlock(msgspec.Struct, array_like=True, gc=False):
 
 
 class Event(msgspec.Struct, array_like=True, gc=False):
-    """One committed transaction, or one part of it.
+    """One committed transaction, or one part of a large one.
 
     Attributes:
-        position: 1, 2, 3 … without gaps.
-        commit_ts: µs since the Unix epoch, strictly increasing with position; the version of every row written.
-        txid: the transaction.
-        provenance: who.
-        catalog_changes: object ids whose definition the event changes (on its first part).
-        locks: rows locked but not written; no consumer needs them except the adjudicator's state after a restart.
-        part: 0, 1, 2 … within a large transaction, else 0.
-        more: further parts of the same event follow; the event is complete, and may be shown, when this is False.
-        relations: (relation prefix, LockStrength) under which a bulk transaction was judged, on its first part; empty
-            for all others. Keys of an event that was judged by relations are not tracked one by one.
-        bulk: judged by relations, on every part.
-        writes: in the order in which they are to be applied; a transaction has one for each row.
-        previous_hash: the chain's value before this part.
+        position: Sequence number 1, 2, 3 … without gaps.
+        commit_ts: Commit timestamp in µs since the Unix epoch, strictly increasing with position. It is the MVCC
+            version of every row written.
+        txid: The transaction id.
+        provenance: The gateway node, user and application that ran the transaction.
+        catalog_changes: Ids of the objects that the event's DDL changes. Set on the first part.
+        locks: Rows that were locked but not written. Needed only to rebuild the adjudicator's state after a restart.
+        part: Part number 0, 1, 2 … within a large transaction, otherwise 0.
+        more: True if further parts follow. The event is complete, and may become visible, when this is False.
+        relations: The (relation prefix, LockStrength) pairs that a bulk transaction was checked by. Set on its first
+            part and empty otherwise. The keys of a bulk event are not tracked individually.
+        bulk: Whether the transaction was checked per relation. Set on every part.
+        writes: The writes in the order in which they must be applied, one per row.
+        previous_hash: The hash chain value before this part.
         hash: SHA-256 over previous_hash and the encoded body.
     """
 
@@ -203,49 +212,51 @@ class Event(msgspec.Struct, array_like=True, gc=False):
 
 
 _COPIED_BYTES_MAX = 16 << 10
-"""Up to here putting hash and body together costs less than hashing them one after the other."""
+"""Below this size, concatenating the hash and the body is faster than hashing them in two calls."""
 
 HASH_BYTES = 32
 GENESIS_HASH = bytes(HASH_BYTES)
-"""The chain's value before position 1."""
+"""The hash chain value before position 1."""
 
 
 class Outcome(enum.IntEnum):
-    """How a proposal ended."""
+    """The result of a proposal."""
 
     COMMITTED = 0
     CONFLICT = 1
     """A checked key was changed after the snapshot (OC000)."""
     SCHEMA_CONFLICT = 2
-    """Something in the catalogue that the transaction relied on has changed (OC001)."""
+    """A catalog object that the transaction relied on has changed (OC001)."""
     TOO_OLD = 3
     """The snapshot has left the conflict window."""
     TOO_LARGE = 4
-    """More post-images than one transaction may have."""
+    """The post-images exceed the size limit for one transaction."""
     OVERLOADED = 5
-    """Too many proposals are waiting; nothing was ordered, try again later."""
+    """Too many proposals are queued. Nothing was ordered, so the caller can retry later."""
     NOT_LEADER = 6
     """This node cannot order proposals now; nothing was ordered."""
     MALFORMED = 7
-    """The proposal contradicts itself (missing fragments, unknown kind, snapshot ahead of the log)."""
+    """The proposal is inconsistent (missing fragments, unknown kind, or a snapshot ahead of the log)."""
     DISK_FULL = 8
     """The leader has no space left for the journal; nothing was ordered."""
     UNKNOWN = 9
-    """Ordered, but this node stopped or lost its leader before it could tell; ask for the transaction's status."""
+    """The proposal was ordered, but this node stopped or lost its leader before it learned the result. The caller
+    should look up the transaction's status.
+    """
     GIVEN_UP = 10
-    """A client asked for the transaction's status before it was decided, and was told that it has aborted."""
+    """A client requested the transaction's status before it was decided, and the status was reported as aborted."""
 
 
 class Verdict(msgspec.Struct, array_like=True, gc=False, frozen=True):
-    """The answer to a proposal.
+    """The journal's response to a proposal.
 
     Attributes:
-        outcome: see Outcome.
-        position, commit_ts: of the event, when COMMITTED.
-        key: the key that met a conflict (CONFLICT); only its relation prefix where the winner was a bulk transaction.
-        winner: transaction id that won (CONFLICT, SCHEMA_CONFLICT).
-        relation: object id that changed (SCHEMA_CONFLICT).
-        reason: for people (TOO_LARGE, OVERLOADED, NOT_LEADER, MALFORMED, UNKNOWN).
+        outcome: See Outcome.
+        position, commit_ts: Position and commit timestamp of the event (COMMITTED).
+        key: The conflicting key (CONFLICT), or only its relation prefix if the winner was a bulk transaction.
+        winner: Id of the transaction that committed first (CONFLICT, SCHEMA_CONFLICT).
+        relation: Id of the catalog object that changed (SCHEMA_CONFLICT).
+        reason: Human-readable explanation (TOO_LARGE, OVERLOADED, NOT_LEADER, MALFORMED, UNKNOWN).
     """
 
     outcome: Outcome
@@ -258,12 +269,12 @@ class Verdict(msgspec.Struct, array_like=True, gc=False, frozen=True):
 
     @property
     def committed(self) -> bool:
-        """Whether the transaction is in the journal."""
+        """Check whether the transaction committed."""
         return self.outcome is Outcome.COMMITTED
 
 
 class UnknownFormat(NodeFatal):
-    """Bytes of a kind or version that this build does not know: written by a newer Boreal."""
+    """The data has a kind or format version that this build does not support, because a newer Boreal wrote it."""
 
 
 class EntryKind(enum.IntEnum):
@@ -273,9 +284,9 @@ class EntryKind(enum.IntEnum):
     BLOCK = 0x10
     FRAGMENT = 0x11
     CONCLUSION = 0x12
-    """A Block that concludes large transactions: exactly one proposal, with fragments; or abandoned ones only."""
+    """A Block that ends large transactions. It has either exactly one fragmented proposal or only abandoned ids."""
     MEMBERSHIP = 0x13
-    """Who belongs from here on (`journal.raft.membership`)."""
+    """The cluster membership from this entry on (`journal.raft.membership`)."""
 
 
 ENTRY_HEADER_BYTES = 2
@@ -283,13 +294,15 @@ _OUR_KINDS = frozenset({int(EntryKind.BLOCK), int(EntryKind.FRAGMENT), int(Entry
 _BLOCK_HEADER = bytes([EntryKind.BLOCK, FORMAT_VERSION])
 _CONCLUSION_HEADER = bytes([EntryKind.CONCLUSION, FORMAT_VERSION])
 _FRAGMENT_HEADER = bytes([EntryKind.FRAGMENT, FORMAT_VERSION])
-_PIECE_VERSION = 2
-"""Of a fragment that ends with a piece: a build that does not know pieces would judge its transaction otherwise than the others."""
-_PIECE_HEADER = bytes([EntryKind.FRAGMENT, _PIECE_VERSION])
+_CHUNK_VERSION = 2
+"""Format version of a fragment that ends with a value chunk. A build without chunk support must reject it, because it
+would reach a different verdict than the other replicas.
+"""
+_CHUNK_HEADER = bytes([EntryKind.FRAGMENT, _CHUNK_VERSION])
 _KEYS_VERSION = 3
-"""Of a fragment that has whole keys among its relations, for the same reason."""
+"""Format version of a fragment with whole keys in `relations`, which older builds must reject for the same reason."""
 _KEYS_HEADER = bytes([EntryKind.FRAGMENT, _KEYS_VERSION])
-_PIECE_END = bytes([WriteKind.PIECE])
+_CHUNK_END = bytes([WriteKind.PIECE])
 
 _encoder = msgspec.msgpack.Encoder()
 _encode = _encoder.encode
@@ -303,12 +316,12 @@ _sha256 = hashlib.sha256
 
 
 def encode_proposal(proposal: Proposal) -> bytes:
-    """The proposal as it is embedded in a block."""
+    """Encode a proposal for embedding in a `Block`."""
     return _encode(proposal)
 
 
 def decode_proposal(data: bytes) -> Proposal:
-    """The inverse of `encode_proposal`; raises CorruptData."""
+    """Decode the output of `encode_proposal`. Raises CorruptData."""
     try:
         return _proposal_decoder.decode(data)
     except msgspec.MsgspecError as error:
@@ -318,7 +331,7 @@ def decode_proposal(data: bytes) -> Proposal:
 def encode_block(
     leader: int, timestamp: int, proposals: Sequence[bytes], abandoned: list[int], *, conclusion: bool = False
 ) -> bytes:
-    """A Raft entry from proposals that `encode_proposal` encoded."""
+    """Build the Raft entry for a batch of proposals that were encoded by `encode_proposal`."""
     buffer = bytearray(_CONCLUSION_HEADER if conclusion else _BLOCK_HEADER)
     raw = [msgspec.Raw(data) for data in proposals]
     _encode_into(_RawBlock(leader, timestamp, raw, abandoned), buffer, ENTRY_HEADER_BYTES)
@@ -326,8 +339,8 @@ def encode_block(
 
 
 def encode_fragment(fragment: Fragment) -> bytes:
-    """A Raft entry that holds one fragment."""
-    buffer = bytearray(_PIECE_HEADER if ends_with_piece(fragment.packed) else _FRAGMENT_HEADER)
+    """Build the Raft entry for one fragment."""
+    buffer = bytearray(_CHUNK_HEADER if ends_with_chunk(fragment.packed) else _FRAGMENT_HEADER)
     if any(len(prefix) > RELATION_BYTES for prefix, _ in fragment.relations):
         buffer[:] = _KEYS_HEADER
     _encode_into(fragment, buffer, ENTRY_HEADER_BYTES)
@@ -335,18 +348,18 @@ def encode_fragment(fragment: Fragment) -> bytes:
 
 
 def decode_entry(entry: bytes) -> Block | Fragment | None:
-    """What a Raft entry says; None for entries that mean nothing to the state machine: no-op, membership.
+    """Decode a Raft entry. Return None for no-op and membership entries, which the state machine ignores.
 
     Raises:
-        UnknownFormat: written by a newer version.
-        CorruptData: a known kind that does not decode.
+        UnknownFormat: A newer version wrote the entry.
+        CorruptData: The entry has a known kind but cannot be decoded.
     """
     kind = entry[0]
     if kind == EntryKind.NO_OP or kind == EntryKind.MEMBERSHIP:
         return None
     if len(entry) < ENTRY_HEADER_BYTES or kind not in _OUR_KINDS:
         raise UnknownFormat(f"Raft entry of unknown kind {kind:#x}")
-    if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and entry[1] in (_PIECE_VERSION, _KEYS_VERSION)):
+    if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and entry[1] in (_CHUNK_VERSION, _KEYS_VERSION)):
         raise UnknownFormat(f"Raft entry of kind {kind:#x} has format version {entry[1]}, known is {FORMAT_VERSION}")
     try:
         body = memoryview(entry)[ENTRY_HEADER_BYTES:]
@@ -356,17 +369,17 @@ def decode_entry(entry: bytes) -> Block | Fragment | None:
 
 
 def encode_writes(writes: list[Write]) -> bytes:
-    """`Fragment.packed`."""
+    """Encode writes in the format of `Fragment.packed`."""
     return _encode(writes)
 
 
-def ends_with_piece(packed: bytes) -> bool:
-    """Whether the last of these writes is a piece: their last byte is its kind."""
-    return packed.endswith(_PIECE_END)
+def ends_with_chunk(packed: bytes) -> bool:
+    """Check whether the last packed write is a value chunk. The last byte is that write's kind."""
+    return packed.endswith(_CHUNK_END)
 
 
 def decode_writes(packed: bytes) -> list[Write]:
-    """The inverse of `encode_writes`; raises CorruptData."""
+    """Decode the output of `encode_writes`. Raises CorruptData."""
     try:
         return _writes_decoder.decode(packed)
     except msgspec.MsgspecError as error:
@@ -386,14 +399,17 @@ def encode_event_body(
     relations: list[Lock] | None = None,
     bulk: bool = False,
 ) -> bytes:
-    """The canonical bytes of an event, the ones that the hash chain covers. `writes` may be packed already."""
+    """Return the canonical encoding of an event, which the hash chain covers. `writes` may already be packed."""
     return _encode(
         (position, commit_ts, txid, provenance, catalog_changes, locks, part, more, relations or [], bulk, writes)
     )
 
 
 def chain_hash(previous_hash: bytes, body: bytes) -> bytes:
-    """The chain's next value: SHA-256, which costs 0.5 µs for a small event (BLAKE2b: 0.6) and 0.55 ms a MiB."""
+    """Return the next hash chain value, the SHA-256 of `previous_hash` and `body`.
+
+    It takes 0.5 µs for a small event (BLAKE2b: 0.6 µs) and 0.55 ms per MiB.
+    """
     if len(body) < _COPIED_BYTES_MAX:
         return _sha256(previous_hash + body).digest()
     digest = _sha256(previous_hash)
@@ -402,7 +418,7 @@ def chain_hash(previous_hash: bytes, body: bytes) -> bytes:
 
 
 class EventHead(msgspec.Struct, array_like=True, gc=False):
-    """What an event begins with; see Event. The rest is passed over."""
+    """The leading fields of an `Event`. Decoding skips the remaining fields."""
 
     position: int
     commit_ts: int
@@ -413,7 +429,7 @@ _decode_head = msgspec.msgpack.Decoder(EventHead).decode
 
 
 def decode_event_head(body: bytes | memoryview) -> EventHead:
-    """The beginning of an event from its canonical bytes; raises CorruptData."""
+    """Decode only the leading fields of an event from its canonical encoding. Raises CorruptData."""
     try:
         return _decode_head(body)
     except msgspec.MsgspecError as error:
@@ -421,7 +437,7 @@ def decode_event_head(body: bytes | memoryview) -> EventHead:
 
 
 def decode_event(body: bytes | memoryview, previous_hash: bytes, own_hash: bytes) -> Event:
-    """An event from its canonical bytes; raises CorruptData."""
+    """Decode an event from its canonical encoding and set its hashes. Raises CorruptData."""
     try:
         event = _event_decoder.decode(body)
     except msgspec.MsgspecError as error:

@@ -1,8 +1,8 @@
-"""Frames over a connection between peers: a length of four bytes, then the body.
+"""Message framing between peers: a four-byte length followed by the body.
 
-Where frames are many and each of them wakes a task (Raft's messages), they are handed over from within the connection's callback,
-as soon as their last byte is there (`PeerReader.frames`). A task that awaits each of them costs two more turns of the loop and
-25 µs, twice on the way of every commit.
+Frequent frames that would each wake a task (Raft messages) are delivered directly from the connection's data callback
+as soon as their last byte arrives (`PeerReader.frames`). Awaiting each frame in a task would add two event loop
+iterations and 25 µs, twice per commit.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ _EVERYTHING = 1 << 30
 
 
 def write_frame(writer: asyncio.StreamWriter, body: bytes) -> None:
-    """Queue one frame."""
+    """Queue one frame for sending."""
     writer.write(len(body).to_bytes(4, "big") + body)
 
 
 async def read_frame(reader: asyncio.StreamReader, bytes_max: int = FRAME_BYTES_MAX) -> bytes:
-    """The next frame.
+    """Read the next frame and return its body.
 
     Raises:
-        ValueError: it is larger than any frame may be.
-        asyncio.IncompleteReadError, OSError: the connection ended.
+        ValueError: The frame is larger than `bytes_max`.
+        asyncio.IncompleteReadError, OSError: The connection was closed or failed.
     """
     try:
         length = int.from_bytes(await reader.readexactly(4), "big")
@@ -33,15 +33,18 @@ async def read_frame(reader: asyncio.StreamReader, bytes_max: int = FRAME_BYTES_
             raise ValueError(f"frame of {length} bytes")
         return await reader.readexactly(length)
     except RuntimeError as error:
-        # What uvloop says when a reader that was full wants to go on, and its connection has been closed meanwhile.
+        # uvloop raises this when a reader whose buffer was full resumes reading on a connection that has since closed.
         raise ConnectionResetError(str(error)) from error
 
 
 class PeerReader(asyncio.StreamReader):
-    """A reader that can hand frames over as they come. A frame that is not complete yet is kept, up to `FRAME_BYTES_MAX`.
+    """A stream reader that can pass frames to a callback as they arrive.
+
+    An incomplete frame is buffered, up to `FRAME_BYTES_MAX`.
 
     Attributes:
-        introduced: to be called when the other end has said who it is; until then others may be given its place.
+        introduced: Callback to invoke once the peer has identified itself. Until then, the connection may be evicted to
+            make room for new ones.
     """
 
     introduced: Callable[[], None] = staticmethod(lambda: None)
@@ -53,13 +56,16 @@ class PeerReader(asyncio.StreamReader):
     _needed = 4
 
     async def frames(self, take: Callable[[bytes], None], taken: Callable[[], None] = lambda: None) -> None:
-        """Give `take` every frame from now on, until the connection ends; and call `taken` when it has all that have come together.
+        """Call `take` with every frame until the connection ends. This method exits only by raising.
+
+        `taken` is called after each group of frames that arrived together.
 
         Raises:
-            asyncio.IncompleteReadError, OSError: it has ended; there is no other way out.
-            ValueError: a frame is larger than any may be.
-            Exception: what `take` raises; it gets no more then."""
-        data = await self.read(_EVERYTHING)  # what has come by now, or comes next; without a pause after it
+            asyncio.IncompleteReadError, OSError: The connection was closed or failed.
+            ValueError: A frame is larger than `FRAME_BYTES_MAX`.
+            Exception: Any exception from `take`, which then receives no more frames.
+        """
+        data = await self.read(_EVERYTHING)  # buffered or next data; no await until the callback is set
         if not data:
             raise asyncio.IncompleteReadError(data, None)
         self._ended = asyncio.get_running_loop().create_future()
@@ -68,14 +74,14 @@ class PeerReader(asyncio.StreamReader):
         self._take = take
         self.feed_data(data)
         if self.at_eof():
-            self._end(asyncio.IncompleteReadError(b"", None))  # it came before this call, and will not come again
+            self._end(asyncio.IncompleteReadError(b"", None))  # EOF arrived earlier and is not signaled again
         try:
             await self._ended
         finally:
             self._take = _ignore
 
     def feed_data(self, data: Iterable[SupportsIndex]) -> None:
-        """Bytes from the connection."""
+        """Process bytes received from the connection."""
         take = self._take
         if take is None:
             super().feed_data(data)
@@ -112,12 +118,12 @@ class PeerReader(asyncio.StreamReader):
             self._taken()
 
     def feed_eof(self) -> None:
-        """The connection has ended."""
+        """Handle the end of the connection."""
         super().feed_eof()
         self._end(asyncio.IncompleteReadError(b"", None))
 
     def set_exception(self, exc: Exception) -> None:
-        """The connection has broken."""
+        """Handle a connection failure."""
         super().set_exception(exc)
         self._end(exc)
 
@@ -128,4 +134,4 @@ class PeerReader(asyncio.StreamReader):
 
 
 def _ignore(frame: bytes) -> None:
-    """After the end."""
+    """Discard a frame that arrives after delivery has ended."""

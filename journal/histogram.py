@@ -1,6 +1,7 @@
-"""How long something takes, counted in classes, for Prometheus.
+"""A lightweight latency histogram for Prometheus.
 
-HOT PATH: `observe` is on the way of every commit and of every synchronization. It takes 0.3 µs, where prometheus_client's takes 1.7 (tests/journal/test_histogram.py).
+Hot path: `observe` runs for every commit and every fsync. It takes 0.3 µs, compared with 1.7 µs in prometheus_client
+(tests/journal/test_histogram.py).
 """
 
 from __future__ import annotations
@@ -9,17 +10,17 @@ from bisect import bisect_left
 from itertools import accumulate
 
 SECONDS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-"""From a good disk's synchronization to what nobody waits for."""
+"""Default bucket bounds, from the fsync latency of a fast disk to longer than clients will wait."""
 
 
 class Histogram:
-    """Of durations in seconds.
+    """A histogram of durations in seconds.
 
     Args:
-        bounds: the largest value of each class, ascending; one more class has what is above.
+        bounds: Inclusive upper bound of each bucket, in ascending order. One more bucket holds larger values.
 
     Attributes:
-        total: of all values.
+        total: Sum of all observed values.
     """
 
     __slots__ = ("_bounds", "_counts", "total")
@@ -30,12 +31,12 @@ class Histogram:
         self.total = 0.0
 
     def observe(self, seconds: float) -> None:
-        """Count one. HOT."""
+        """Record one duration. Hot path."""
         self._counts[bisect_left(self._bounds, seconds)] += 1
         self.total += seconds
 
     @property
     def buckets(self) -> list[tuple[str, float]]:
-        """How many were no larger than each bound, as Prometheus wants them."""
+        """Return (upper bound, cumulative count) for each bucket, as Prometheus expects."""
         names = [*map(str, self._bounds), "+Inf"]
         return list(zip(names, accumulate(self._counts), strict=True))

@@ -1,8 +1,8 @@
-"""Work that nobody waits for, done between what others use the event loop for.
+"""Pacing of background work, so that it shares the event loop with client requests.
 
-Such work comes in steps of a millisecond or two. One step in every turn of the loop would be too many: a client that sends its next statement
-when it has the answer to the last one would have one answered between two steps, a hundred times fewer than alone. So a step is followed by a
-pause, as soon as others turn out to use the loop.
+Background work runs in steps of one or two milliseconds. One step per event loop iteration would be too much: a client
+that waits for each response before sending its next statement would complete only one statement per step, a hundredth
+of its normal throughput. So a step is followed by a pause whenever other work is using the loop.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ from collections import deque
 from collections.abc import Callable
 
 OTHERS_SHARE = 1
-"""How many times as long as a step the pause after it is. With a longer one others would wait less, and for longer."""
+"""Length of a pause relative to the preceding step. A larger value slows clients less, but for a longer time."""
 
 PAUSE_SECONDS_MAX = 0.03
 
 IDLE_SECONDS = 0.00005
-"""A turn of a loop that has nothing else to do takes less."""
+"""An iteration of an idle event loop takes less time than this."""
 
 
-class Leisure:
-    """What waits for leisure on one event loop, in the order in which it came.
+class BackgroundPacer:
+    """A FIFO queue of paced background steps for one event loop.
 
     Args:
-        monotonic: the clock, in seconds. One that stands still (a simulation's) means that there is never a pause.
+        monotonic: Clock in seconds. If it does not advance, as in a simulation, there are no pauses.
     """
 
     __slots__ = ("_has_paused", "_is_working", "_loop", "_monotonic", "_step_ended", "_step_seconds", "_waiting")
@@ -38,25 +38,27 @@ class Leisure:
         self._step_seconds = 0.0
 
     def soon(self, step: Callable[[], None], *, is_first: bool = False) -> None:
-        """Call `step` when there is time: in the loop's next turn if nobody else uses the loop, after some ten milliseconds at the latest if
-        nothing else waits here.
+        """Schedule `step` as background work.
+
+        If no other steps are queued, it runs in the next iteration of an idle event loop, or within a few tens of
+        milliseconds on a busy one.
 
         Args:
-            is_first: before all that waits already.
+            is_first: Put the step at the front of the queue.
         """
         if not self._waiting and not self._is_working:
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._run_next)
         (self._waiting.appendleft if is_first else self._waiting.append)(step)
 
-    def _turn(self) -> None:
+    def _run_next(self) -> None:
         began = self._monotonic()
         if not self._has_paused and began - self._step_ended > IDLE_SECONDS:
             self._has_paused = True
-            self._loop.call_later(min(OTHERS_SHARE * self._step_seconds, PAUSE_SECONDS_MAX), self._turn)
+            self._loop.call_later(min(OTHERS_SHARE * self._step_seconds, PAUSE_SECONDS_MAX), self._run_next)
             return
         self._has_paused = False
         step = self._waiting.popleft()
-        self._is_working = True  # what the step adds does not begin a second chain of turns
+        self._is_working = True  # keeps steps queued by this step from starting a second callback chain
         try:
             step()
         finally:
@@ -64,4 +66,4 @@ class Leisure:
             self._step_ended = self._monotonic()
             self._step_seconds = self._step_ended - began
             if self._waiting:
-                self._loop.call_soon(self._turn)
+                self._loop.call_soon(self._run_next)

@@ -1,13 +1,13 @@
-"""Connections whose other end has not said yet who it is: they must not keep others out.
+"""Limits on unauthenticated connections, so that they cannot lock out legitimate clients.
 
-Every port has a bounded number of places for them. A new connection always gets one; if there is none, the address that has the most
-strangers loses the one that has been silent for the longest time. So thousands of silent connections displace each other, and an
-administrator, who says at once who he is, gets in beside them, also from the same address.
+Each port has a bounded number of slots for such connections. A new connection always gets a slot. If none is free, the
+address with the most pending connections loses the one that has been idle the longest. Thousands of idle connections
+therefore evict each other, while an administrator who authenticates promptly still gets in, even from the same address.
 
-An address may fill the places for a moment, as an application does that opens all its connections at once; after
-`PATIENCE_SECONDS` of silence it keeps a few. After `seconds_max` none is left.
+One address may briefly fill all slots, as an application does when it opens its whole connection pool. After
+`GRACE_SECONDS` of inactivity, the address keeps only a few connections. After `seconds_max`, it keeps none.
 
-IPv6 clients choose the last 64 bits of their address themselves, so those count for nothing.
+IPv6 clients choose the last 64 bits of their address themselves, so those bits are ignored.
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ import asyncio
 import ipaddress
 from typing import Protocol
 
-PATIENCE_SECONDS = 5.0
-_LOOK_SECONDS = 1.0
+GRACE_SECONDS = 5.0
+_CHECK_INTERVAL_SECONDS = 1.0
 
 
-class Stranger(Protocol):
-    """One such connection; a transport is one."""
+class PendingConnection(Protocol):
+    """An unauthenticated connection. An asyncio transport satisfies this protocol."""
 
     def abort(self) -> None:
-        """End it at once: others need its place, or its time is over."""
+        """Close the connection immediately, because it was evicted or timed out."""
 
 
-class Strangers:
-    """The strangers at one port.
+class PendingConnections:
+    """The unauthenticated connections on one port.
 
     Args:
-        count_max: places for all addresses together.
-        address_count_max: how many of one address may be silent for longer than `PATIENCE_SECONDS`.
-        seconds_max: how long a connection may be silent.
+        count_max: Number of slots for all addresses together.
+        address_count_max: Number of connections per address that may be idle for longer than `GRACE_SECONDS`.
+        seconds_max: Maximum idle time of a connection.
     """
 
     def __init__(self, count_max: int, address_count_max: int, seconds_max: float) -> None:
@@ -42,74 +42,77 @@ class Strangers:
         self.seconds_max = seconds_max
         self.entered_count = 0
         self._loop = asyncio.get_running_loop()
-        self._network_of: dict[Stranger, str] = {}
-        # By network; within one, the longest silent first: when each was last heard of.
-        self._heard: dict[str, dict[Stranger, float]] = {}
+        self._network_of: dict[PendingConnection, str] = {}
+        # Time of each connection's last message, grouped by network. Within a network, the longest idle comes first.
+        self._last_active: dict[str, dict[PendingConnection, float]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return len(self._network_of)
 
-    def enter(self, stranger: Stranger, address: str | None) -> None:
-        """A connection was accepted. `address`: numeric; None for a Unix socket."""
+    def enter(self, connection: PendingConnection, address: str | None) -> None:
+        """Register a newly accepted connection, evicting another one if all slots are taken.
+
+        `address` is the client's numeric IP address, or None for a Unix socket.
+        """
         self.entered_count += 1
         if len(self._network_of) >= self.count_max:
             self.displace()
         network = network_of(address)
-        self._network_of[stranger] = network
-        self._heard.setdefault(network, {})[stranger] = self._loop.time()
+        self._network_of[connection] = network
+        self._last_active.setdefault(network, {})[connection] = self._loop.time()
         if self._timer is None:
-            self._timer = self._loop.call_later(_LOOK_SECONDS, self._look)
+            self._timer = self._loop.call_later(_CHECK_INTERVAL_SECONDS, self._expire_idle)
 
-    def advance(self, stranger: Stranger) -> None:
-        """It has sent a whole message. Ignored for who has left."""
-        network = self._network_of.get(stranger)
+    def advance(self, connection: PendingConnection) -> None:
+        """Reset a connection's idle time after it has sent a complete message. Ignored if it is not registered."""
+        network = self._network_of.get(connection)
         if network is not None:
-            heard = self._heard[network]
-            del heard[stranger]
-            heard[stranger] = self._loop.time()
+            last_active = self._last_active[network]
+            del last_active[connection]
+            last_active[connection] = self._loop.time()
 
-    def leave(self, stranger: Stranger) -> None:
-        """It is a stranger no more, or gone. May be called again."""
-        network = self._network_of.pop(stranger, None)
+    def leave(self, connection: PendingConnection) -> None:
+        """Unregister a connection that has authenticated or closed. This method is idempotent."""
+        network = self._network_of.pop(connection, None)
         if network is not None:
-            heard = self._heard[network]
-            del heard[stranger]
-            if not heard:
-                del self._heard[network]
+            last_active = self._last_active[network]
+            del last_active[connection]
+            if not last_active:
+                del self._last_active[network]
 
     def displace(self) -> None:
-        """Make room: the address with the most strangers loses the one that has been silent for the longest time."""
-        if self._heard:
-            fullest = max(self._heard, key=lambda network: len(self._heard[network]))
-            self._end(next(iter(self._heard[fullest])))
+        """Evict the longest-idle connection of the address that has the most pending connections."""
+        if self._last_active:
+            fullest = max(self._last_active, key=lambda network: len(self._last_active[network]))
+            self._end(next(iter(self._last_active[fullest])))
 
     def close(self) -> None:
-        """End them all: the port is closed."""
+        """Abort all pending connections when the port is closed."""
         while self._network_of:
             self.displace()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _end(self, stranger: Stranger) -> None:
-        self.leave(stranger)
-        stranger.abort()
+    def _end(self, connection: PendingConnection) -> None:
+        self.leave(connection)
+        connection.abort()
 
-    def _look(self) -> None:
-        """End those whose time is over."""
+    def _expire_idle(self) -> None:
+        """Abort the connections that have been idle for too long."""
         now = self._loop.time()
-        for heard in list(self._heard.values()):
-            surplus = len(heard) - self.address_count_max
-            for place, (stranger, since) in enumerate(list(heard.items())):
-                if now - since < (PATIENCE_SECONDS if place < surplus else self.seconds_max):
+        for last_active in list(self._last_active.values()):
+            surplus = len(last_active) - self.address_count_max
+            for place, (connection, since) in enumerate(list(last_active.items())):
+                if now - since < (GRACE_SECONDS if place < surplus else self.seconds_max):
                     break
-                self._end(stranger)
-        self._timer = self._loop.call_later(_LOOK_SECONDS, self._look) if self._network_of else None
+                self._end(connection)
+        self._timer = self._loop.call_later(_CHECK_INTERVAL_SECONDS, self._expire_idle) if self._network_of else None
 
 
 def network_of(address: str | None) -> str:
-    """What counts as one address; "" for a Unix socket."""
+    """Return the key by which connections are grouped: the IPv4 address, IPv6 /64, or "" for a Unix socket."""
     if address is None or ":" not in address:
         return address or ""
     numeric = ipaddress.IPv6Address(address.partition("%")[0])

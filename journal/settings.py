@@ -1,4 +1,4 @@
-"""Bounds and timing of a replica, in one place."""
+"""Limits and timing settings of a journal replica."""
 
 from __future__ import annotations
 
@@ -10,57 +10,67 @@ BULK_KEYS_MAX_DEFAULT = 100_000
 
 @dataclass(frozen=True)
 class ReplicaSettings:
-    """Bounds and timing. Bytes are of encoded form."""
+    """Limits and timing settings of a replica. Sizes in bytes refer to encoded data."""
 
     node: int = 0
     name: str = "node-0"
     cluster: str = "boreal"
     directory: str = "journal"
     base_directory: str = ""
-    """Where a base goes that is received from another member (`journal.feeds.base_transfer`); empty: this member can do without, or stops."""
+    """Directory for a base snapshot received from another member (`journal.feeds.base_transfer`). If empty, this member either
+    needs no base snapshot or stops when it does.
+    """
     joining: bool = False
-    """An empty directory is to be filled from the others, and the node waits to be added; otherwise it is a founder's."""
+    """If True, a node with an empty directory copies the journal from its peers and waits to be added to the cluster.
+    If False, it starts as a founding member.
+    """
     witness: bool = False
-    """Whether this node has no role but the journal's: it votes, and leads only if no other member can."""
+    """Whether this node has only the journal role. A witness votes, but leads only if no other member can."""
     window_us: int = WINDOW_US_DEFAULT
     bulk_keys_max: int = BULK_KEYS_MAX_DEFAULT
     entry_bytes_max: int = 1 << 20
-    """A block's and a fragment's size; larger proposals go in fragments."""
+    """Maximum size of a batch or fragment. Larger proposals are split into fragments."""
     block_proposals_max: int = 1024
     turn_bytes_max: int = 4 << 20
-    """Entries ordered between two synchronizations."""
+    """Maximum size of the entries ordered between two fsyncs."""
     waiting_proposals_max: int = 20_000
-    """Proposals that wait to be ordered; at a follower, those on their way and not decided."""
+    """Maximum number of proposals waiting to be ordered or, on a follower, forwarded and not yet decided."""
     waiting_bytes_max: int = 32 << 20
     transaction_bytes_max: int = 16 << 30
     staged_bytes_max: int = 32 << 30
-    """Of all large transactions that are on their way. They are in the Raft log, which is not compacted meanwhile."""
+    """Maximum total size of large transactions in progress. Their fragments prevent compaction of the Raft log."""
     raft_segment_bytes: int = 32 << 20
     event_segment_bytes: int = 64 << 20
     events_compressed: bool = False
     """Whether large records of the event log are written compressed."""
     compact_bytes: int = 64 << 20
-    """The Raft log is compacted when it is larger."""
+    """The Raft log is compacted when it exceeds this size."""
     lagging_bytes_max: int = 1 << 30
-    """Beyond this a peer that lags no longer holds compaction back."""
+    """Above this size, a lagging peer no longer delays compaction."""
     peer_bytes_in_flight_max: int = 8 << 20
-    """Entries sent to one peer and not acknowledged; at the bound it gets heartbeats only."""
+    """Maximum size of the unacknowledged entries sent to one peer. At the limit, the peer receives only heartbeats."""
     event_log_sync_seconds: float = 2.0
     heartbeat_seconds: float = 0.1
     election_seconds_min: float = 0.6
     election_seconds_max: float = 1.2
     unknown_after_seconds: float = 10.0
-    """A proposal whose leader lost its office or its connection is answered UNKNOWN after this; sooner where no leader is heard."""
+    """A proposal whose leader was deposed or disconnected gets the verdict UNKNOWN after this time, or sooner if no
+    leader is reachable.
+    """
     read_timeout_seconds: float = 1.0
-    """A strong read that could not be confirmed by then is refused."""
+    """A strong read that cannot be confirmed within this time is rejected."""
     closed_seconds: float = 0.0
-    """How often the leader promises a closed timestamp beside its heartbeats; 0: with heartbeats only."""
+    """Interval at which the leader announces a closed timestamp in addition to heartbeats. 0 means with heartbeats
+    only.
+    """
     drain_seconds: float = 5.0
     transfer_seconds: float = 2.0
-    """A leadership transfer that has not succeeded by then is given up."""
+    """A leadership transfer that has not succeeded within this time is canceled."""
     leader_preferred: str = ""
-    """The member that should lead when it can."""
+    """Name of the member that should be the leader whenever possible."""
     fast_commit: bool = False
-    """Of three voters a follower takes an entry for committed when it has it durably (journal/PROOFS.md)."""
+    """With three voters, a follower treats an entry as committed once it is durable on that follower
+    (journal/PROOFS.md).
+    """
     commit_lead_ms: float = 0.0
-    """How far commit timestamps lead the clock; a COMMIT is acknowledged when its timestamp has passed."""
+    """How far commit timestamps run ahead of the clock. A COMMIT is acknowledged once its timestamp has passed."""

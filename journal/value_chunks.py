@@ -1,17 +1,18 @@
-"""Values that are larger than a fragment: they travel in pieces, and are whole again before anybody reads them.
+"""Splits values larger than a fragment into chunks, and reassembles them before they are read.
 
-    (key, 10 MB, INSERT) ──cut──▶ (key, 512 kB, PIECE), (key, 512 kB, PIECE) … (key, the rest, INSERT)      a fragment each
+    (key, 10 MB, INSERT) ──cut──▶ (key, 512 kB, PIECE), (key, 512 kB, PIECE) … (key, rest, INSERT)   one per fragment
                                                      │ Raft log, event log
     (key, 10 MB, INSERT) ◀──Joiner── parts of the event, or staged fragments
 
-A fragment is encoded, sent, written, decoded, applied and written again, each in one step of the loop, which takes some milliseconds. A
-value of 10 MB in one fragment made others wait for 100 ms and more, several times.
+A fragment is encoded, sent, written, decoded, applied and written again, and each stage blocks the event loop for a few
+milliseconds. A 10 MB value in a single fragment would block other sessions for 100 ms or more, several times.
 
-The pieces of a value are consecutive writes of the same key. All but the last have `WriteKind.PIECE`, which the adjudicator never checks;
-the last one has the write's own kind. A piece is always the last write of its part, and the next part begins with what follows it.
+The chunks of a value are consecutive writes of the same key. All but the last have `WriteKind.PIECE`, which the
+adjudicator never checks. The last chunk has the kind of the original write. A PIECE write is always the last write of
+its part, and the next part starts with the next chunk.
 
-So whoever reads the events of the event log, or of a subscription, gives them to a `Joiner` first if it looks at values. Whoever looks
-at keys only has to pass over the writes of this kind. Small events, which have no parts, have no pieces either.
+A consumer of the event log or of a subscription that reads values must therefore pass the events through a `Joiner`
+first. A consumer that reads only keys must skip PIECE writes. Small events have no parts and therefore no chunks.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ from journal.event import Event, Write, WriteKind
 PIECE = int(WriteKind.PIECE)
 
 
-def cut(write: Write, piece_bytes: int) -> Iterator[Write]:
-    """The write in pieces of about the same size, none larger than `piece_bytes`."""
+def cut(write: Write, chunk_bytes: int) -> Iterator[Write]:
+    """Split a write into chunks of about equal size, none larger than `chunk_bytes`."""
     key, value, kind = write
-    count = -(-len(value) // piece_bytes)
+    count = -(-len(value) // chunk_bytes)
     size = -(-len(value) // count)
     last = (count - 1) * size
     for start in range(0, last, size):
@@ -38,7 +39,7 @@ def cut(write: Write, piece_bytes: int) -> Iterator[Write]:
 
 
 class Joiner:
-    """Puts the values of one reader's events together again. Between two parts it holds the pieces of one value at most."""
+    """Reassembles chunked values for one reader. Between two parts, it buffers the chunks of at most one value."""
 
     __slots__ = ("_key", "_pieces")
 
@@ -47,21 +48,23 @@ class Joiner:
         self._pieces: list[bytes] = []
 
     def whole(self, event: Event) -> Event:
-        """The next event, or part of one, with whole values only: a value is in the part that has its last piece.
+        """Return the next event or event part with only complete values.
+
+        A reassembled value appears in the part that contains its last chunk.
 
         Raises:
-            CorruptData: as `join`.
+            CorruptData: See `join`.
         """
         if not event.part:
-            self._pieces = []  # of an event whose end this reader has not seen
+            self._pieces = []  # discard chunks of an event whose end this reader never saw
         writes = self.join(event.writes)
         return event if writes is event.writes else msgspec.structs.replace(event, writes=writes)
 
     def join(self, writes: list[Write]) -> list[Write]:
-        """The writes of the next part of one transaction, with whole values only. `writes` itself stays as it is.
+        """Return the writes of a transaction's next part with only complete values. `writes` is not modified.
 
         Raises:
-            CorruptData: a value does not go on where it must.
+            CorruptData: The part does not start with the next chunk of an incomplete value.
         """
         if self._pieces:
             key, value, kind = writes[0] if writes else (b"", b"", PIECE)

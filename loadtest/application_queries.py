@@ -1,7 +1,8 @@
-"""What applications ask a shop (`loadtest.shop`): fifty queries as Django, SQLAlchemy, Prisma and Rails write them.
+"""Fifty typical application queries on the `loadtest.shop` schema, as Django, SQLAlchemy, Prisma and Rails emit them.
 
-Each is the text that the mapper sends, on this schema. Django puts values into the text, the others send them apart, with a prepared
-statement; `%s` stands for a value in both. Names say what an application shows with it.
+Each query is the SQL text that the ORM sends for this schema. Django interpolates values into the text, while the
+others bind them to a prepared statement. `%s` is the placeholder in both cases. A query's name describes what an
+application uses it for.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ Value = int | float | str | bool | list[int] | list[str]
 
 
 class Query(NamedTuple):
-    """One query and its values. `mapper` is also a prefix of the name under which it is reported."""
+    """A query and its parameter values. `mapper` is the ORM, and prefixes the query's name in reports."""
 
     mapper: str
     name: str
@@ -86,8 +87,8 @@ _PRISMA = (
     Query(_P, "include, one statement for each table", 'SELECT "public"."customer"."id", "public"."customer"."email" FROM "public"."customer" WHERE "public"."customer"."id" IN (%s,%s,%s,%s,%s,%s,%s,%s) OFFSET %s', (17, 4711, 815, 12_345, 999, 2, 14_000, 7777, 0)),
     Query(_P, "include, LATERAL joins", 'SELECT "t0"."id", "t0"."total", "customer_order_items"."__prisma_data__" AS "items" FROM "public"."customer_order" AS "t0" LEFT JOIN LATERAL (SELECT COALESCE(JSONB_AGG("__prisma_data__"), \'[]\') AS "__prisma_data__" FROM (SELECT "t3"."__prisma_data__" FROM (SELECT JSONB_BUILD_OBJECT(\'id\', "t2"."id", \'quantity\', "t2"."quantity") AS "__prisma_data__" FROM (SELECT "t1".* FROM "public"."order_item" AS "t1" WHERE "t0"."id" = "t1"."order_id") AS "t2") AS "t3") AS "t4") AS "customer_order_items" ON TRUE ORDER BY "t0"."id" DESC LIMIT %s', (20,)),
     Query(_P, "orderBy a relation's count", 'SELECT "public"."product"."id", "public"."product"."name" FROM "public"."product" LEFT JOIN (SELECT "public"."review"."product_id", COUNT(*) AS "orderby_aggregator" FROM "public"."review" WHERE 1=1 GROUP BY "public"."review"."product_id") AS "orderby_0" ON ("public"."product"."id" = "orderby_0"."product_id") WHERE "public"."product"."category_id" = %s ORDER BY COALESCE("orderby_0"."orderby_aggregator", 0) DESC LIMIT %s', (42, 200)),
-    Query(_P, "some: orders with a dear item", f'SELECT {_PRISMA_ORDER} FROM "public"."customer_order" WHERE ("public"."customer_order"."id") IN (SELECT "t1"."order_id" FROM "public"."order_item" AS "t1" WHERE ("t1"."price" > %s AND "t1"."order_id" IS NOT NULL)) ORDER BY "public"."customer_order"."id" DESC LIMIT %s', (450, 20)),
-    Query(_P, "none: products that nobody reviewed", 'SELECT "public"."product"."id" FROM "public"."product" WHERE ("public"."product"."id") NOT IN (SELECT "t1"."product_id" FROM "public"."review" AS "t1" WHERE ("t1"."rating" = %s AND "t1"."product_id" IS NOT NULL)) ORDER BY "public"."product"."id" ASC LIMIT %s', (1, 20)),
+    Query(_P, "some: orders with an expensive item", f'SELECT {_PRISMA_ORDER} FROM "public"."customer_order" WHERE ("public"."customer_order"."id") IN (SELECT "t1"."order_id" FROM "public"."order_item" AS "t1" WHERE ("t1"."price" > %s AND "t1"."order_id" IS NOT NULL)) ORDER BY "public"."customer_order"."id" DESC LIMIT %s', (450, 20)),
+    Query(_P, "none: products without a bad review", 'SELECT "public"."product"."id" FROM "public"."product" WHERE ("public"."product"."id") NOT IN (SELECT "t1"."product_id" FROM "public"."review" AS "t1" WHERE ("t1"."rating" = %s AND "t1"."product_id" IS NOT NULL)) ORDER BY "public"."product"."id" ASC LIMIT %s', (1, 20)),
     Query(_P, "_count of a relation", 'SELECT "public"."customer"."id", COALESCE("aggr_selection_0"."_aggr_count_orders", 0) AS "_aggr_count_orders" FROM "public"."customer" LEFT JOIN (SELECT "public"."customer_order"."customer_id", COUNT(*) AS "_aggr_count_orders" FROM "public"."customer_order" WHERE 1=1 GROUP BY "public"."customer_order"."customer_id") AS "aggr_selection_0" ON ("public"."customer"."id" = "aggr_selection_0"."customer_id") WHERE "public"."customer"."id" = %s LIMIT %s', (4711, 1)),
     Query(_P, "groupBy status", 'SELECT COUNT(*), "public"."customer_order"."status" FROM "public"."customer_order" WHERE "public"."customer_order"."customer_id" = %s GROUP BY "public"."customer_order"."status" OFFSET %s', (4711, 0)),
     Query(_P, "cursor page", f'SELECT {_PRISMA_ORDER} FROM "public"."customer_order", (SELECT "public"."customer_order"."placed_at" AS "customer_order_placed_at_0" FROM "public"."customer_order" WHERE ("public"."customer_order"."id") = (%s)) AS "order_cmp" WHERE "public"."customer_order"."placed_at" <= "order_cmp"."customer_order_placed_at_0" ORDER BY "public"."customer_order"."placed_at" DESC LIMIT %s', (100_000, 20)),

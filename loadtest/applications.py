@@ -1,12 +1,13 @@
-"""Fifty queries of applications on PostgreSQL and Boreal side by side: a shop with 150,000 orders.
+"""Benchmarks fifty application queries on PostgreSQL and Boreal, using a shop database with 150,000 orders.
 
-    python -m loadtest.applications                       all of them, as a table
-    python -m loadtest.applications --only "order list"   those whose names have this in them
-    python -m loadtest.applications --directory DIR       the shop stays there, and the next run finds it
-    python -m loadtest.applications --boreal-alone        without PostgreSQL and without a comparison
+    python -m loadtest.applications                       run all queries and print a table
+    python -m loadtest.applications --only "order list"   run the queries whose names contain this text
+    python -m loadtest.applications --directory DIR       keep the data in DIR and reuse it in the next run
+    python -m loadtest.applications --boreal-alone        run without PostgreSQL and without a comparison
 
-Both servers have the same rows and answer each query in turn, some rounds; answers have to be the same. For each query the table has the processor
-time of the server's processes and the time that the client waited, both in ms (the lowest of the rounds), and their ratios.
+Both servers have the same rows and must return the same results. Each query runs on them alternately for several
+rounds. The table shows the CPU time of the server's processes and the client's latency, both in ms and the lowest of
+all rounds, and the ratios between the servers.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from pathlib import Path
 import psycopg
 
 from loadtest.application_queries import QUERIES, Query
-from loadtest.cpu_time import Times, processor_seconds
+from loadtest.cpu_time import Times, cpu_time_seconds
 from loadtest.datasets import loaded_servers
 from loadtest.shop import ORDERS, Shop, load
 from loadtest.target import Target
@@ -33,7 +34,10 @@ REPEATED_MAX = 50
 
 
 def connect(target: Target, *, values_in_text: bool) -> Connection:
-    """An autocommit session; values go into the text as Django has it, or apart from a statement that is prepared."""
+    """Open an autocommit connection.
+
+    With `values_in_text`, values are interpolated on the client, as in Django. Otherwise statements are prepared.
+    """
     return psycopg.connect(
         host=target.host, port=target.port, user="postgres", dbname="postgres", autocommit=True, prepare_threshold=0,
         cursor_factory=psycopg.ClientCursor if values_in_text else psycopg.Cursor,
@@ -41,38 +45,38 @@ def connect(target: Target, *, values_in_text: bool) -> Connection:
 
 
 class Side:
-    """One server with its two sessions."""
+    """One server, with one connection for client-side and one for server-side parameter binding."""
 
     def __init__(self, target: Target) -> None:
         self.target = target
         self._sessions = {True: connect(target, values_in_text=True), False: connect(target, values_in_text=False)}
 
     def session(self, query: Query) -> Connection:
-        """The session that sends as the query's mapper does."""
+        """Return the connection that sends parameters the way the query's ORM does."""
         return self._sessions[query.mapper == "django"]
 
     def answer(self, query: Query) -> list[str]:
-        """All rows, in an order that both servers agree on."""
+        """Run the query and return its rows as sorted strings, so that both servers' results can be compared."""
         rows = self.session(query).execute(query.text.encode(), query.values).fetchall()
         return sorted(map(repr, rows))
 
     def measure(self, query: Query) -> Times:
-        """The query again and again for a moment."""
+        """Repeat the query for about `SLICE_SECONDS`. Return its mean CPU time and median latency in ms."""
         session = self.session(query)
         process = self.target.process
         text = query.text.encode()
         walls: list[float] = []
-        before, began = processor_seconds(process), time.perf_counter()
+        before, began = cpu_time_seconds(process), time.perf_counter()
         while len(walls) < REPEATED_MAX and (not walls or time.perf_counter() - began < SLICE_SECONDS):
             asked = time.perf_counter()
             session.execute(text, query.values).fetchall()
             walls.append(time.perf_counter() - asked)
-        return Times((processor_seconds(process) - before) * 1000 / len(walls), statistics.median(walls) * 1000)
+        return Times((cpu_time_seconds(process) - before) * 1000 / len(walls), statistics.median(walls) * 1000)
 
 
 @dataclass
 class Line:
-    """A line of the table."""
+    """The results of one query: a row of the output table."""
 
     mapper: str
     name: str
@@ -88,12 +92,12 @@ class Line:
 
     @property
     def ratio(self) -> float:
-        """Boreal's processor time / PostgreSQL's."""
+        """Return Boreal's CPU time divided by PostgreSQL's, or 0 if PostgreSQL was not measured."""
         return self.boreal.processor / self.postgresql.processor if self.postgresql else 0.0
 
 
 def compared(queries: list[Query], boreal: Side, postgresql: Side | None, rounds: int) -> Iterator[Line]:
-    """Each query on both sides in turn. Raises where the answers differ."""
+    """Measure each query on both servers alternately. Raise RuntimeError if their results differ."""
     for query in queries:
         ours = boreal.answer(query)
         if postgresql is not None and ours != (theirs := postgresql.answer(query)):
@@ -112,12 +116,12 @@ def compared(queries: list[Query], boreal: Side, postgresql: Side | None, rounds
 
 
 def main() -> None:
-    """Command line."""
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description="queries of applications on PostgreSQL and Boreal side by side")
     parser.add_argument("--orders", type=int, default=ORDERS)
-    parser.add_argument("--rounds", type=int, default=3, help="of each query; the lowest time counts")
-    parser.add_argument("--only", default="", help="a part of the queries' names")
-    parser.add_argument("--directory", type=Path, help="where the shop stays for the next run")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds per query; the lowest time is reported")
+    parser.add_argument("--only", default="", help="run only queries whose names contain this text")
+    parser.add_argument("--directory", type=Path, help="keep the data here and reuse it in the next run")
     parser.add_argument("--boreal-alone", action="store_true")
     parser.add_argument("--json", type=Path, help="also write the times to this file")
     arguments = parser.parse_args()
@@ -128,7 +132,7 @@ def main() -> None:
         boreal_alone=arguments.boreal_alone,
     ) as sides:  # fmt: skip
         print(f"{'':53} {'Boreal':>9} {'':9} {'PostgreSQL':>10} {'':8} {'ratio':>7}")
-        print(f"{'':53} {'processor':>9} {'wall':>9} {'processor':>9} {'wall':>9} {'proc.':>7} {'wall':>7}")
+        print(f"{'':53} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
         boreal, postgresql = Side(sides[0]), Side(sides[1]) if len(sides) > 1 else None
         lines = []
         for line in compared(queries, boreal, postgresql, arguments.rounds):
@@ -138,7 +142,7 @@ def main() -> None:
         ratios = sorted(line.ratio for line in lines)
         below = sum(ratio <= 3 for ratio in ratios)
         print(
-            f"processor time: median {statistics.median(ratios):.1f} times PostgreSQL's, {below} of {len(ratios)} queries within 3"
+            f"CPU time: median {statistics.median(ratios):.1f} times PostgreSQL's, {below} of {len(ratios)} queries within 3"
         )
     if arguments.json:
         arguments.json.write_text(json.dumps([{**asdict(line), "ratio": line.ratio} for line in lines], indent=1))

@@ -1,7 +1,7 @@
-"""Builds of Boreal to be compared with each other (`python -m loadtest.compare --against COMMIT`).
+"""Prepares builds of Boreal for comparison with each other (`python -m loadtest.compare --against COMMIT`).
 
-A commit is exported to a temporary directory and compiled. It runs with this interpreter and its libraries, so only
-Boreal's own code differs.
+A commit is exported to a temporary directory and byte-compiled. It runs with the current interpreter and libraries, so
+only Boreal's own code differs.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from loadtest.cpu_time import processor_seconds
+from loadtest.cpu_time import cpu_time_seconds
 from loadtest.target import Target
 
 ROOT = Path(__file__).parent.parent
 IDLE_LOOK_SECONDS = 0.6
-"""Longer than the pause between two steps of a node's background work."""
+"""Sampling interval for idle detection. It exceeds the pause between two steps of a node's background work."""
 IDLE_CPU_SHARE = 0.05
 IDLE_WAIT_SECONDS_MAX = 60.0
 
 
 @contextmanager
 def checkout(commit: str) -> Iterator[Path]:
-    """Export and compile a commit; its source tree. Exits with git's message if there is no such commit."""
+    """Export and byte-compile a commit, and yield its source tree. Exit with git's message if that fails."""
     archive = subprocess.run(
         ["git", "-C", ROOT, "archive", "--end-of-options", commit], capture_output=True, check=False
     )
@@ -40,7 +40,7 @@ def checkout(commit: str) -> Iterator[Path]:
 
 
 def start_command(tree: Path) -> list[str]:
-    """Build the command `boreal start` of a source tree, from the entry point that the tree itself names."""
+    """Build the `boreal start` command for a source tree, using the entry point in its pyproject.toml."""
     entry_point = tomllib.loads((tree / "pyproject.toml").read_text("utf-8"))["project"]["scripts"]["boreal"]
     module, _, function = entry_point.partition(":")
     code = f"import sys; sys.path.insert(0, {str(tree)!r}); import {module}; {module}.{function}()"
@@ -51,7 +51,7 @@ def wait_until_idle(target: Target) -> None:
     """Wait until a node has finished its background work, for at most `IDLE_WAIT_SECONDS_MAX`."""
     deadline = time.monotonic() + IDLE_WAIT_SECONDS_MAX
     while time.monotonic() < deadline:
-        before = processor_seconds(target.process)
+        before = cpu_time_seconds(target.process)
         time.sleep(IDLE_LOOK_SECONDS)
-        if processor_seconds(target.process) - before < IDLE_CPU_SHARE * IDLE_LOOK_SECONDS:
+        if cpu_time_seconds(target.process) - before < IDLE_CPU_SHARE * IDLE_LOOK_SECONDS:
             return

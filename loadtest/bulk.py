@@ -1,9 +1,10 @@
-"""Bulk work on PostgreSQL and Boreal side by side: loading, indexes, pg_dump and pg_restore.
+"""Benchmarks bulk operations on PostgreSQL and Boreal: loading, index builds, pg_dump and pg_restore.
 
-    python -m loadtest.bulk                  a million rows
-    python -m loadtest.bulk --rows 100000    fewer
+    python -m loadtest.bulk                  one million rows
+    python -m loadtest.bulk --rows 100000    a smaller table
 
-For each step the table has the processor time of the server's processes and the time that the client waited, both in seconds, and their ratios.
+For each step, the table shows the CPU time of the server's processes and the client's elapsed time, both in seconds,
+and the ratios between the servers.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from pathlib import Path
 import psycopg
 
 from loadtest.compare import boreal_server
-from loadtest.cpu_time import Times, processor_seconds
+from loadtest.cpu_time import Times, cpu_time_seconds
 from loadtest.postgresql import PostgresServer, client
 from loadtest.target import Target, free_port
 
@@ -46,7 +47,7 @@ def _row(number: int) -> tuple[str, ...]:
 
 
 def copy(target: Target, rows: int, _: Path) -> None:
-    """COPY of a table with ten columns."""
+    """Create a table with ten columns and load it with COPY."""
     _execute(target, f"CREATE TABLE copied ({COLUMNS})")
     with (
         psycopg.connect(
@@ -61,7 +62,7 @@ def copy(target: Target, rows: int, _: Path) -> None:
 
 
 def insert(target: Target, rows: int, _: Path) -> None:
-    """A tenth of the rows, by INSERT of a thousand each."""
+    """Load a tenth of `rows` into a second table, with INSERT statements of 1,000 rows each."""
     _execute(target, f"CREATE TABLE inserted ({COLUMNS})")
     for start in range(0, rows // 10, VALUES_PER_STATEMENT):
         some = range(start, min(start + VALUES_PER_STATEMENT, rows // 10))
@@ -70,17 +71,17 @@ def insert(target: Target, rows: int, _: Path) -> None:
 
 
 def primary_key(target: Target, rows: int, _: Path) -> None:
-    """ALTER TABLE … ADD PRIMARY KEY."""
+    """Add a primary key to the loaded table with ALTER TABLE."""
     _execute(target, "ALTER TABLE copied ADD PRIMARY KEY (id)")
 
 
 def index(target: Target, rows: int, _: Path) -> None:
-    """CREATE INDEX on a text."""
+    """Create an index on a text column of the loaded table."""
     _execute(target, "CREATE INDEX copied_name ON copied (name)")
 
 
 def dump(target: Target, rows: int, directory: Path) -> None:
-    """pg_dump of all of it, in its own format."""
+    """Dump the whole database with pg_dump, in the custom format."""
     file = directory / target.name
     subprocess.run(
         [client("pg_dump"), *target.options, "-Fc", "-Z0", "-f", file, "postgres"], check=True, capture_output=True
@@ -88,7 +89,7 @@ def dump(target: Target, rows: int, directory: Path) -> None:
 
 
 def restore(target: Target, rows: int, directory: Path) -> None:
-    """pg_restore of that into another database."""
+    """Restore the dump into a new database with pg_restore."""
     _execute(target, "CREATE DATABASE restored")
     subprocess.run(
         [client("pg_restore"), *target.options, "-d", "restored", directory / target.name],
@@ -108,14 +109,17 @@ STEPS: dict[str, Step] = {
 
 
 def measure(step: Step, target: Target, rows: int, directory: Path) -> Times:
-    """One step on one server, in seconds; what a server does behind the answer counts for the next step."""
-    before, began = processor_seconds(target.process), time.perf_counter()
+    """Run one step on one server and return its CPU time and elapsed time in seconds.
+
+    Background work that the server does after responding is counted toward the next step.
+    """
+    before, began = cpu_time_seconds(target.process), time.perf_counter()
     step(target, rows, directory)
-    return Times(processor_seconds(target.process) - before, time.perf_counter() - began)
+    return Times(cpu_time_seconds(target.process) - before, time.perf_counter() - began)
 
 
 def main() -> None:
-    """Command line."""
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(prog="python -m loadtest.bulk", description="bulk work on both servers")
     parser.add_argument("--rows", type=int, default=1_000_000)
     rows = parser.parse_args().rows
@@ -128,7 +132,7 @@ def main() -> None:
         assert server.process is not None
         postgresql = Target("PostgreSQL", "127.0.0.1", port, server.process.pid)
         print(f"{'':40} {'Boreal':>9} {'':9} {'PostgreSQL':>10} {'':8} {'ratio':>7}")
-        print(f"{'':40} {'processor':>9} {'wall':>9} {'processor':>9} {'wall':>9} {'proc.':>7} {'wall':>7}")
+        print(f"{'':40} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
         for name, step in STEPS.items():
             ours, theirs = (measure(step, target, rows, directory) for target in (boreal, postgresql))
             print(

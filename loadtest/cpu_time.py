@@ -1,4 +1,4 @@
-"""What work costs a server: processor time of its processes beside the time that a client waits."""
+"""Measures the cost of work on a server: the CPU time of its processes and the client's elapsed time."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 
-def processor_seconds(process: int) -> float:
-    """Processor time of a process so far, with all of its threads and of its children, those that have ended included."""
+def cpu_time_seconds(process: int) -> float:
+    """Return the CPU time used so far by a process, its threads and its children, including exited children."""
     total = 0.0
     waiting = [process]
     while waiting:
         place = Path(f"/proc/{waiting.pop()}")
         tasks = place / "task"
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # one that has just ended
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the process has just exited
             ended = (place / "stat").read_text().rpartition(")")[2].split()[13:15]
             total += sum(map(int, ended)) / os.sysconf("SC_CLK_TCK")
             for task in tasks.iterdir():
@@ -26,7 +26,7 @@ def processor_seconds(process: int) -> float:
 
 @dataclass
 class Times:
-    """Of one piece of work on one server; whoever measures says in which unit."""
+    """The CPU time (`processor`) and elapsed time (`wall`) of one operation on one server, in the caller's unit."""
 
     processor: float
     wall: float

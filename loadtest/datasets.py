@@ -1,4 +1,4 @@
-"""Servers with rows in them: loaded once, and found as they are by the next run that names the same directory."""
+"""Starts servers with a data set. The data is loaded once and reused by later runs that use the same directory."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ POSTGRESQL_SETTINGS = {"shared_buffers": "256MB", "max_wal_size": "4GB", "timezo
 def loaded_servers(
     what: str, load: Callable[[Connection], None], directory: Path | None = None, *, boreal_alone: bool = False
 ) -> Iterator[list[Target]]:
-    """Boreal and PostgreSQL, each with what `load` puts into it.
+    """Start Boreal and PostgreSQL, fill each by calling `load`, and yield them in that order.
 
     Args:
-        what: names the rows: a directory with others in it is refused.
-        directory: where both keep their data; None: it goes with them.
-        boreal_alone: without PostgreSQL.
+        what: A description of the data set. A directory that holds a different data set raises RuntimeError.
+        directory: Where both servers keep their data, or None for temporary directories.
+        boreal_alone: Do not start PostgreSQL.
     """
     with ExitStack() as stack:
         homes = [None if directory is None else directory / name for name in ("boreal", "postgresql")]
@@ -43,7 +43,7 @@ def loaded_servers(
 
 
 def _load(target: Target, note: Path | None, what: str, load: Callable[[Connection], None]) -> None:
-    """`note`: the file that tells which rows a server has."""
+    """Load the data set unless the marker file `note` shows that the server already has it."""
     if note is not None and note.exists():
         if note.read_text() != what:
             raise RuntimeError(f"{note.parent} has {note.read_text()}, not {what}")
@@ -58,7 +58,7 @@ def _load(target: Target, note: Path | None, what: str, load: Callable[[Connecti
 
 
 def connect(target: Target) -> Connection:
-    """An autocommit session."""
+    """Open an autocommit connection that does not prepare statements."""
     return psycopg.connect(
         host=target.host, port=target.port, user="postgres", dbname="postgres", autocommit=True, prepare_threshold=None
     )

@@ -1,20 +1,21 @@
-"""Locust users that talk to PostgreSQL or Boreal with psycopg: two workloads, conflicts retried and reported.
+"""Two Locust workloads that run against PostgreSQL or Boreal through psycopg.
 
     locust -f loadtest/locustfile.py --host postgresql://postgres@127.0.0.1:5433/postgres
     locust -f loadtest/locustfile.py --host … --headless -u 16 -r 16 -t 30s BankUser       one workload only
 
-`BankUser` is pgbench's TPC-B-like transaction: one account, one teller, one branch, one line of history. `ShopUser` is a mix of
-which 70 % only read: browsing products and looking at a customer's orders; the rest places orders (one to five lines, stock
-taken), ships them, and restocks. Tables are made and filled when the test starts, if they are not there.
+`BankUser` runs pgbench's TPC-B-like transaction, which updates one account, one teller and one branch, and inserts a
+history row. `ShopUser` is a mix in which 70% of the transactions are read-only: browsing products and viewing a
+customer's orders. The rest place orders (one to five lines, reducing stock), ship them and restock. Missing tables are
+created and filled when the test starts.
 
-Conflicts are retried and reported as `loadtest.users` says.
+Conflicts are retried and reported as described in `loadtest.users`.
 """
 
 from __future__ import annotations
 
 from decimal import Decimal
 
-# Locust has to come first: it makes sockets cooperative, and psycopg looks whether they are.
+# Import Locust first: it monkey-patches sockets for gevent, and psycopg checks for that when it is imported.
 from locust import events, task
 from locust.env import Environment
 
@@ -50,7 +51,7 @@ INSERT INTO shop_products SELECT i, 'product ' || i, i % 97 + 0.99, 1000000 FROM
 
 
 def prepare(environment: Environment, **options: object) -> None:
-    """Make what is missing; one transaction for each workload."""
+    """Create and fill the missing tables, in one transaction per workload."""
     with psycopg.connect(str(environment.host)) as connection:
         for table, script in (("bank_accounts", BANK), ("shop_orders", SHOP)):
             if connection.execute("SELECT to_regclass(%s)", (table,)).fetchone() == (None,):
@@ -62,11 +63,11 @@ events.test_start.add_listener(prepare)  # type: ignore[no-untyped-call]  # locu
 
 
 class BankUser(SqlUser):
-    """TPC-B-like: every transaction of a branch changes the branch's row, so conflicts are the rule."""
+    """The TPC-B-like workload. Every transaction updates its branch's row, so conflicts are frequent."""
 
     @task
     def transfer(self) -> None:
-        """One deposit."""
+        """Deposit or withdraw a random amount in a random account."""
         account, teller = self.chance.randint(1, ACCOUNTS), self.chance.randint(1, TELLERS)
         branch, delta = (teller - 1) % BRANCHES + 1, self.chance.randint(-5000, 5000)
 
@@ -83,11 +84,11 @@ class BankUser(SqlUser):
 
 
 class ShopUser(SqlUser):
-    """Orders: 70 of 100 transactions only read."""
+    """An online shop workload in which 70% of the transactions are read-only."""
 
     @task(40)
     def browse(self) -> None:
-        """A page of products."""
+        """Read a page of products."""
         first = self.chance.randint(1, PRODUCTS - 20)
         self.transaction(
             "browse",
@@ -102,7 +103,7 @@ class ShopUser(SqlUser):
 
     @task(30)
     def look_at_orders(self) -> None:
-        """A customer's newest orders with their lines."""
+        """Read a customer's newest orders, with a summary of their lines."""
         customer = self.chance.randint(1, CUSTOMERS)
         self.transaction(
             "look at orders",
@@ -118,7 +119,7 @@ class ShopUser(SqlUser):
 
     @task(20)
     def place_order(self) -> None:
-        """One to five products, taken from the stock."""
+        """Order one to five products and reduce their stock."""
         customer = self.chance.randint(1, CUSTOMERS)
         products = self.chance.sample(range(1, PRODUCTS + 1), self.chance.randint(1, 5))
         quantities = [self.chance.randint(1, 3) for _ in products]
@@ -143,7 +144,7 @@ class ShopUser(SqlUser):
 
     @task(7)
     def ship(self) -> None:
-        """All of a customer's orders that wait."""
+        """Mark all of a customer's unshipped orders as shipped."""
         customer = self.chance.randint(1, CUSTOMERS)
         self.transaction(
             "ship",
@@ -157,7 +158,7 @@ class ShopUser(SqlUser):
 
     @task(3)
     def restock(self) -> None:
-        """One product."""
+        """Increase the stock of one product."""
         product = self.chance.randint(1, PRODUCTS)
         self.transaction(
             "restock",

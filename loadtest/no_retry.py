@@ -1,16 +1,16 @@
-"""Programs that never retry, on PostgreSQL and Boreal side by side: nothing may fail for them, and the totals must be right.
+"""Benchmarks clients that never retry, on PostgreSQL and Boreal. No transaction may fail, and totals must be right.
 
     python -m loadtest.no_retry                     all programs, 32 clients, 3 rounds of 5 s each
     python -m loadtest.no_retry --only queue --clients 1 2 4 8
 
     counter       BEGIN; SELECT v; UPDATE v = v + 1; COMMIT on one row
-    find          INSERT … ON CONFLICT DO NOTHING of a few keys, then a change of the row that is there
-    orders        a row that refers to a customer, and the customer's counter
-    tpcb-like     pgbench's own: four rows are changed in each transaction, one of them by every client
-    queue         DELETE of the first job that nobody has, FOR UPDATE SKIP LOCKED, beside clients that add jobs
+    find          INSERT … ON CONFLICT DO NOTHING on a few keys, then an update of the existing row
+    orders        insert a row that references a customer, and increment the customer's counter
+    tpcb-like     pgbench's built-in script: each transaction changes four rows, one of them shared by all clients
+    queue         DELETE the first unlocked job, with FOR UPDATE SKIP LOCKED, while jobs are being added
 
-pgbench gives each transaction one try. A client that gets another error than one that could be tried again ends, which ends the run here. The exit status is 1 where a
-transaction failed or a total is wrong.
+pgbench attempts each transaction once. A non-retryable error aborts the client, which ends the benchmark. The exit
+status is 1 if a transaction failed or a total is wrong.
 """
 
 from __future__ import annotations
@@ -46,12 +46,13 @@ INSERT INTO queue (payload) SELECT 'job' FROM generate_series(1, 2000);
 
 @dataclass(frozen=True)
 class Program:
-    """What every client does, again and again.
+    """A transaction script that every client runs repeatedly.
 
     Attributes:
-        script: for pgbench; None: its own.
-        total: a query whose two columns must be equal; {count} is how many transactions were processed since `reset`.
-        reset: brings the tables to where `total` counts from.
+        script: The pgbench script, or None for pgbench's built-in one.
+        total: A query whose two columns must be equal. {count} is replaced by the number of transactions processed
+            since `reset`.
+        reset: SQL that restores the initial state that `total` assumes.
     """
 
     name: str
@@ -90,7 +91,7 @@ PROGRAMS = (
 
 @dataclass(frozen=True)
 class Result:
-    """Of one run."""
+    """The result of one pgbench run."""
 
     tps: float
     failed: int
@@ -121,7 +122,7 @@ def _run(target: Target, program: Program, clients: int, seconds: int) -> Result
 
 
 def _measure(target: Target, program: Program, clients: int, seconds: int) -> tuple[Result, bool]:
-    """The figures, and whether the totals are right."""
+    """Reset the tables and run the program. Return (result, whether the totals are correct)."""
     if program.reset:
         run("psql", target, "-qc", program.reset)
     result = _run(target, program, clients, seconds)
@@ -130,12 +131,12 @@ def _measure(target: Target, program: Program, clients: int, seconds: int) -> tu
 
 
 def main() -> int:
-    """Command line."""
+    """Run the benchmark from the command line and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m loadtest.no_retry", description="programs that never retry")
     parser.add_argument("--seconds", type=int, default=5)
-    parser.add_argument("--rounds", type=int, default=3, help="of each cell; the median ratio counts")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds per workload; the median ratio is reported")
     parser.add_argument("--clients", type=int, nargs="+", default=[32])
-    parser.add_argument("--scale", type=int, default=10, help="of pgbench's tables")
+    parser.add_argument("--scale", type=int, default=10, help="pgbench scale factor")
     parser.add_argument("--only", nargs="+", choices=[program.name for program in PROGRAMS])
     arguments = parser.parse_args()
     is_right = True

@@ -1,10 +1,13 @@
-"""PostgreSQL with two synchronous standbys, and a Boreal of three nodes: what `compare --replicated` sets beside each other.
+"""The servers for `compare --replicated`: PostgreSQL with two synchronous standbys, and a three-node Boreal cluster.
 
-Both run on this machine, over its loopback, with durable commits on a majority of three: PostgreSQL's primary waits until either
-standby has flushed (`synchronous_standby_names = 'ANY 1 (a, b)'`, `synchronous_commit = on`), Boreal's leader until either follower
-has. PostgreSQL's standbys are real ones: `pg_basebackup`, then streaming, with hot standby on. Boreal is `boreal cluster start`:
-two full nodes, each with its own copy of the data, and a witness; clients connect to the leader. Neither encrypts what goes between its
-nodes, which this build of PostgreSQL cannot; `--peer-tls mutual` measures Boreal as it is by default.
+Both run on this machine over loopback, and both make commits durable on two of three nodes. PostgreSQL's primary waits
+until either standby has flushed (`synchronous_standby_names = 'ANY 1 (a, b)'`, `synchronous_commit = on`), and Boreal's
+leader waits for either follower.
+
+The standbys are real hot standbys, created with `pg_basebackup` and fed by streaming replication. Boreal is `boreal
+cluster start`: two full nodes, each with its own copy of the data, and a witness. Clients connect to the leader.
+Neither system encrypts traffic between nodes, because this PostgreSQL build cannot. Use `--peer-tls mutual` to measure
+Boreal with its default encryption.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ _STREAMING_SECONDS_MAX = 30.0
 
 
 class Standby(PostgresServer):
-    """A copy of a running primary that follows it; gone when the `with` block ends."""
+    """A streaming standby of a running primary, which runs for the duration of a `with` block."""
 
     def __init__(self, primary_port: int, name: str, settings: dict[str, str]) -> None:
         super().__init__(settings, port=free_port())
@@ -30,7 +33,7 @@ class Standby(PostgresServer):
         self.name = name
 
     def initialize(self) -> None:
-        """pg_basebackup writes standby.signal and primary_conninfo."""
+        """Copy the primary with pg_basebackup, which also writes standby.signal and primary_conninfo."""
         self.run_program(
             *("pg_basebackup", "-D", self.data, "-R", "-X", "stream", "-c", "fast", "-d"),
             f"{self._primary} application_name={self.name}",
@@ -39,7 +42,7 @@ class Standby(PostgresServer):
 
 @contextmanager
 def postgresql(settings: dict[str, str]) -> Iterator[Target]:
-    """A primary that answers when one of two standbys has flushed."""
+    """Run a primary that acknowledges a commit once one of its two standbys has flushed it."""
     port = free_port()
     with ExitStack() as stack:
         primary = stack.enter_context(
@@ -64,6 +67,6 @@ def _wait_for_standbys(primary: PostgresServer) -> None:
 
 @contextmanager
 def boreal(settings: dict[str, str]) -> Iterator[Target]:
-    """Three nodes without a wide area between them; the leader."""
+    """Run a three-node cluster without WAN delays and yield its leader."""
     with Regions(settings, wan="") as cluster:
-        yield cluster.places["n1"].target
+        yield cluster.nodes["n1"].target

@@ -1,4 +1,4 @@
-"""A client of PostgreSQL's logical replication that does as little as can be: it counts transactions, and how late each comes."""
+"""A minimal PostgreSQL logical replication client, which counts transactions and measures the lag of each."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ _STATUS = Struct("!cIcqqqqB").pack
 
 
 class ReplicationError(Exception):
-    """The server has sent an error."""
+    """The server sent an error or closed the connection."""
 
 
 class ReplicationClient:
-    """One replication connection to a server that trusts us."""
+    """A replication connection to a server that uses trust authentication."""
 
     def __init__(self, target: Target) -> None:
         self._socket = socket.create_connection((target.host, target.port))
@@ -34,7 +34,7 @@ class ReplicationClient:
         self._until_ready()
 
     def _messages(self) -> list[tuple[bytes, bytes]]:
-        """The whole messages of what has come, at least one."""
+        """Block until at least one complete message has arrived, and return all of them as (type, body)."""
         found: list[tuple[bytes, bytes]] = []
         while not found:
             data = self._socket.recv(1 << 18)
@@ -62,7 +62,7 @@ class ReplicationClient:
         return answer
 
     def command(self, text: str) -> None:
-        """A command that is answered at once."""
+        """Run a non-streaming replication command and wait for it to complete."""
         self._send_query(text)
         self._until_ready()
 
@@ -71,17 +71,19 @@ class ReplicationClient:
         self._socket.sendall(Struct("!cI").pack(b"Q", len(body) + 4) + body)
 
     def start(self, slot: str, publication: str) -> None:
-        """START_REPLICATION from where the slot is."""
+        """Send START_REPLICATION, starting from the slot's confirmed position."""
         options = f"proto_version '1', publication_names '{publication}'"
         self._send_query(f"START_REPLICATION SLOT {slot} LOGICAL 0/0 ({options})")
         if self._buffer:
             raise ReplicationError("nothing should have come yet")
 
     def receive(self, lags_us: array[int] | None = None) -> tuple[int, int]:
-        """What has come: (transactions, the last LSN). Answers when it is asked to.
+        """Receive the available messages and return (number of transactions, last LSN).
+
+        Keepalives that request a reply are answered.
 
         Args:
-            lags_us: gets the time from each COMMIT to now.
+            lags_us: If given, each transaction's time from COMMIT to arrival is appended to it.
         """
         count, last = 0, 0
         for kind, body in self._messages():
@@ -103,25 +105,25 @@ class ReplicationClient:
         return count, last
 
     def receive_commits(self) -> list[int]:
-        """The LSNs of the transactions that have come."""
+        """Receive the available messages and return the commit LSNs of their transactions."""
         return [_BEGIN_TIME(body, 27)[0] for kind, body in self._messages() if kind == b"d" and body[25:26] == b"C"]
 
     def confirm(self, lsn: int) -> None:
-        """Everything before an LSN is safe here."""
+        """Report everything before `lsn` as written, flushed and applied."""
         now = time.time_ns() // 1000 - POSTGRES_EPOCH_US
         self._socket.sendall(_STATUS(b"d", 38, b"r", lsn, lsn, lsn, now, 0))
 
     def close(self) -> None:
-        """Gone, without a word."""
+        """Close the socket without sending a Terminate message."""
         self._socket.close()
 
 
 class Consumer:
-    """Follows in a thread of its own.
+    """A replication consumer that runs in its own thread.
 
     Attributes:
-        count: transactions so far.
-        lags_us: of each: from its COMMIT until it was here.
+        count: Number of transactions received so far.
+        lags_us: Each transaction's time from COMMIT to arrival.
     """
 
     def __init__(self, target: Target, slot: str, publication: str) -> None:
@@ -149,7 +151,7 @@ class Consumer:
                 self._client.confirm(last)
 
     def stop(self) -> None:
-        """Follow no more."""
+        """Stop the thread and close the connection."""
         self._ended = True
         self._client._socket.shutdown(socket.SHUT_RDWR)
         self._thread.join()

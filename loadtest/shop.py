@@ -1,10 +1,11 @@
-"""A shop as applications keep it in a database: seven tables, 150,000 orders, the same rows whoever asks.
+"""A typical online shop database: six tables with 150,000 orders, generated deterministically.
 
     customer ◀── customer_order ◀── order_item ──▶ product ──▶ category ──▶ (parent)
         ▲                                              ▲
         └──────────────────── review ──────────────────┘
 
-Tables and indexes are what Django's migrations make of the models: a key of its own for each table, an index for each foreign key.
+The tables and indexes are those that Django's migrations would create: a surrogate key for each table and an index for
+each foreign key.
 """
 
 from __future__ import annotations
@@ -73,10 +74,10 @@ Row = tuple[object, ...]
 
 
 class Shop:
-    """The rows of each table, made up from a seed.
+    """Generates the rows of each table from a fixed seed.
 
     Args:
-        orders: how many; all other tables grow with them.
+        orders: Number of orders. The customer, product, item and review tables scale with it.
     """
 
     def __init__(self, orders: int = ORDERS) -> None:
@@ -87,21 +88,21 @@ class Shop:
         self.reviews = orders // 5
 
     def rows(self, table: str) -> Iterator[Row]:
-        """All rows of a table, the same every time."""
+        """Return an iterator over a table's rows, which are the same on every call."""
         makers: dict[str, Callable[[random.Random], Iterator[Row]]] = {
             "customer": self._customers, "category": self._categories, "product": self._products,
             "customer_order": self._orders, "order_item": self._items, "review": self._reviews,
         }  # fmt: skip
         return makers[table](random.Random(table))
 
-    def _moment(self, number: int, count: int) -> str:
+    def _timestamp(self, number: int, count: int) -> str:
         return (_START + timedelta(seconds=number * 63_000_000 // count)).isoformat()
 
     def _customers(self, chance: random.Random) -> Iterator[Row]:
         for number in range(1, self.customers + 1):
             yield (
                 number, f"customer{number}@example.com", f"First{number % 997}", f"Last{number % 1999}", chance.choice(_COUNTRIES),
-                "t" if chance.random() < 0.9 else "f", self._moment(number, self.customers),
+                "t" if chance.random() < 0.9 else "f", self._timestamp(number, self.customers),
             )  # fmt: skip
 
     def _categories(self, chance: random.Random) -> Iterator[Row]:
@@ -113,12 +114,12 @@ class Shop:
             yield (
                 number, chance.randint(1, self.categories), f"SKU-{number:06}", f"Product {number} {chance.choice(('red', 'green', 'blue'))}",
                 f"{chance.randint(100, 50_000) / 100:.2f}", chance.randint(0, 500), "t" if chance.random() < 0.95 else "f",
-                self._moment(number, self.products),
+                self._timestamp(number, self.products),
             )  # fmt: skip
 
     def _orders(self, chance: random.Random) -> Iterator[Row]:
         for number in range(1, self.orders + 1):
-            status, placed = chance.choice(_STATUSES), self._moment(number, self.orders)
+            status, placed = chance.choice(_STATUSES), self._timestamp(number, self.orders)
             yield (
                 number, chance.randint(1, self.customers), status, f"{chance.randint(500, 100_000) / 100:.2f}", placed,
                 placed if status in ("delivered", "shipped", "returned") else r"\N", "please ring twice" if number % 50 == 0 else "",
@@ -130,14 +131,14 @@ class Shop:
             yield number, (number + 1) // 2, chance.randint(1, self.products), chance.randint(1, 5), price
 
     def _reviews(self, chance: random.Random) -> Iterator[Row]:
-        # Pairs that do not meet: a product's reviews are by customers in a row.
+        # A product's reviews come from consecutive customers, so that (product, customer) is unique.
         for number in range(1, self.reviews + 1):
             product, turn = (number - 1) % self.products + 1, (number - 1) // self.products
             customer = (product * 7 + turn) % self.customers + 1
-            yield number, product, customer, chance.randint(1, 5), "good", self._moment(number, self.reviews)
+            yield number, product, customer, chance.randint(1, 5), "good", self._timestamp(number, self.reviews)
 
     def text(self, table: str) -> Iterator[bytes]:
-        """The rows in COPY's text format, some thousands at a time."""
+        """Yield a table's rows in COPY text format, in chunks of `CHUNK_ROWS`."""
         lines: list[str] = []
         for row in self.rows(table):
             lines.append("\t".join(map(str, row)) + "\n")
@@ -148,7 +149,7 @@ class Shop:
 
 
 def load(connection: psycopg.Connection[tuple[object, ...]], shop: Shop) -> None:
-    """Make and fill the tables, on a server that has none of them."""
+    """Create and fill the tables, which must not exist yet."""
     connection.execute(SCHEMA, prepare=False)
     with connection.cursor() as cursor:
         for table in TABLES:

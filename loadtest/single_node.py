@@ -1,18 +1,19 @@
-"""Figures of one node beside PostgreSQL: start, memory, bulk load, large tables, and who waits for whom.
+"""Single-node benchmarks against PostgreSQL: startup time, memory, bulk load, large tables and query interference.
 
-    python -m loadtest.single_node                    all of them, about two minutes
+    python -m loadtest.single_node                    all benchmarks, about two minutes
     python -m loadtest.single_node --rows 100000      a smaller table
-    python -m loadtest.single_node --json FILE        also for machines
+    python -m loadtest.single_node --json FILE        also write the results as JSON
 
-Both servers have durable commits and run on this machine, one after the other. What is printed:
+Both servers use durable commits and run on this machine, one after the other. The results are:
 
-    ready, idle          seconds from start to «ready» on an empty directory; resident memory then (Boreal only)
-    copy                 COPY of pgbench_accounts rows, as pgbench sends them, in one transaction into a table with its primary
-                         key; rows a second, and Boreal's highest resident memory
-    point read           p50 of a prepared primary-key read: large table, and one of 1000 rows, in turns
-    aggregate            select count(*), sum(abalance): best of three
-    beside an aggregate  p50 and p99 of point reads of eight clients (pgbench, closed loop), with and without another session
-                         that runs the aggregate all the time
+    ready, idle          seconds until ready on an empty directory, and resident memory at that point (Boreal only)
+    copy                 rows per second, and Boreal's peak resident memory, for a COPY of pgbench_accounts rows
+                         as pgbench sends them, in one transaction, into a table with its primary key
+    point read           p50 latency of a prepared primary key read, alternating between the large table and
+                         one of 1000 rows
+    aggregate            time of select count(*), sum(abalance), best of three
+    during an aggregate  p50 and p99 latency of point reads by eight clients (pgbench, closed loop), with and
+                         without another session that runs the aggregate continuously
 """
 
 from __future__ import annotations
@@ -47,14 +48,14 @@ Figures = dict[str, float]
 
 
 def connect(target: Target) -> Connection:
-    """An autocommit session."""
+    """Open an autocommit connection that prepares every statement."""
     return psycopg.connect(
         host=target.host, port=target.port, user="postgres", dbname="postgres", autocommit=True, prepare_threshold=0
     )
 
 
 def memory_bytes(process: int, field: str) -> int:
-    """VmRSS or VmHWM (the highest so far) of a process, from /proc."""
+    """Read a process's VmRSS (resident) or VmHWM (peak resident) memory from /proc."""
     for line in Path(f"/proc/{process}/status").read_text().splitlines():
         if line.startswith(field):
             return int(line.split()[1]) * 1024
@@ -62,14 +63,14 @@ def memory_bytes(process: int, field: str) -> int:
 
 
 def accounts(rows: int) -> Iterator[bytes]:
-    """Chunks of rows in COPY's text format, as pgbench makes them."""
+    """Yield chunks of pgbench_accounts rows in COPY text format, as pgbench generates them."""
     for start in range(1, rows + 1, CHUNK_ROWS):
         numbers = range(start, min(start + CHUNK_ROWS, rows + 1))
         yield "".join(f"{number}\t{(number - 1) // 100_000 + 1}\t0\t\n" for number in numbers).encode()
 
 
 def load(connection: Connection, table: str, rows: int) -> float:
-    """Create and fill; rows a second, COMMIT included."""
+    """Create `table` and load it with COPY. Return the rows per second, including the COMMIT."""
     connection.execute(f"CREATE TABLE {table} {TABLE}")
     chunks = list(accounts(rows))
     began = time.perf_counter()
@@ -80,7 +81,7 @@ def load(connection: Connection, table: str, rows: int) -> float:
 
 
 def point_reads(connection: Connection, rows: int) -> tuple[float, float]:
-    """p50 in µs: (large table, small table)."""
+    """Return the median point read latency in µs as (large table, small table)."""
     times: dict[str, list[float]] = {"pgbench_accounts": [], "small": []}
     chance = random.Random(1)
     for number in range(POINT_READS * 2):
@@ -94,7 +95,7 @@ def point_reads(connection: Connection, rows: int) -> tuple[float, float]:
 
 
 def aggregate_seconds(connection: Connection, rows: int) -> float:
-    """Best of three."""
+    """Run the aggregate query three times, check its result and return the shortest time."""
     best = float("inf")
     for _ in range(3):
         began = time.perf_counter()
@@ -106,7 +107,7 @@ def aggregate_seconds(connection: Connection, rows: int) -> float:
 
 
 def client_latencies(target: Target, rows: int, seconds: int) -> tuple[float, float]:
-    """(p50, p99) in ms of eight pgbench clients that read single rows."""
+    """Return the (p50, p99) latency in ms of eight pgbench clients that read single rows."""
     with tempfile.TemporaryDirectory(prefix="boreal-figures-") as directory:
         script = Path(directory) / "read.sql"
         script.write_text(f"\\set aid random(1, {rows})\nSELECT abalance FROM pgbench_accounts WHERE aid = :aid;\n")
@@ -121,8 +122,11 @@ def client_latencies(target: Target, rows: int, seconds: int) -> tuple[float, fl
     return times[len(times) // 2], times[len(times) * 99 // 100]
 
 
-def beside_an_aggregate(target: Target, rows: int, seconds: int) -> tuple[tuple[float, float], int]:
-    """The latencies while another session aggregates, and how many aggregates it finished."""
+def latencies_during_aggregate(target: Target, rows: int, seconds: int) -> tuple[tuple[float, float], int]:
+    """Measure point reads while another session repeats the aggregate query.
+
+    Return ((p50, p99) in ms, number of aggregates completed).
+    """
     finished = 0
     stopping = threading.Event()
 
@@ -143,7 +147,7 @@ def beside_an_aggregate(target: Target, rows: int, seconds: int) -> tuple[tuple[
 
 
 def measure(target: Target, rows: int, seconds: int) -> Figures:
-    """Everything on one server."""
+    """Run all benchmarks on one server and return the results by name."""
     figures: Figures = {}
     if target.process:
         figures["ready_seconds"] = target.ready_seconds
@@ -158,13 +162,13 @@ def measure(target: Target, rows: int, seconds: int) -> Figures:
         figures["point_read_large_us"], figures["point_read_small_us"] = point_reads(connection, rows)
         figures["aggregate_seconds"] = aggregate_seconds(connection, rows)
     figures["alone_p50_ms"], figures["alone_p99_ms"] = client_latencies(target, rows, seconds)
-    (figures["beside_p50_ms"], figures["beside_p99_ms"]), finished = beside_an_aggregate(target, rows, seconds)
+    (figures["beside_p50_ms"], figures["beside_p99_ms"]), finished = latencies_during_aggregate(target, rows, seconds)
     figures["aggregates_finished"] = finished
     return figures
 
 
 def report(rows: int, ours: Figures, theirs: Figures) -> str:
-    """For people; the bound of issue 2 stands behind each figure."""
+    """Format the results as text, each followed by its target from issue 2."""
     large, small = ours["point_read_large_us"], ours["point_read_small_us"]
     lines = [
         f"ready on an empty directory      {ours['ready_seconds']:.2f} s   (< 2)",
@@ -179,7 +183,7 @@ def report(rows: int, ours: Figures, theirs: Figures) -> str:
         "(≤ 20 ×)",
         f"{CLIENTS} clients reading, alone         p50 {ours['alone_p50_ms']:.2f} ms, p99 {ours['alone_p99_ms']:.2f} ms   "
         f"(PostgreSQL {theirs['alone_p50_ms']:.2f}, {theirs['alone_p99_ms']:.2f})",
-        f"  beside an aggregate            p50 {ours['beside_p50_ms']:.2f} ms, p99 {ours['beside_p99_ms']:.2f} ms   (< 25; "
+        f"  during an aggregate            p50 {ours['beside_p50_ms']:.2f} ms, p99 {ours['beside_p99_ms']:.2f} ms   (< 25; "
         f"PostgreSQL {theirs['beside_p50_ms']:.2f}, {theirs['beside_p99_ms']:.2f}); "
         f"{ours['aggregates_finished']:.0f} aggregates finished",
     ]
@@ -187,10 +191,10 @@ def report(rows: int, ours: Figures, theirs: Figures) -> str:
 
 
 def main() -> None:
-    """Command line."""
-    parser = argparse.ArgumentParser(description="figures of one node beside PostgreSQL")
+    """Run the benchmarks from the command line."""
+    parser = argparse.ArgumentParser(description="single-node benchmarks of Boreal and PostgreSQL")
     parser.add_argument("--rows", type=int, default=1_000_000)
-    parser.add_argument("--seconds", type=int, default=8, help="of each run of eight clients")
+    parser.add_argument("--seconds", type=int, default=8, help="duration of each eight-client run")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
     arguments = parser.parse_args()
     with boreal_server() as boreal:

@@ -1,11 +1,12 @@
-"""The change stream beside PostgreSQL's: what followers cost, how late they are, how fast they catch up.
+"""Benchmarks CDC by logical replication on Boreal and PostgreSQL: consumer overhead, lag and catch-up throughput.
 
-    python -m loadtest.stream                    1 and 4 followers, 5 rounds of 5 s each, then 100,000 transactions to catch up
+    python -m loadtest.stream        1 and 4 consumers, 5 rounds of 5 s each, then catch-up on 100,000 transactions
     python -m loadtest.stream --clients 32 --script tpcb-like
 
-Both servers have the same pgbench, the same publication, and the same client (`loadtest.replication`), which runs on this machine, too. In each round
-pgbench runs without followers, with one, with several, and with one that does not read, in turn: so what the machine does to one it does to all.
-Lag is the time from COMMIT, by the server's clock, until the client has the transaction.
+Both servers get the same pgbench workload, publication and client (`loadtest.replication`), which also runs on this
+machine. In each round, pgbench runs with no consumer, with one, with several, and with one that does not read. This
+interleaving makes machine noise affect all cases equally. Lag is the time from COMMIT, by the server's clock, until the
+client receives the transaction.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import time
 from statistics import median
 
 from loadtest.compare import SCRIPTS, boreal_server, measure, run
-from loadtest.cpu_time import processor_seconds
+from loadtest.cpu_time import cpu_time_seconds
 from loadtest.postgresql import PostgresServer
 from loadtest.replication import Consumer, ReplicationClient
 from loadtest.target import Target, free_port
@@ -25,17 +26,17 @@ PUBLICATION = "stream"
 
 
 def _percentile(values: list[int], share: float) -> float:
-    """Of sorted µs, in ms."""
+    """Return a percentile in ms of sorted `values` in µs. `share` is a fraction, such as 0.99."""
     return values[min(len(values) - 1, int(len(values) * share))] / 1000
 
 
 class Rates:
-    """What was measured in one situation, round by round.
+    """The measurements for one consumer configuration.
 
     Attributes:
-        tps: transactions a second.
-        costs_us: the server's processor time for each.
-        lags_us: of each transaction that a follower got.
+        tps: Transactions per second in each round.
+        costs_us: The server's CPU time per transaction in each round.
+        lags_us: The lag of every transaction that a consumer received.
     """
 
     def __init__(self) -> None:
@@ -44,21 +45,21 @@ class Rates:
         self.lags_us: list[int] = []
 
     def measure(self, target: Target, arguments: argparse.Namespace) -> None:
-        """One run of pgbench."""
-        before = processor_seconds(target.process)
+        """Run pgbench once and record its throughput and CPU time."""
+        before = cpu_time_seconds(target.process)
         tps, _, _ = measure(target, arguments.script, "prepared", arguments.clients, arguments.seconds)
         self.tps.append(tps)
-        self.costs_us.append((processor_seconds(target.process) - before) * 1e6 / (tps * arguments.seconds))
+        self.costs_us.append((cpu_time_seconds(target.process) - before) * 1e6 / (tps * arguments.seconds))
 
     def report(self, target: Target, label: str, alone: Rates) -> None:
-        """A line."""
+        """Print the medians, their ratios to the run without consumers (`alone`), and the lag."""
         rate = median(ours / theirs for ours, theirs in zip(self.tps, alone.tps, strict=True))
         cost = median(ours / theirs for ours, theirs in zip(self.costs_us, alone.costs_us, strict=True))
         late = sorted(self.lags_us)
         lag = f", lag p50 {_percentile(late, 0.5):.1f} ms, p99 {_percentile(late, 0.99):.1f} ms" if late else ""
         print(
-            f"{target.name:10} {label:14} {median(self.tps):7.0f} tps ({rate:.2f}), {median(self.costs_us):5.0f} us of the "
-            f"processor each ({cost:.2f}){lag}",
+            f"{target.name:10} {label:14} {median(self.tps):7.0f} tps ({rate:.2f}), {median(self.costs_us):5.0f} us of "
+            f"CPU time each ({cost:.2f}){lag}",
             flush=True,
         )
 
@@ -80,7 +81,7 @@ def _drop_slots(target: Target, names: list[str]) -> None:
 
 
 def costs(target: Target, arguments: argparse.Namespace) -> None:
-    """Print what followers cost at the end of the log, and their lag."""
+    """Measure and print the overhead and the lag of consumers that are caught up."""
     found = {
         "alone": Rates(),
         **{f"{count} following": Rates() for count in arguments.followers},
@@ -109,15 +110,15 @@ def costs(target: Target, arguments: argparse.Namespace) -> None:
 
 
 def catching_up(target: Target, arguments: argparse.Namespace) -> float:
-    """Transactions a second that a follower gets which is behind."""
+    """Print and return the transactions per second that a lagging consumer receives."""
     names = _with_slots(target, 1)
     done = 0
-    while done < arguments.behind:
+    while done < arguments.after:
         done += int(measure(target, arguments.script, "prepared", arguments.clients, 5)[0] * 5)
     client = ReplicationClient(target)
     client.start(names[0], PUBLICATION)
     began, count = time.perf_counter(), 0
-    while count < arguments.behind:
+    while count < arguments.after:
         count += client.receive()[0]
     seconds = time.perf_counter() - began
     client.close()
@@ -127,7 +128,7 @@ def catching_up(target: Target, arguments: argparse.Namespace) -> float:
 
 
 def main() -> None:
-    """Command line."""
+    """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(description="The change stream of Boreal and PostgreSQL side by side")
     parser.add_argument("--scale", type=int, default=10)
     parser.add_argument("--seconds", type=int, default=5)
@@ -146,7 +147,7 @@ def main() -> None:
             run("psql", target, "-c", f"create publication {PUBLICATION} for all tables")
         for target in targets:
             costs(target, arguments)
-        if arguments.behind:
+        if arguments.after:
             reference, ours = [catching_up(target, arguments) for target in targets]
             print(f"catching up: {ours / reference:.2f} times PostgreSQL's rate")
 

@@ -1,4 +1,4 @@
-"""Servers under test, and the ground that they are started on."""
+"""Describes a server under test, and provides ports and an environment for starting one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from typing import BinaryIO
 
 @dataclass(frozen=True)
 class Target:
-    """A server under test: name, how libpq finds it, its process id and how long it took to be ready (0: not known)."""
+    """A server under test: its name, address, process ID and startup time. The last two are 0 if unknown."""
 
     name: str
     host: str
@@ -26,35 +26,38 @@ class Target:
 
     @property
     def options(self) -> list[str]:
-        """pgbench and psql options."""
+        """Return the connection options for pgbench and psql."""
         return ["-h", self.host, "-p", str(self.port), "-U", "postgres"]
 
 
 _given: set[int] = set()
-"""Ports that this process has been given: it could lock them again, and they may not be bound yet."""
+"""Ports already given to this process. They may not be bound yet, and a process can relock its own file locks."""
 
 
 def free_port() -> int:
-    """A TCP port of the loopback that nobody uses at the moment. It is none of those that the kernel gives to clients, who might take it before the
-    server does; none of those that `boreal cluster` takes; and nobody else who asks here gets it as long as this process lives."""
+    """Reserve and return a loopback TCP port that is currently unused.
+
+    The port is outside the kernel's ephemeral range, so that no client takes it before the server binds it, and outside
+    the range that `boreal cluster` uses. No other caller of this function gets it while this process is alive.
+    """
     while True:
         port = random.randrange(10_000, 27_000)
         if port in _given:
             continue
         with socket.socket() as probe, contextlib.suppress(OSError):
-            fcntl.lockf(_claims(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+            fcntl.lockf(_port_lock_file(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
             probe.bind(("127.0.0.1", port))
             _given.add(port)
             return port
 
 
 @cache
-def _claims() -> BinaryIO:
-    """A file in which each port has a byte, which its owner has locked."""
+def _port_lock_file() -> BinaryIO:
+    """Return the shared lock file. A process reserves a port by locking the byte at that offset."""
     path = Path(tempfile.gettempdir()) / f"boreal-ports-{os.getuid()}"
     return os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "r+b")
 
 
 def foreign_environment() -> dict[str, str]:
-    """This process's environment without what would configure a node."""
+    """Return this process's environment without the BOREAL_* variables, which would configure a node."""
     return {name: value for name, value in os.environ.items() if not name.startswith("BOREAL_")}

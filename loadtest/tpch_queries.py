@@ -1,6 +1,6 @@
-"""The 22 questions of TPC-H (tpc.org, «TPC Benchmark H», revision 3), in PostgreSQL's SQL, with the values that the specification validates answers with.
+"""The 22 TPC-H queries (tpc.org, "TPC Benchmark H", revision 3) in PostgreSQL's SQL, with the validation parameters.
 
-A question whose values depend on the scale is given it: `text(question, scale)`.
+Use `text(query, scale)` to get the SQL, because a parameter can depend on the scale factor.
 """
 
 from __future__ import annotations
@@ -8,23 +8,23 @@ from __future__ import annotations
 from typing import NamedTuple
 
 
-class Question(NamedTuple):
-    """One of the 22."""
+class TpchQuery(NamedTuple):
+    """One of the 22 TPC-H queries."""
 
     number: int
     name: str
     text: str
 
 
-def text(question: Question, scale: float) -> str:
-    """What is sent."""
-    return question.text.replace(":share", f"{0.0001 / scale:.10f}")
+def text(query: TpchQuery, scale: float) -> str:
+    """Return the query's SQL with the scale-dependent parameter filled in."""
+    return query.text.replace(":share", f"{0.0001 / scale:.10f}")
 
 
 _REVENUE = "l_extendedprice * (1 - l_discount)"
 
-QUESTIONS = (
-    Question(1, "pricing summary", f"""
+TPCH_QUERIES = (
+    TpchQuery(1, "pricing summary", f"""
         SELECT l_returnflag, l_linestatus, sum(l_quantity) AS sum_qty, sum(l_extendedprice) AS sum_base_price,
             sum({_REVENUE}) AS sum_disc_price, sum({_REVENUE} * (1 + l_tax)) AS sum_charge,
             avg(l_quantity) AS avg_qty, avg(l_extendedprice) AS avg_price, avg(l_discount) AS avg_disc, count(*) AS count_order
@@ -32,7 +32,7 @@ QUESTIONS = (
         WHERE l_shipdate <= date '1998-12-01' - interval '90' day
         GROUP BY l_returnflag, l_linestatus
         ORDER BY l_returnflag, l_linestatus"""),
-    Question(2, "minimum cost supplier", """
+    TpchQuery(2, "minimum cost supplier", """
         SELECT s_acctbal, s_name, n_name, p_partkey, p_mfgr, s_address, s_phone, s_comment
         FROM part, supplier, partsupp, nation, region
         WHERE p_partkey = ps_partkey AND s_suppkey = ps_suppkey AND p_size = 15 AND p_type LIKE '%BRASS'
@@ -44,7 +44,7 @@ QUESTIONS = (
                     AND n_regionkey = r_regionkey AND r_name = 'EUROPE')
         ORDER BY s_acctbal DESC, n_name, s_name, p_partkey
         LIMIT 100"""),
-    Question(3, "shipping priority", f"""
+    TpchQuery(3, "shipping priority", f"""
         SELECT l_orderkey, sum({_REVENUE}) AS revenue, o_orderdate, o_shippriority
         FROM customer, orders, lineitem
         WHERE c_mktsegment = 'BUILDING' AND c_custkey = o_custkey AND l_orderkey = o_orderkey
@@ -52,14 +52,14 @@ QUESTIONS = (
         GROUP BY l_orderkey, o_orderdate, o_shippriority
         ORDER BY revenue DESC, o_orderdate
         LIMIT 10"""),
-    Question(4, "order priority checking", """
+    TpchQuery(4, "order priority checking", """
         SELECT o_orderpriority, count(*) AS order_count
         FROM orders
         WHERE o_orderdate >= date '1993-07-01' AND o_orderdate < date '1993-07-01' + interval '3' month
             AND EXISTS (SELECT * FROM lineitem WHERE l_orderkey = o_orderkey AND l_commitdate < l_receiptdate)
         GROUP BY o_orderpriority
         ORDER BY o_orderpriority"""),
-    Question(5, "local supplier volume", f"""
+    TpchQuery(5, "local supplier volume", f"""
         SELECT n_name, sum({_REVENUE}) AS revenue
         FROM customer, orders, lineitem, supplier, nation, region
         WHERE c_custkey = o_custkey AND l_orderkey = o_orderkey AND l_suppkey = s_suppkey AND c_nationkey = s_nationkey
@@ -67,12 +67,12 @@ QUESTIONS = (
             AND o_orderdate >= date '1994-01-01' AND o_orderdate < date '1994-01-01' + interval '1' year
         GROUP BY n_name
         ORDER BY revenue DESC"""),
-    Question(6, "forecasting revenue change", """
+    TpchQuery(6, "forecasting revenue change", """
         SELECT sum(l_extendedprice * l_discount) AS revenue
         FROM lineitem
         WHERE l_shipdate >= date '1994-01-01' AND l_shipdate < date '1994-01-01' + interval '1' year
             AND l_discount BETWEEN 0.06 - 0.01 AND 0.06 + 0.01 AND l_quantity < 24"""),
-    Question(7, "volume shipping", f"""
+    TpchQuery(7, "volume shipping", f"""
         SELECT supp_nation, cust_nation, l_year, sum(volume) AS revenue
         FROM (
             SELECT n1.n_name AS supp_nation, n2.n_name AS cust_nation, extract(year FROM l_shipdate) AS l_year, {_REVENUE} AS volume
@@ -83,7 +83,7 @@ QUESTIONS = (
                 AND l_shipdate BETWEEN date '1995-01-01' AND date '1996-12-31') AS shipping
         GROUP BY supp_nation, cust_nation, l_year
         ORDER BY supp_nation, cust_nation, l_year"""),
-    Question(8, "national market share", f"""
+    TpchQuery(8, "national market share", f"""
         SELECT o_year, sum(CASE WHEN nation = 'BRAZIL' THEN volume ELSE 0 END) / sum(volume) AS mkt_share
         FROM (
             SELECT extract(year FROM o_orderdate) AS o_year, {_REVENUE} AS volume, n2.n_name AS nation
@@ -94,7 +94,7 @@ QUESTIONS = (
                 AND p_type = 'ECONOMY ANODIZED STEEL') AS all_nations
         GROUP BY o_year
         ORDER BY o_year"""),
-    Question(9, "product type profit measure", f"""
+    TpchQuery(9, "product type profit measure", f"""
         SELECT nation, o_year, sum(amount) AS sum_profit
         FROM (
             SELECT n_name AS nation, extract(year FROM o_orderdate) AS o_year,
@@ -104,7 +104,7 @@ QUESTIONS = (
                 AND o_orderkey = l_orderkey AND s_nationkey = n_nationkey AND p_name LIKE '%green%') AS profit
         GROUP BY nation, o_year
         ORDER BY nation, o_year DESC"""),
-    Question(10, "returned item reporting", f"""
+    TpchQuery(10, "returned item reporting", f"""
         SELECT c_custkey, c_name, sum({_REVENUE}) AS revenue, c_acctbal, n_name, c_address, c_phone, c_comment
         FROM customer, orders, lineitem, nation
         WHERE c_custkey = o_custkey AND l_orderkey = o_orderkey AND o_orderdate >= date '1993-10-01'
@@ -112,7 +112,7 @@ QUESTIONS = (
         GROUP BY c_custkey, c_name, c_acctbal, c_phone, n_name, c_address, c_comment
         ORDER BY revenue DESC
         LIMIT 20"""),
-    Question(11, "important stock identification", """
+    TpchQuery(11, "important stock identification", """
         SELECT ps_partkey, sum(ps_supplycost * ps_availqty) AS value
         FROM partsupp, supplier, nation
         WHERE ps_suppkey = s_suppkey AND s_nationkey = n_nationkey AND n_name = 'GERMANY'
@@ -122,7 +122,7 @@ QUESTIONS = (
             FROM partsupp, supplier, nation
             WHERE ps_suppkey = s_suppkey AND s_nationkey = n_nationkey AND n_name = 'GERMANY')
         ORDER BY value DESC"""),
-    Question(12, "shipping modes and order priority", """
+    TpchQuery(12, "shipping modes and order priority", """
         SELECT l_shipmode,
             sum(CASE WHEN o_orderpriority = '1-URGENT' OR o_orderpriority = '2-HIGH' THEN 1 ELSE 0 END) AS high_line_count,
             sum(CASE WHEN o_orderpriority <> '1-URGENT' AND o_orderpriority <> '2-HIGH' THEN 1 ELSE 0 END) AS low_line_count
@@ -132,7 +132,7 @@ QUESTIONS = (
             AND l_receiptdate < date '1994-01-01' + interval '1' year
         GROUP BY l_shipmode
         ORDER BY l_shipmode"""),
-    Question(13, "customer distribution", """
+    TpchQuery(13, "customer distribution", """
         SELECT c_count, count(*) AS custdist
         FROM (
             SELECT c_custkey, count(o_orderkey)
@@ -140,11 +140,11 @@ QUESTIONS = (
             GROUP BY c_custkey) AS c_orders (c_custkey, c_count)
         GROUP BY c_count
         ORDER BY custdist DESC, c_count DESC"""),
-    Question(14, "promotion effect", f"""
+    TpchQuery(14, "promotion effect", f"""
         SELECT 100.00 * sum(CASE WHEN p_type LIKE 'PROMO%' THEN {_REVENUE} ELSE 0 END) / sum({_REVENUE}) AS promo_revenue
         FROM lineitem, part
         WHERE l_partkey = p_partkey AND l_shipdate >= date '1995-09-01' AND l_shipdate < date '1995-09-01' + interval '1' month"""),
-    Question(15, "top supplier", f"""
+    TpchQuery(15, "top supplier", f"""
         WITH revenue (supplier_no, total_revenue) AS (
             SELECT l_suppkey, sum({_REVENUE})
             FROM lineitem
@@ -154,7 +154,7 @@ QUESTIONS = (
         FROM supplier, revenue
         WHERE s_suppkey = supplier_no AND total_revenue = (SELECT max(total_revenue) FROM revenue)
         ORDER BY s_suppkey"""),
-    Question(16, "parts and their suppliers", """
+    TpchQuery(16, "parts and their suppliers", """
         SELECT p_brand, p_type, p_size, count(DISTINCT ps_suppkey) AS supplier_cnt
         FROM partsupp, part
         WHERE p_partkey = ps_partkey AND p_brand <> 'Brand#45' AND p_type NOT LIKE 'MEDIUM POLISHED%'
@@ -162,12 +162,12 @@ QUESTIONS = (
             AND ps_suppkey NOT IN (SELECT s_suppkey FROM supplier WHERE s_comment LIKE '%Customer%Complaints%')
         GROUP BY p_brand, p_type, p_size
         ORDER BY supplier_cnt DESC, p_brand, p_type, p_size"""),
-    Question(17, "revenue of small quantities", """
+    TpchQuery(17, "revenue of small quantities", """
         SELECT sum(l_extendedprice) / 7.0 AS avg_yearly
         FROM lineitem, part
         WHERE p_partkey = l_partkey AND p_brand = 'Brand#23' AND p_container = 'MED BOX'
             AND l_quantity < (SELECT 0.2 * avg(l_quantity) FROM lineitem WHERE l_partkey = p_partkey)"""),
-    Question(18, "large volume customer", """
+    TpchQuery(18, "large volume customer", """
         SELECT c_name, c_custkey, o_orderkey, o_orderdate, o_totalprice, sum(l_quantity)
         FROM customer, orders, lineitem
         WHERE o_orderkey IN (SELECT l_orderkey FROM lineitem GROUP BY l_orderkey HAVING sum(l_quantity) > 300)
@@ -175,7 +175,7 @@ QUESTIONS = (
         GROUP BY c_name, c_custkey, o_orderkey, o_orderdate, o_totalprice
         ORDER BY o_totalprice DESC, o_orderdate
         LIMIT 100"""),
-    Question(19, "discounted revenue", f"""
+    TpchQuery(19, "discounted revenue", f"""
         SELECT sum({_REVENUE}) AS revenue
         FROM lineitem, part
         WHERE (p_partkey = l_partkey AND p_brand = 'Brand#12' AND p_container IN ('SM CASE', 'SM BOX', 'SM PACK', 'SM PKG')
@@ -187,7 +187,7 @@ QUESTIONS = (
             OR (p_partkey = l_partkey AND p_brand = 'Brand#34' AND p_container IN ('LG CASE', 'LG BOX', 'LG PACK', 'LG PKG')
                 AND l_quantity >= 20 AND l_quantity <= 20 + 10 AND p_size BETWEEN 1 AND 15
                 AND l_shipmode IN ('AIR', 'AIR REG') AND l_shipinstruct = 'DELIVER IN PERSON')"""),
-    Question(20, "potential part promotion", """
+    TpchQuery(20, "potential part promotion", """
         SELECT s_name, s_address
         FROM supplier, nation
         WHERE s_suppkey IN (
@@ -201,7 +201,7 @@ QUESTIONS = (
                             AND l_shipdate < date '1994-01-01' + interval '1' year))
             AND s_nationkey = n_nationkey AND n_name = 'CANADA'
         ORDER BY s_name"""),
-    Question(21, "suppliers who kept orders waiting", """
+    TpchQuery(21, "suppliers who kept orders waiting", """
         SELECT s_name, count(*) AS numwait
         FROM supplier, lineitem l1, orders, nation
         WHERE s_suppkey = l1.l_suppkey AND o_orderkey = l1.l_orderkey AND o_orderstatus = 'F' AND l1.l_receiptdate > l1.l_commitdate
@@ -213,7 +213,7 @@ QUESTIONS = (
         GROUP BY s_name
         ORDER BY numwait DESC, s_name
         LIMIT 100"""),
-    Question(22, "global sales opportunity", """
+    TpchQuery(22, "global sales opportunity", """
         SELECT cntrycode, count(*) AS numcust, sum(c_acctbal) AS totacctbal
         FROM (
             SELECT substring(c_phone FROM 1 FOR 2) AS cntrycode, c_acctbal

@@ -1,9 +1,11 @@
-"""Locust users that run SQL transactions with psycopg, retry what was lost, and report both.
+"""The base class for Locust users that run SQL transactions with psycopg and retry them after conflicts.
 
-Conflicts are part of the contract: SQLSTATE 40001 (and 40P01, a deadlock) is retried, at most `ATTEMPTS_MAX` times in all, after a pause that doubles
-and is shortened by chance, so that two who met do not meet again. In the statistics every transaction is one entry of type SQL, with
-the time until its success and its pauses; every attempt that was lost is an entry of type RETRY under the same name; only a
-transaction that ran out of attempts is a failure.
+Conflicts are expected. A transaction that fails with SQLSTATE 40001 or 40P01 (deadlock) is retried, for at most
+`ATTEMPTS_MAX` attempts in total. Exponential backoff with jitter keeps two conflicting clients from colliding again.
+
+In Locust's statistics, each transaction is one entry of type SQL, whose time includes all attempts and pauses. Each
+conflicting attempt is also an entry of type RETRY with the same name. A conflict counts as a failure only if the
+transaction runs out of attempts.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import random
 import time
 from collections.abc import Callable
 
-# Locust has to come first: it makes sockets cooperative, and psycopg looks whether they are.
+# Import Locust first: it monkey-patches sockets for gevent, and psycopg checks for that when it is imported.
 from locust import User, constant
 
 import gevent  # isort: skip
@@ -25,27 +27,27 @@ PAUSE_SECONDS_MAX = 0.25
 Connection = psycopg.Connection[tuple[object, ...]]
 Work = Callable[[Connection], object]
 
-# gevent's clock stands still while modules are loaded, and Locust's -t would count that time when its loop begins.
+# gevent's cached clock does not advance during imports. Update it, or Locust's -t limit would include the import time.
 gevent.get_hub().loop.update_now()
 
 
 class SqlUser(User):
-    """A client with one connection."""
+    """A Locust user with one database connection."""
 
     abstract = True
     wait_time = constant(0)
 
     def on_start(self) -> None:
-        """Connect."""
+        """Open the connection."""
         self.connection: Connection = psycopg.connect(str(self.host))
         self.chance = random.Random()
 
     def on_stop(self) -> None:
-        """Leave."""
+        """Close the connection."""
         self.connection.close()
 
     def transaction(self, name: str, work: Work) -> None:
-        """Run `work` in a transaction until it commits, and tell Locust."""
+        """Run `work` in a transaction, retrying after conflicts, and report the outcome to Locust."""
         began = time.perf_counter()
         error: psycopg.Error | None = None
         for attempt in range(ATTEMPTS_MAX):
@@ -57,17 +59,17 @@ class SqlUser(User):
                 break
             except (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected) as failure:
                 error = failure
-                self._tell("RETRY", name, attempted, None)
+                self._report("RETRY", name, attempted, None)
                 pause = min(PAUSE_SECONDS_MAX, PAUSE_SECONDS_FIRST * 2**attempt)
                 time.sleep(pause * self.chance.random())
             except psycopg.Error as failure:
                 error = failure
                 break
-        self._tell("SQL", name, began, error)
+        self._report("SQL", name, began, error)
         if self.connection.broken:
             self.connection = psycopg.connect(str(self.host))
 
-    def _tell(self, kind: str, name: str, began: float, error: psycopg.Error | None) -> None:
+    def _report(self, kind: str, name: str, began: float, error: psycopg.Error | None) -> None:
         self.environment.events.request.fire(
             request_type=kind,
             name=name,

@@ -1,12 +1,15 @@
-"""Reading tables that have a long past: a queue whose jobs are done, and rows that were updated again and again.
+"""Benchmarks reads of tables with many old row versions: a drained job queue, and rows that were updated repeatedly.
 
-    python -m loadtest.version_churn              a million jobs, a million updates
-    python -m loadtest.version_churn --quick      a fiftieth of that
+    python -m loadtest.version_churn              one million jobs and one million updates
+    python -m loadtest.version_churn --quick      one fiftieth of that
 
-A table that has been through it is read beside a fresh one with the same rows, on Boreal and on PostgreSQL: the processor time of each read, right after the
-last change and some seconds later, and its ratio to the fresh table's. Jobs come, and go, a thousand in a transaction, and so do the updates: what lies behind a
-row is the same as if each had a transaction of its own. Then Boreal is asked for what it had at many moments on the way (AS OF); the exit status is 1 where that is
-not what it was.
+On Boreal and on PostgreSQL, each churned table is compared with a fresh table that has the same rows. The output shows
+the CPU time of each read and its ratio to the fresh table's, immediately after the last change and again some seconds
+later. Jobs are inserted and deleted, and rows updated, a thousand per transaction. This leaves the same old versions as
+one transaction per change would.
+
+Finally, Boreal is queried with AS OF at many timestamps from the run. The exit status is 1 if a result differs from the
+one recorded at the time.
 """
 
 from __future__ import annotations
@@ -20,15 +23,15 @@ from dataclasses import dataclass
 
 from loadtest.applications import Connection, connect
 from loadtest.compare import boreal_server
-from loadtest.cpu_time import processor_seconds
+from loadtest.cpu_time import cpu_time_seconds
 from loadtest.postgresql import PostgresServer
 from loadtest.target import Target, free_port
 
 ROWS = 1000
-"""Of a transaction, and of the table that is updated."""
+"""Number of rows per transaction, and in the updated table."""
 SLICE_SECONDS = 0.3
-MOMENTS = 100
-"""How many are asked for in the end."""
+SAMPLE_COUNT = 100
+"""Number of timestamps that are checked with AS OF at the end."""
 
 TABLES = """
 CREATE TABLE {0}job (id bigint PRIMARY KEY, payload text NOT NULL);
@@ -46,20 +49,26 @@ STATE = (
     "SELECT count(*), min(id), max(id), (SELECT count(*) FROM counter), (SELECT min(value) FROM counter), (SELECT max(value) FROM counter) "
     "FROM job WHERE id BETWEEN {0} AND {1}"
 )
-"""Of the queue what is near its head at that moment: a read in the past passes over all that has come and gone there."""
+"""The query that records the state. It reads only jobs near the current head of the queue, because an AS OF scan must
+skip every job that ever existed in its range.
+"""
 
 
 @dataclass(frozen=True)
-class Moment:
-    """What there was at a commit timestamp (µs)."""
+class Sample:
+    """A query and its result at the commit timestamp `snapshot`, in microseconds."""
 
     snapshot: int
     query: str
     state: tuple[object, ...]
 
 
-def wear(connection: Connection, changes: int, moments: int) -> list[Moment]:
-    """So many jobs come and go, so many updates are made; what there was at some moments on the way, where the server can tell when that was."""
+def churn(connection: Connection, changes: int, sample_count: int) -> list[Sample]:
+    """Insert and delete `changes` jobs, and make `changes` row updates.
+
+    Return the state at about `sample_count` points during the run. Pass 0 for PostgreSQL, which cannot report snapshot
+    timestamps.
+    """
     connection.execute(TABLES.format("").encode(), prepare=False)
     connection.execute("INSERT INTO counter SELECT i, 0 FROM generate_series(1, %s) i", (ROWS,))
     connection.execute("INSERT INTO job VALUES (0, 'the first one')")
@@ -72,72 +81,72 @@ def wear(connection: Connection, changes: int, moments: int) -> list[Moment]:
             (first + 1, first + ROWS),
         )
         connection.execute("UPDATE counter SET value = value + 1")
-        connection.execute("DELETE FROM job WHERE id < %s", (first + ROWS,))  # one is left
-        if moments and number % max(rounds // moments, 1) == 0:
+        connection.execute("DELETE FROM job WHERE id < %s", (first + ROWS,))  # leaves one job
+        if sample_count and number % max(rounds // sample_count, 1) == 0:
             with connection.transaction():
                 query = STATE.format(first - ROWS, first + 3 * ROWS)
                 state = connection.execute(query.encode(), prepare=False).fetchone()
                 snapshot = connection.execute("SHOW boreal.snapshot").fetchone()
             assert state is not None
             assert snapshot is not None
-            found.append(Moment(int(str(snapshot[0])), query, state))
+            found.append(Sample(int(str(snapshot[0])), query, state))
     return found
 
 
 def copy(connection: Connection) -> None:
-    """Fresh tables with the same rows."""
+    """Create fresh copies of the churned tables."""
     connection.execute(TABLES.format("fresh_").encode(), prepare=False)
     connection.execute("INSERT INTO fresh_job SELECT * FROM job")
     connection.execute("INSERT INTO fresh_counter SELECT * FROM counter")
 
 
-def processor_ms(connection: Connection, process: int, read: str) -> float:
-    """Of the server, for one read: the median of three slices."""
+def cpu_time_ms(connection: Connection, process: int, read: str) -> float:
+    """Return the server's CPU time per execution of `read` in ms, as the median of three measurements."""
     text = read.encode()
     connection.execute(text).fetchall()
     found = []
     for _ in range(3):
-        count, began, before = 0, time.perf_counter(), processor_seconds(process)
+        count, began, before = 0, time.perf_counter(), cpu_time_seconds(process)
         while not count or time.perf_counter() - began < SLICE_SECONDS / 3:
             connection.execute(text).fetchall()
             count += 1
-        found.append((processor_seconds(process) - before) * 1000 / count)
+        found.append((cpu_time_seconds(process) - before) * 1000 / count)
     return statistics.median(found)
 
 
 def compare(connection: Connection, target: Target, when: str) -> None:
-    """The worn tables beside the fresh ones."""
+    """Print the CPU time of each read on the churned tables and on the fresh ones."""
     process = target.process or connection.info.backend_pid
     for name, read in READS.items():
-        worn, fresh = (processor_ms(connection, process, read.format(prefix)) for prefix in ("", "fresh_"))
+        worn, fresh = (cpu_time_ms(connection, process, read.format(prefix)) for prefix in ("", "fresh_"))
         print(f"{target.name:11} {when:12} {name:24} {worn:9.3f} {fresh:9.3f} {worn / fresh:6.2f}", flush=True)
 
 
-def wrong(connection: Connection, moments: list[Moment]) -> int:
-    """At how many moments AS OF has another answer than there was."""
+def count_mismatches(connection: Connection, samples: list[Sample]) -> int:
+    """Return the number of samples for which AS OF does not reproduce the recorded result."""
     count = 0
-    for moment in moments:
-        query = f"{moment.query} AS OF SYSTEM TIME {moment.snapshot}"
+    for sample in samples:
+        query = f"{sample.query} AS OF SYSTEM TIME {sample.snapshot}"
         state = connection.execute(query.encode(), prepare=False).fetchone()
-        if state != moment.state:
+        if state != sample.state:
             count += 1
-            print(f"AS OF {moment.snapshot}: {state}, there was {moment.state}", flush=True)
+            print(f"AS OF {sample.snapshot}: {state}, expected {sample.state}", flush=True)
     return count
 
 
 def main() -> int:
-    """Command line."""
+    """Run the benchmark from the command line and return the exit status."""
     parser = argparse.ArgumentParser(
-        prog="python -m loadtest.version_churn", description="reading tables that have a past"
+        prog="python -m loadtest.version_churn", description="reads of tables with many old row versions"
     )
-    parser.add_argument("--changes", type=int, default=1_000_000, help="jobs, and updates")
+    parser.add_argument("--changes", type=int, default=1_000_000, help="number of jobs, and of updates")
     parser.add_argument("--later", type=float, default=60.0, help="seconds until the second comparison")
     parser.add_argument("--quick", action="store_true", help="20,000 changes")
     parser.add_argument("--boreal-alone", action="store_true")
     arguments = parser.parse_args()
     if arguments.quick:
         arguments.changes, arguments.later = 20_000, 3.0
-    print(f"{'':24} {'processor time, ms:':24} {'worn':>9} {'fresh':>9} {'ratio':>6}")
+    print(f"{'':24} {'CPU time, ms:':24} {'churned':>9} {'fresh':>9} {'ratio':>6}")
     failures = 0
     with contextlib.ExitStack() as stack:
         targets = [stack.enter_context(boreal_server())]
@@ -150,16 +159,19 @@ def main() -> int:
             is_boreal = target.process != 0
             with connect(target, values_in_text=False) as connection:
                 began = time.perf_counter()
-                moments = wear(connection, arguments.changes, MOMENTS if is_boreal else 0)
+                samples = churn(connection, arguments.changes, SAMPLE_COUNT if is_boreal else 0)
                 seconds = time.perf_counter() - began
                 copy(connection)
-                compare(connection, target, "at once")
+                compare(connection, target, "immediately")
                 time.sleep(arguments.later)
                 compare(connection, target, f"{arguments.later:g} s later")
                 print(f"{target.name}: {2 * arguments.changes:,} changes took {seconds:.0f} s", flush=True)
                 if is_boreal:
-                    failures = wrong(connection, moments)
-                    print(f"AS OF: {len(moments) - failures} of {len(moments)} moments are as they were", flush=True)
+                    failures = count_mismatches(connection, samples)
+                    print(
+                        f"AS OF: {len(samples) - failures} of {len(samples)} timestamps return the recorded state",
+                        flush=True,
+                    )
     return 1 if failures else 0
 
 

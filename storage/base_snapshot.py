@@ -1,13 +1,15 @@
-"""The base: what the events have left that the journal has no more.
+"""The base snapshot: the state produced by the events that have been removed from the journal.
 
-    removed events ──▶ base ─┬─▶ a view is the base and the replay of the events behind it
-                             └◀─ the oldest retained events, before they are removed, too
+    removed events ──▶ base ─┬─▶ a storage view is the base plus a replay of the later events
+                             └◀─ the oldest retained events, before they too are removed
 
-It is a view that lags behind: it stands where the event log begins, or a little after. So it is made by replay like every other view, of events
-that were proven first, and shares neither a file nor a moment with the node's own view. What damages one leaves the other whole.
+The base snapshot is a storage view that lags behind: its frontier is at or shortly after the start of the event log.
+Like any storage view it is built by replay, from events that were verified first. It shares no files with the node's
+own storage view and is written at different times, so damage to one leaves the other intact.
 
-Nobody reads it, and it is open only while it takes in events. Of the past it keeps what the journal's own past begins with: one version of each
-row. A copy of it takes the place of a damaged view (`restore`), and goes to members that lack what is removed everywhere.
+No query reads it, and it is open only while it applies events. It keeps only the state from which the journal's
+retained history starts: one version of each row. A copy of it replaces a damaged storage view (`restore`), and is sent
+to members that need events that no member retains.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from pathlib import Path
 from rocksdict import Checkpoint
 
 from journal.event import Event
-from storage.view import View
+from storage.view import StorageView
 
 CACHE_BYTES = 8 << 20
 BATCH_WRITES = 200
@@ -32,17 +34,19 @@ READ_VERSIONS = 1000
 READ_PAUSE_SECONDS = 0.01
 
 
-def open_base(path: Path) -> View:
-    """The base in a directory, an empty one if there is none. Raises CorruptData."""
-    return View(path, cache_bytes=CACHE_BYTES)
+def open_base(path: Path) -> StorageView:
+    """Open the base snapshot at `path`, creating an empty one if necessary. Raises CorruptData."""
+    return StorageView(path, cache_bytes=CACHE_BYTES)
 
 
-def advance(base: View, events: Iterable[Event], position: int, horizon: int) -> Iterator[None]:
-    """Take in events up to a position, and forget the versions of rows that are older than the horizon; yields every few milliseconds.
+def advance(base: StorageView, events: Iterable[Event], position: int, horizon: int) -> Iterator[None]:
+    """Apply events up to `position`, then garbage-collect the row versions superseded before `horizon`.
+
+    Yields every few milliseconds so that other work can run.
 
     Args:
-        events: without a gap, from the base's position or an earlier one on.
-        horizon: commit timestamp (µs), at most that of the event at `position`.
+        events: Consecutive events that start at or before the base snapshot's position.
+        horizon: Commit timestamp (µs), at most that of the event at `position`.
     """
     deadline = time.monotonic() + STEP_SECONDS
     waiting: list[Event] = []
@@ -64,8 +68,11 @@ def advance(base: View, events: Iterable[Event], position: int, horizon: int) ->
 
 
 def restore(base: Path, view: Path) -> None:
-    """Put a copy of the base in the place of a view, or nothing where there is no base. After a crash in between there is no view, or the one
-    before: whoever opens it finds that it lacks events that are removed, and comes here again."""
+    """Replace a storage view with a copy of the base snapshot, or delete it if there is no base snapshot.
+
+    A crash during the call leaves either no storage view or the previous one. The next startup then finds that it needs
+    events that have been removed, and calls this function again.
+    """
     copy = view.with_name(f"{view.name}.new")
     shutil.rmtree(copy, ignore_errors=True)
     if base.exists():
@@ -73,12 +80,17 @@ def restore(base: Path, view: Path) -> None:
     shutil.rmtree(view, ignore_errors=True)
     if base.exists():
         copy.rename(view)
-        synchronize_directory(view.parent)
+        fsync_directory(view.parent)
 
 
-async def renew(base: Path, view: View) -> None:
-    """Make the base anew from the node's own view, where it is damaged or missing. Everything in the copy is read once: damage must not pass
-    over, and raises DamagedView."""
+async def rebuild(base: Path, view: StorageView) -> None:
+    """Rebuild a damaged or missing base snapshot from the node's own storage view.
+
+    The copy is read in full so that corruption is not carried over.
+
+    Raises:
+        DamagedView: The copy is corrupt.
+    """
     links, copy = base.with_name("base.links"), base.with_name("base.new")
     for path in (links, copy):
         shutil.rmtree(path, ignore_errors=True)
@@ -94,27 +106,30 @@ async def renew(base: Path, view: View) -> None:
         copied.close()
     shutil.rmtree(base, ignore_errors=True)
     copy.rename(base)
-    synchronize_directory(base.parent)
+    fsync_directory(base.parent)
 
 
-async def link_files(view: View, path: Path) -> None:
-    """Make a directory with everything that the view has applied, of links to its files. They must be read only. Raises NodeFatal."""
-    await view.flush_behind()
+async def link_files(view: StorageView, path: Path) -> None:
+    """Create a RocksDB checkpoint at `path` with everything that the storage view has applied.
+
+    The checkpoint consists of hard links to the storage view's files and must not be modified. Raises NodeFatal.
+    """
+    await view.flush_async()
     Checkpoint(view.written_database()).create_checkpoint(str(path))
 
 
 def copy_durably(source: Path, target: Path) -> None:
-    """Copy a directory of files. They are not linked: a damaged block would be in both."""
+    """Copy a directory of files and fsync the copy. Hard links would share any corrupt block."""
     target.mkdir()
     for file in sorted(source.iterdir()):
         shutil.copyfile(file, target / file.name)
         with (target / file.name).open("rb") as copied:
             os.fsync(copied.fileno())
-    synchronize_directory(target)
+    fsync_directory(target)
 
 
-def synchronize_directory(path: Path) -> None:
-    """Make names in it durable."""
+def fsync_directory(path: Path) -> None:
+    """Make the directory's entries durable with fsync."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

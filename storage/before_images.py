@@ -1,11 +1,13 @@
-"""What keys held right before an event, for somebody who reads events in order.
+"""Before-images for CDC: the value that a key had just before an event, for consumers that read events in order.
 
-An iterator of RocksDB sees the view as it was when the iterator was made, and making one writes everything that waits. So one is kept for
-many events. What was written after it was made is remembered from the events themselves:
+A RocksDB iterator sees the storage view as of its creation, and creating one forces all buffered events to be written.
+One iterator is therefore reused for many events, and writes made after its creation are tracked from the events
+themselves:
 
-    the value before event n  =  the last one that the events between the iterator and n have written, or what the iterator finds
+    value before event n  =  the last value written between the iterator's creation and n,
+                             or else the value that the iterator finds
 
-HOT PATH of a change stream: a look-up in a dict, and a seek (3 µs) where it finds nothing.
+Hot path of a change stream: one dict lookup, plus one seek (3 µs) on a miss.
 """
 
 from __future__ import annotations
@@ -14,30 +16,33 @@ from typing import Any
 
 from journal.event import Event
 from storage.encoding.versions import check, inverted
-from storage.view import View
+from storage.view import StorageView
 
 KEYS_MAX = 10_000
 BYTES_MAX = 8 << 20
 EVENTS_MAX = 1000
-"""An iterator that is kept for longer keeps superseded files from being freed."""
+"""Events for which one iterator is reused. A long-lived iterator keeps obsolete files from being freed."""
 EVENT_WRITES_MAX = 500
-"""After a larger event a new iterator costs less than remembering it."""
+"""After an event with more writes than this, creating a new iterator is cheaper than tracking the writes."""
 
 
 class HistoryRemoved(LookupError):
-    """Garbage collection has removed versions of that time. `since` is the commit timestamp (µs) from which on all are there."""
+    """The requested row versions have been garbage-collected.
+
+    `since` is the commit timestamp (µs) from which all versions are still available.
+    """
 
     def __init__(self, since: int) -> None:
-        super().__init__(f"row versions of before {since} are removed")
+        super().__init__(f"row versions before commit timestamp {since} have been garbage-collected")
         self.since = since
 
 
 class BeforeImages:
-    """Of one reader of events."""
+    """Before-image lookup for one consumer of events."""
 
     __slots__ = ("_bytes", "_count", "_iterator", "_view", "_written")
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: StorageView) -> None:
         self._view = view
         self._iterator: Any = None
         self._written: dict[bytes, bytes] = {}
@@ -45,10 +50,10 @@ class BeforeImages:
         self._bytes = 0
 
     def get(self, key: bytes, commit_ts: int) -> bytes | None:
-        """What `key` held before the event of this time; None where there was nothing.
+        """Return the value of `key` just before the event at `commit_ts`, or None if the key did not exist.
 
         Raises:
-            HistoryRemoved: nobody knows any more.
+            HistoryRemoved: The version may have been garbage-collected.
         """
         value = self._written.get(key)
         if value is not None:
@@ -56,7 +61,7 @@ class BeforeImages:
         view = self._view
         if commit_ts <= view.horizon:
             raise HistoryRemoved(view.horizon)
-        if view.store.layers or commit_ts <= view.store.settled_us:
+        if view.store.layers or commit_ts <= view.store.archived_us:
             return view.store.get(key, commit_ts - 1)
         if self._iterator is None:
             self._iterator = view.written_database().iter()
@@ -70,15 +75,15 @@ class BeforeImages:
         value = iterator.value()
         return value or None
 
-    def passed(self, event: Event) -> None:
-        """The reader goes on behind this event."""
+    def advance_past(self, event: Event) -> None:
+        """Record that the consumer has finished with `event`, so that later lookups see its writes."""
         writes = event.writes
         self._count += 1
         if event.more or event.part or len(writes) > EVENT_WRITES_MAX or self._count > EVENTS_MAX:
             self.release()
             return
         if self._iterator is None:
-            return  # one that is made later sees this event
+            return  # an iterator created later will see this event
         written = self._written
         for key, value, _ in writes:
             written[key] = value
@@ -87,7 +92,7 @@ class BeforeImages:
             self.release()
 
     def release(self) -> None:
-        """Let go of the iterator."""
+        """Release the iterator and discard the tracked writes."""
         self._iterator = None
         self._written = {}
         self._count = self._bytes = 0

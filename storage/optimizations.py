@@ -1,8 +1,8 @@
-"""One switch for each optimization, so that a test or an operator can take it out of the picture.
+"""One switch per optimization, so that a test or an operator can disable it.
 
-An optimization never changes a result. Each has a precondition, which the docstring of `Switches` states. The switches are
-process-wide and are set once, before the node opens its storage view; forked workers inherit them. The module is in `storage/`
-because that is the lowest package that has optimizations with switches.
+An optimization never changes a result. Each has a precondition, stated in the docstring of `Switches`. The switches are
+process-wide and are set once, before the node opens its storage view; forked workers inherit them. The module is in
+`storage/` because that is the lowest package with switchable optimizations.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ class Switches:
         limit_pushdown: LIMIT moves below a projection. The projection is not volatile.
         negation_pushdown: NOT moves into AND, OR and comparisons. The compared types have a total order.
         one_time_filters: a condition is tested before anything is read. It has no columns and is not volatile.
-        early_stop: what a LIMIT or EXISTS reads through filters, windows, unions and WITH is planned for its first rows.
-            A window or WITH query that stops early is not volatile and locks no rows.
+        early_stop: what a LIMIT or EXISTS reads through filters, windows, unions and WITH is planned for its first
+            rows. A window or WITH query that stops early is not volatile and locks no rows.
         repeated_limits: a LIMIT, or a bound on a rank, also cuts the arms of UNION ALL and the input of a window. The
             skipped rows cannot affect the first ones, and computing them has no effects.
         primary_key_scans: read a key or a range of the primary key that rows are stored under. The compared values do
@@ -63,8 +63,8 @@ class Switches:
         incremental_sort: under a LIMIT, a sort stops reading early. The input is ordered by the leading sort keys.
         ordered_groups: GROUP BY returns each group when the next begins. The input is ordered by grouping keys; no
             grouping sets.
-        min_max_scans: each min and max reads one row. An index orders the argument; no FILTER. Several of them
-            need an input that is not volatile.
+        min_max_scans: each min and max reads one row. An index orders the argument; no FILTER. Several of them need an
+            input that is not volatile.
         catalog_lookups: a system catalog looks rows up by a column. The condition is an equality, and is tested again.
         partial_catalogs: such a look-up computes only the rows about one object. The column holds its name or OID.
         hash_lookups: a correlated scan without an index reads a hash table that is built once. Its other conditions are
@@ -106,7 +106,7 @@ class Switches:
             of them to the end of the index; the write buffer is still checked for each key.
         narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
             constraints are validated.
-        write_only_buffers: COPY and index builds pack their writes at once. The transaction ends with the statement,
+        write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
             which does not read them, and their keys are distinct.
         clustered_keys: store rows under their primary key instead of a row id. The table is empty or is being
             rewritten.
@@ -114,15 +114,15 @@ class Switches:
             rows have row ids.
         recent_writes: keep the newest versions of recently written keys. Every write since a known commit timestamp is
             recorded.
-        row_cache: keep rows that an index or join led to. A write evicts the row, and the reader's snapshot is not
+        row_cache: keep rows that an index or join reached. A write evicts the row, and the reader's snapshot is not
             older than the cached version.
         range_cache: keep the first entries of short key ranges, with the same rule for every key in the range.
-        index_pages: keep stretches of an index in pages, with the same rule for every key in the page.
+        index_pages: keep key ranges of an index in pages, with the same rule for every key in the page.
         column_pages: keep the columns that full scans read in pages, with the same rule. The transaction has not
             written the table.
         batched_reads: read the rows of several index entries in key order with one iterator. No large transaction is
             being applied, and the snapshot is recent.
-        tombstone_skip: a scan starts behind a run of deleted keys. Nothing has been written into the run since it was
+        tombstone_skip: a scan starts after a run of deleted keys. Nothing has been written into the run since it was
             seen.
         row_hints: guess the row id for an integer primary key that is a separate index. The row found is checked; not
             in SERIALIZABLE.
@@ -236,15 +236,18 @@ class Switches:
 
 
 ENABLED = Switches()
-"""The switches of this process. Test an attribute where the optimization is chosen; do not copy it at import time."""
+"""The switches of this process. Read an attribute where the optimization is chosen, not at import time."""
 
 check_plans = False
-"""Debug mode: check every plan for the properties that optimizations must preserve (`frontend.sql.planner.invariants`)."""
+"""Debug mode: check every plan for the properties that optimizations must preserve.
+
+See `frontend.sql.planner.invariants`.
+"""
 
 NAMES = tuple(field.name for field in fields(Switches))
 
 
 def turn_off(names: Collection[str]) -> None:
-    """Turn the named optimizations off, or every one for "all", and all others on."""
+    """Disable the named optimizations (every one if `names` contains "all") and enable the rest."""
     for name in NAMES:
         setattr(ENABLED, name, name not in names and "all" not in names)

@@ -1,31 +1,33 @@
-"""A view: one RocksDB database that is nothing but the journal's events, applied in order.
+"""The storage view: a RocksDB database built solely by applying the journal's events in order.
 
     events ──apply──▶ RocksDB (no WAL) ◀──reads at a snapshot── transactions
-              │  rows, index entries, catalog records, the garbage queue, row counts, and the frontier, in one batch
-              └─ catalogs: the schemas of all databases at the frontier, kept in memory
+              │  one batch: rows, index entries, catalog records, garbage queue, row counts, frontier
+              └─ catalogs: the catalogs of all databases at the frontier, kept in memory
 
-The journal is the write-ahead log. Every batch carries the frontier it reaches, so after a crash the view is at the frontier
-of its last flushed memtable, exactly, and asks the feed for what follows. Nothing in a view is worth repairing: `View.open`
-of a damaged or foreign directory raises CorruptData, and the caller deletes it and replays.
+The journal is the write-ahead log. Every batch includes the frontier that it reaches, so after a crash the storage view
+is exactly at the frontier of its last flushed memtable and requests the later events from the feed. A storage view is
+never repaired: opening a damaged or foreign directory raises CorruptData, and the caller deletes it and replays.
 
-**Behind.** RocksDB gets several events together, since a batch of one row costs it almost as much as one of ten: soon after
-`_WAITING_WRITES` wait, or when somebody wants to see more than the recent versions, which are in memory (`storage.cache.recent_writes`).
-`View.written_database` writes them first.
+**Write batching.** Several events are written to RocksDB together, because a batch of one row costs almost as much as a
+batch of ten. Buffered events are written soon after they exceed `_WAITING_WRITES` writes, or when a reader needs more
+than the recent versions held in memory (`storage.cache.recent_writes`). `StorageView.written_database` writes them before it returns
+the handle.
 
-A large event comes in parts. Its rows are written part by part under its commit timestamp, which is above the frontier and
-therefore invisible, and the frontier moves with the last part. Where its rows were here before it committed, there is nothing to write
-but its end (`publish`; see storage.mvcc.staged_writes).
+A large event arrives in parts. Its rows are written part by part under its commit timestamp, which is above the
+frontier and therefore invisible, and the frontier advances with the last part. If its rows were staged before it
+committed, only its final writes remain (`publish`; see `storage.mvcc.staged_writes`).
 
-**Garbage.** An event that supersedes versions leaves one queue record: (reserved storage 0, index 1, commit timestamp,
-part and number) → some of the keys. `collect` walks the queue in order; for a key superseded at ts, all versions before ts can go once ts is
-older than the retention, and the version at ts too if it is a tombstone. Storage that no table owns any more (DROP,
-TRUNCATE, rewrite) is queued the same way (index 2) and removed as a range; so are the entries of an index that was dropped (index 10).
+**Garbage collection.** An event that supersedes versions adds records to the garbage queue: (reserved storage id 0,
+index 1, commit timestamp, part and number) → a batch of keys. `collect` processes the queue in order. For a key
+superseded at ts, once ts is older than the retention period, it deletes all versions before ts, and the version at ts
+too if that is a tombstone. Storage ids that no table owns any more (after DROP, TRUNCATE or a rewrite) are queued in
+the same way (index 2) and deleted as a key range, as are the entries of dropped indexes (index 10).
 
-**Horizon.** What `collect` removes it first announces: `horizon` is the newest commit timestamp up to which versions may be
-missing, stored (index 3) before anything of them goes, so that it is true after a crash as well. A snapshot at or after it reads
-exactly what was committed then; a read at an older one of its own choice (AS OF) must be refused.
+**Horizon.** `horizon` is the newest commit timestamp up to which versions may be missing. `collect` stores it (index 3)
+before it deletes anything, so it is also correct after a crash. A snapshot at or after the horizon reads exactly what
+was committed at that time; a request for an older snapshot (AS OF) must be rejected.
 
-HOT PATH: applying an event of one row. Guarded by tests/storage/bench_storage.py.
+Hot path: applying a single-row event. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ from journal.event import Event, Write
 from journal.value_chunks import Joiner
 from storage.cache.column_pages import ReadAhead
 from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
-from storage.catalog.history import PastCatalogs
+from storage.catalog.history import CatalogHistory
 from storage.catalog.objects import (
     CATALOG_STORAGE_ID,
     FIRST_USER_STORAGE_ID,
@@ -57,33 +59,44 @@ from storage.catalog.objects import (
     decode_object,
 )
 from storage.encoding import keys
-from storage.encoding.versions import FOUNDED, PAST_PREFIX, SENTINEL, damage, failure, inverted, timestamp_of
+from storage.encoding.versions import (
+    ARCHIVE_PREFIX,
+    DIRECT_LOAD_SUFFIX,
+    SENTINEL,
+    damage,
+    failure,
+    inverted,
+    timestamp_of,
+)
 from storage.mvcc import version_archive
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites, record_key
-from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, Layers
+from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, StagedWrites
 from storage.mvcc.store import VersionedStore
 
 FORMAT = "boreal view 2"
-_FORMATS_READ = (FORMAT, "boreal view 1")  # the first one had no past
+_FORMATS_READ = (FORMAT, "boreal view 1")  # format 1 has no version archive
 _DELETED_WINDOW = 4096
 FLUSH_POLL_SECONDS = 0.02
 FLUSH_EVENTS = 50_000  # a restart replays at most about this many events
-FLUSH_SETTLED = 100_000  # what is deleted in a memtable is still passed over by every read
+FLUSH_ARCHIVED = 100_000  # until the memtable is flushed, every read steps over its deleted keys
 _WAITING_WRITES = 64
-_WAITING_WRITES_MAX = 1000  # written at once
-_KEYS_PER_RECORD = 500  # of the garbage queue: what is done about them is one step
+_WAITING_WRITES_MAX = 1000  # with this many buffered writes, write without delay
+_KEYS_PER_RECORD = 500  # keys per garbage queue record; a record is processed in one step
 
 _U64 = struct.Struct(">Q")
 _FIRST_USER_STORAGE = struct.pack(">I", FIRST_USER_STORAGE_ID)
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
 
 BLOCK_BYTES = 8 << 10
-FIRST_FILES_MAX = 12  # that are not in order yet: each read looks into all of them
+LEVEL0_FILES_MAX = 12  # level-0 files are not compacted yet, so every read consults all of them
 
 META_KEY = keys.prefix(0, 0)
 DROPPED_PREFIX = keys.prefix(0, 2)
 DROPPED_INDEXES_PREFIX = keys.prefix(0, 10)
-"""Apart from the other queue, since an earlier release takes each of that for a storage."""
+"""Prefix of the queue of dropped indexes.
+
+It is separate from DROPPED_PREFIX because earlier releases treat every entry of that queue as a storage id.
+"""
 
 HORIZON_KEY = keys.prefix(0, 3)
 CATALOG_PREFIX = keys.prefix(CATALOG_STORAGE_ID, 0)
@@ -92,7 +105,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Frontier(NamedTuple):
-    """How far a view has come: everything up to this position, nothing after it."""
+    """The last event that a storage view has applied. All earlier events are applied, and no later one."""
 
     position: int
     commit_ts: int
@@ -108,23 +121,26 @@ def _options(cache_bytes: int, write_buffer_bytes: int) -> Options:
     options.create_if_missing(True)
     options.set_write_buffer_size(write_buffer_bytes)
     options.set_max_write_buffer_number(6)
-    # Beyond these bounds a write, and with it the node, waits until files are put together, half a minute perhaps. Who writes much waits long before (`View.is_behind`).
-    options.set_level_zero_slowdown_writes_trigger(8 * FIRST_FILES_MAX)
-    options.set_level_zero_stop_writes_trigger(16 * FIRST_FILES_MAX)
+    # Beyond these limits a write, and with it the node, stalls for compaction, possibly for half a minute. Bulk writers
+    # are throttled much earlier (`StorageView.is_behind`).
+    options.set_level_zero_slowdown_writes_trigger(8 * LEVEL0_FILES_MAX)
+    options.set_level_zero_stop_writes_trigger(16 * LEVEL0_FILES_MAX)
     options.set_max_background_jobs(2)
     options.set_keep_log_file_num(2)
-    options.set_max_open_files(-1)  # a copy of the process (`View.prepare_copy`) opens none
+    options.set_max_open_files(-1)  # a forked worker must not have to open files (see `prepare_fork`)
     options.set_paranoid_checks(True)
     options.set_level_compaction_dynamic_level_bytes(True)
-    # Each new file has the frontier and some table, and so overlaps all between them: the next level is written anew for every four, and has to be small.
+    # Every new file contains the frontier key and some table's keys, and so overlaps everything in between. The next
+    # level is therefore rewritten for every four new files and must be small.
     options.set_max_bytes_for_level_base(2 * write_buffer_bytes)
     options.set_target_file_size_base(write_buffer_bytes // 2)
     options.set_target_file_size_multiplier(2)
-    # Where most keys have gone, as at the head of a queue, reads would pass over them until RocksDB has another reason to write the file anew.
+    # Compact files that consist mostly of deleted keys, as at the head of a queue. Otherwise reads would step over them
+    # until RocksDB compacts the file for another reason.
     options.add_compact_on_deletion_collector_factory(_DELETED_WINDOW, _DELETED_WINDOW // 2, 0.5)
-    options.set_compression_type(DBCompressionType.lz4())  # blocks that are not cached are read often
+    options.set_compression_type(DBCompressionType.lz4())  # uncached blocks are read often, so favor speed
     table = BlockBasedOptions()
-    # Without locks, for the sake of copies again. Reads cost the same as with an LRU cache.
+    # A lock-free cache is safe to use in forked workers. Reads cost the same as with an LRU cache.
     table.set_block_cache(Cache.new_hyper_clock_cache(cache_bytes, BLOCK_BYTES))
     table.set_block_size(BLOCK_BYTES)
     table.set_cache_index_and_filter_blocks(False)
@@ -132,22 +148,25 @@ def _options(cache_bytes: int, write_buffer_bytes: int) -> Options:
     return options
 
 
-class View:
-    """The materialised state at `frontier`, readable at any snapshot that it still retains.
+class StorageView:
+    """The materialized state at `frontier`, readable at any snapshot that it still retains.
 
     Args:
-        path: the directory of the RocksDB database; made if missing.
-        cache_bytes: a half for RocksDB's blocks, an eighth for rows and short ranges, the rest for columns (storage.cache.read_cache).
-        write_buffer_bytes: size of a memtable.
-        later: calls a function a little later, when nobody waits for what was applied; None: there is nobody who could wait.
+        path: Directory of the RocksDB database. Created if missing.
+        cache_bytes: Total cache size: half for RocksDB's block cache, an eighth for rows and short ranges, and the rest
+            for column pages (`storage.cache.read_cache`).
+        write_buffer_bytes: Size of a memtable.
+        later: Schedules a callback to run after the sessions waiting for the applied events have been served. If None,
+            no session can be waiting, and batches are written inline.
 
     Attributes:
-        catalogs: the schemas at the frontier.
-        horizon: commit timestamp (µs); snapshots before it may find versions removed (see the module's text).
-        observers: called with what was applied, in order, as soon as reads see it; a large event without the rows that were staged. They must not raise.
+        catalogs: The catalogs at the frontier.
+        horizon: Commit timestamp (µs). Versions needed by older snapshots may have been garbage-collected.
+        observers: Callbacks that receive the applied events, in order, as soon as reads can see them. A large event is
+            passed without its staged rows. The callbacks must not raise.
 
     Raises:
-        CorruptData: the directory holds something else, another format, or RocksDB finds it damaged.
+        CorruptData: The directory is not a storage view, has an unknown format, or is damaged.
     """
 
     def __init__(
@@ -162,7 +181,8 @@ class View:
         self._later = later
         try:
             options = _options(cache_bytes // 2, write_buffer_bytes)
-            # Without the second mention an existing database is opened with the options in its own file, and a cache of 8 MiB.
+            # Without `column_families`, an existing database is opened with the options in its own options file and an
+            # 8 MiB cache.
             self._database: Any = Rdict(str(path), options, column_families={"default": options})
         except Exception as error:
             raise CorruptData(f"view {path} cannot be opened: {error}") from error
@@ -171,65 +191,67 @@ class View:
         self._database.set_write_options(write_options)
         self._write = self._database.write
         self._ask_bytes: Callable[[bytes, bytes], int] | None = None
-        self._waiting: list[Event] = []  # applied, and not in RocksDB
+        self._waiting: list[Event] = []  # applied but not yet written to RocksDB
         self._waiting_writes = 0
-        self._waiting_records: list[tuple[bytes, bytes]] = []  # bookkeeping that belongs to them
+        self._waiting_records: list[tuple[bytes, bytes]] = []  # bookkeeping records for those events
         self._events_since_flush = 0
-        self._settled_since_flush = 0
+        self._archived_since_flush = 0
         self._joiner = Joiner()
-        self._changed_objects: dict[int, CatalogObject | None] = {}  # applied, and not in `catalogs`
+        self._changed_objects: dict[int, CatalogObject | None] = {}  # applied but not yet in `catalogs`
         self._changed_version = 0
-        self._changing_catalog = False  # an event that changes the catalog is here in part; only its first part says so
+        self._changing_catalog = False  # a multi-part DDL event is incomplete; only its first part is flagged as DDL
         self.observers: tuple[Callable[[Sequence[Event]], None], ...] = ()
         try:
             stored = self.written_database().get(META_KEY)
             self.frontier = _decode_frontier(stored) if stored else Frontier(0, 0)
             if self.frontier.format not in _FORMATS_READ:
-                raise CorruptData(f"view {path} has format {self.frontier.format!r}, known is {FORMAT!r}")
+                raise CorruptData(
+                    f"view {path} has format {self.frontier.format!r}, but this release expects {FORMAT!r}"
+                )
             self._put_sentinel()
             counts = self._stored_row_counts()
-            is_uncounted = not counts and self.frontier.position > 0  # made before rows were counted
+            is_uncounted = not counts and self.frontier.position > 0  # created by a release without row counts
             self._row_counts = RowCounts(counts)
             self.horizon = self._load_horizon()
-            self._settled: bytes = self._database.get(version_archive.RECORD_KEY) or b""
-            self.layers = Layers(self._database, path, self._is_known)
-            self.layers.finish()
+            self._archived: bytes = self._database.get(version_archive.RECORD_KEY) or b""
+            self.layers = StagedWrites(self._database, path, self._is_known)
+            self.layers.recover()
             self.catalogs = self.load_catalogs(self.frontier.commit_ts)
-        except Exception as error:  # damage comes as a plain Exception from RocksDB's get
+        except Exception as error:  # RocksDB's get reports corruption as a plain Exception
             self._database.close()
             raise CorruptData(f"view {path}: {error}") from error
         self.snapshot = self.frontier.commit_ts
         self.store = VersionedStore(_UpToDate(self), self.snapshot, cache_bytes // 8, cache_bytes * 3 // 8)
         self.store.count_rows = self._rows_at
-        self.store.founded = self.layers.store.founded
+        self.store.direct_loads = self.layers.store.direct_loads
         self.layers.store = self.store
         self._ahead = ReadAhead(self.store)
-        self.store.settled_us = version_archive.superseded_at(self._settled)
-        self._past_catalogs = PastCatalogs()
+        self.store.archived_us = version_archive.superseded_at(self._archived)
+        self._catalog_history = CatalogHistory()
         self._current_catalogs: dict[int, CurrentCatalog] = {}
         if is_uncounted:
             self._count_all_rows()
 
     @classmethod
     def discard(cls, path: Path) -> None:
-        """Delete a view's directory; it will be rebuilt by replay."""
+        """Delete the directory of a storage view, so that it is rebuilt by replay."""
         shutil.rmtree(path, ignore_errors=False)
 
     def written_database(self) -> Any:
-        """RocksDB, after everything that was applied has been written to it. Raises NodeFatal if that cannot be done."""
+        """Write all buffered events to RocksDB and return its handle. Raises NodeFatal if the write fails."""
         if self._waiting:
             self._write_waiting()
         return self._database
 
     def rocksdb_property(self, name: str) -> int:
-        """A number that RocksDB tells of itself, 0 where it has none. Nothing is written for it."""
+        """Return an integer property of RocksDB, or 0 if it is unavailable. Does not write buffered events."""
         return int(self._database.property_int_value(name) or 0)
 
     @property
     def is_behind(self) -> bool:
-        """Whether RocksDB has enough to do with what it was given. Costs 2 µs."""
+        """Check whether RocksDB has a flush or compaction backlog, so that bulk writers should wait. Costs 2 µs."""
         files = int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
-        return files >= FIRST_FILES_MAX or self.rocksdb_property("rocksdb.num-immutable-mem-table") > 1
+        return files >= LEVEL0_FILES_MAX or self.rocksdb_property("rocksdb.num-immutable-mem-table") > 1
 
     def _write_waiting(self) -> None:
         if not self._waiting:
@@ -262,7 +284,7 @@ class View:
             raise failure(self.path, error) from error
 
     def _put_sentinel(self) -> None:
-        """Make sure of the last key (see storage.encoding.versions). A crash may have lost it with the memtable that held it."""
+        """Write the sentinel key (see `storage.encoding.versions`) if it is missing, as it may be after a crash."""
         if self.written_database().get(SENTINEL) is None:
             batch = WriteBatch(raw_mode=True)
             batch.put(SENTINEL, b"end")
@@ -277,7 +299,10 @@ class View:
         raise damage(self._database, COUNTS_PREFIX)
 
     def count_rows(self, storage: int) -> int:
-        """The rows of a storage at the frontier, by reading them: a second for a million. `row_count` knows it at once."""
+        """Count the rows of a storage id at the frontier by scanning them, at about a million per second.
+
+        `row_count` returns the maintained count without a scan.
+        """
         low = keys.prefix(storage, 0)
         scan = self.store.scan(low, keys.successor(low), self.snapshot)
         rows = 0
@@ -286,7 +311,7 @@ class View:
         return rows
 
     def _count_all_rows(self) -> None:
-        """Once, in a view from before rows were counted."""
+        """Initialize the row counts of a storage view created by a release without them."""
         for table in self.catalogs.tables():
             self._row_counts.set(table.storage, self.count_rows(table.storage))
         batch = WriteBatch(raw_mode=True)
@@ -295,8 +320,10 @@ class View:
         self._write(batch)
 
     def _load_horizon(self) -> int:
-        """The stored horizon. A view that has none was made before there was one: nothing is known of what it still holds, so
-        that its past begins now."""
+        """Return the stored horizon, initializing it to the frontier if there is none.
+
+        A storage view without a horizon predates that record, so it is unknown which older versions it still has.
+        """
         stored = self.written_database().get(HORIZON_KEY)
         if stored is not None:
             return int(_U64.unpack(stored)[0])
@@ -308,12 +335,16 @@ class View:
         batch.put(HORIZON_KEY, _U64.pack(horizon))
         self._write(batch)
 
-    # ── consuming ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── applying events ────────────────────────────────────────────────────────────────────────────────────────────
 
     def apply(self, events: Sequence[Event]) -> None:
-        """Take in the next events (or parts), in order. RocksDB has them when `database` is asked for.
+        """Apply the next events or event parts, in order.
 
-        Events at or below the frontier are skipped, so a feed may overlap. Raises CorruptData on a gap.
+        Their writes may be buffered until `written_database` is called. Events at or below the frontier are skipped, so
+        a feed may overlap.
+
+        Raises:
+            CorruptData: There is a gap in the event positions.
         """
         position, commit_ts, _ = self.frontier
         if events and events[0].position <= position:
@@ -325,7 +356,7 @@ class View:
             if event.more or event.part:
                 event = self._joiner.whole(event)
                 events = [*events[:place], event, *events[place + 1 :]]
-                waiting += _WAITING_WRITES_MAX  # parts are large: they must not be kept
+                waiting += _WAITING_WRITES_MAX  # parts are large and must not stay buffered
             else:
                 waiting += len(event.writes) + 1
             if event.catalog_changes or (event.part and self._changing_catalog):
@@ -335,9 +366,9 @@ class View:
                 commit_ts = event.commit_ts
         if self._changed_objects and not self._changing_catalog:
             self._change_catalog()
-        if self.layers.founders:
+        if self.layers.direct_loaders:
             for event in events:
-                self.layers.give_way(event)
+                self.layers.evict_direct_loads(event)
         self._waiting += events
         self._waiting_writes = waiting
         self.store.applied(events)
@@ -357,31 +388,35 @@ class View:
                 observe(events)
 
     def stage(self, txid: int, writes: list[Write]) -> None:
-        """Take rows of a large transaction that may commit (storage.mvcc.staged_writes). No snapshot sees them before `publish`."""
+        """Stage writes of a large uncommitted transaction (`storage.mvcc.staged_writes`), invisible until `publish`."""
         self.layers.stage(txid, writes)
 
     def unstage(self, txid: int) -> None:
-        """Forget the rows of a transaction that does not commit, or whose event comes with all its writes."""
+        """Discard the staged writes of a transaction that aborted, or whose event arrives with all its writes."""
         self.layers.unstage(txid)
 
     def publish(self, event: Event) -> None:
-        """Take in a large event of which all writes but `event.writes`, the last ones, were given to `stage`."""
+        """Apply a large event whose earlier writes were passed to `stage`. `event.writes` holds the rest."""
         if event.position <= self.frontier.position:
             self.layers.unstage(event.txid)
             return
         if self.layers.has(event.txid):
             self._row_counts.begin(self.layers.tally(event.txid))
-            event.writes, records = self.layers.conclude(event)
+            event.writes, records = self.layers.publish(event)
             self._waiting_records += records
         self.apply([event])
 
     def move(self) -> int:
-        """Put some rows of published events in their place: some milliseconds. Of how many events there are more."""
+        """Move a batch of published staged rows to their final keys, which takes a few milliseconds.
+
+        Returns:
+            The number of events that still have rows to move.
+        """
         return self.layers.move()
 
     def _is_known(self, prefix: bytes) -> bool:
-        """Whether a table or an index has this prefix of its keys."""
-        self.written_database()  # parts of a large event that makes it may be waiting
+        """Check whether an existing table or index has this key prefix."""
+        self.written_database()  # parts of a large event that creates it may still be buffered
         storage, index_id = struct.unpack(">IH", prefix)
         table = next((table for table in self.catalogs.tables() if table.storage == storage), None)
         if table is None or index_id == 0:
@@ -390,12 +425,12 @@ class View:
         return any(isinstance(index, Index) and index.index_id == index_id for index in indexes)
 
     def _collect_objects(self, event: Event) -> None:
-        """Note what the event or part does to the catalog; queue storage that no table owns any more."""
+        """Record the catalog changes of an event or part, and queue dropped data for garbage collection."""
         if not event.part:
             if self._changing_catalog:
-                self._changed_objects = {}  # the same event, begun again
+                self._changed_objects = {}  # the same event is being delivered again from its start
             elif event.more:
-                self._change_catalog()  # what came before holds now, this event when its last part is here
+                self._change_catalog()  # earlier changes take effect now, this event's with its last part
         self._changing_catalog = event.more
         changed = self._changed_objects
         for oid, after in changed_objects(event):
@@ -426,14 +461,14 @@ class View:
     # ── the catalogs ───────────────────────────────────────────────────────────────────────────────────────────────
 
     def current_catalog(self, database: int) -> CurrentCatalog:
-        """The newest catalog of a database, from now on. KeyError where there is no such database."""
+        """Return a reference that tracks a database's newest catalog. Raises KeyError for an unknown database."""
         current = self._current_catalogs.get(database)
         if current is None:
             current = self._current_catalogs[database] = CurrentCatalog(self.catalogs.by_database[database])
         return current
 
     def load_catalogs(self, snapshot: int) -> Catalogs:
-        """The schemas as they were at `snapshot`."""
+        """Load the catalogs as of `snapshot` from RocksDB."""
         found: dict[int, CatalogObject | None] = {}
         version = 0
         suffix = inverted(snapshot)
@@ -455,26 +490,31 @@ class View:
         return first_catalogs().replace(found, version).at(version)
 
     def catalogs_at(self, snapshot: int) -> Catalogs:
-        """The schemas as they were at `snapshot`, from memory where they were asked for lately. Its version tells each from every other
-        schema of its database that a snapshot at or after the horizon can see.
+        """Return the catalogs as of `snapshot`, from the cache if they were requested recently.
+
+        A returned catalog's version distinguishes it from every other catalog of its database that a snapshot at or
+        after the horizon can see.
 
         Args:
-            snapshot: at or after the horizon, at most the frontier's.
+            snapshot: A commit timestamp between the horizon and the frontier, inclusive.
         """
         if snapshot >= self.catalogs.version:
             return self.catalogs
-        found = self._past_catalogs.find(snapshot)
+        found = self._catalog_history.find(snapshot)
         if found is None:
             found = self.load_catalogs(snapshot)
             if found.version < self.horizon:
-                # Tombstones of what was dropped since may be gone, and with them the true version. Up to the horizon nothing
-                # else can be read, so that this one is as good.
+                # The tombstones of dropped objects may have been garbage-collected, and with them the true version. No
+                # other catalog up to the horizon can be read, so the horizon serves as the version.
                 found = found.at(self.horizon)
-            self._past_catalogs.put(found, snapshot, self._next_catalog_change(snapshot))
+            self._catalog_history.put(found, snapshot, self._next_catalog_change(snapshot))
         return found
 
     def last_known(self, oid: int) -> CatalogObject | None:
-        """An object of the catalog as it is, or as it was when it was dropped; None where there is none, or no trace of it any more."""
+        """Return a catalog object, or its last version if it was dropped.
+
+        Returns None if the object never existed or its history has been garbage-collected.
+        """
         found = self.catalogs.find(oid)
         if found is not None:
             return found
@@ -486,7 +526,7 @@ class View:
         return _with_version(decode_object(last[1]), last[0]) if last is not None and last[1] else None
 
     def _next_catalog_change(self, snapshot: int) -> int:
-        """The commit timestamp of the first change of the schema after `snapshot`, which there is."""
+        """Return the commit timestamp of the first catalog change after `snapshot`. One must exist."""
         change = self.catalogs.version
         high = keys.successor(CATALOG_PREFIX)
         for stored, _ in self.written_database().items(from_key=CATALOG_PREFIX):
@@ -497,35 +537,40 @@ class View:
         raise damage(self._database, CATALOG_PREFIX)
 
     def read_ahead(self) -> bool:
-        """Keep a little more of the tables that copies of the process read. Whether there is anything to do."""
+        """Prefetch one more page of the tables scanned by forked workers. Return False if there was no work."""
         return self._ahead.step(self.snapshot)
 
-    # ── garbage ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── garbage collection ─────────────────────────────────────────────────────────────────────────────────────────
 
-    def settle(self, limit: int, keys_max: int = 200) -> bool:
-        """Put superseded versions aside that no snapshot at or after `limit` (commit timestamp, µs) can see, some milliseconds' worth.
-        Whether there may be more."""
+    def archive(self, limit: int, keys_max: int = 200) -> bool:
+        """Archive a few milliseconds' worth of superseded versions, and return whether there may be more.
+
+        Args:
+            limit: Commit timestamp (µs). Only versions invisible to every snapshot at or after it are archived.
+        """
         database = self.written_database()
-        record, batch = version_archive.settle(database, self._settled, self.layers.bound(limit), keys_max)
-        if record == self._settled:
+        record, batch = version_archive.archive(database, self._archived, self.layers.bound(limit), keys_max)
+        if record == self._archived:
             return False
-        self._settled_since_flush += batch.len()
+        self._archived_since_flush += batch.len()
         try:
             self._write(batch)
         except Exception as error:
             raise failure(self.path, error) from error
-        self._settled = record
-        self.store.settled_us = version_archive.superseded_at(record)
+        self._archived = record
+        self.store.archived_us = version_archive.superseded_at(record)
         self.store.release()
-        if self._settled_since_flush >= FLUSH_SETTLED:
+        if self._archived_since_flush >= FLUSH_ARCHIVED:
             self._flush(wait=False)
         return True
 
     def collect(self, horizon: int, keys_max: int = 1000) -> int:
-        """Remove versions that no snapshot at or after `horizon` (commit timestamp, µs) can see.
+        """Delete versions that no snapshot at or after `horizon` (commit timestamp, µs) can see.
 
-        Handles at most about `keys_max` superseded keys, so that it can run in slices; returns how many it did (0: all
-        done).
+        Processes at most about `keys_max` superseded keys, so that it can run incrementally.
+
+        Returns:
+            The number of keys and dropped key ranges processed. 0 means that no work is left.
         """
         horizon = self.layers.bound(horizon)
         batch = WriteBatch(raw_mode=True)
@@ -536,11 +581,13 @@ class View:
             if stored >= high or done >= keys_max:
                 break
             removed_through = version_archive.superseded_at(stored)
-            is_settled = stored <= self._settled
+            is_archived = stored <= self._archived
             for key in _decode_keys(value):
                 done += 1
                 self._collect_key(
-                    PAST_PREFIX + key if is_settled and version_archive.is_movable(key) else key, removed_through, batch
+                    ARCHIVE_PREFIX + key if is_archived and version_archive.is_archivable(key) else key,
+                    removed_through,
+                    batch,
                 )
             batch.delete(stored)
         else:
@@ -559,10 +606,10 @@ class View:
                 raise damage(self._database, queue)
         if done:
             if removed_through > self.horizon:
-                # Before anything is removed, in memory and (writes are kept in order) on disk.
+                # Advance the horizon before deleting anything, in memory and on disk (RocksDB keeps writes in order).
                 self.horizon = removed_through
                 self._store_horizon(removed_through)
-            for place in dropped:  # of a storage, or of an index in one
+            for place in dropped:  # key prefix of a storage id or of one index
                 if len(place) < keys.PREFIX_LENGTH:
                     storage_id = int.from_bytes(place)
                     self._row_counts.forget(storage_id)
@@ -570,13 +617,13 @@ class View:
                 self.layers.forget(place, batch)
                 low, high = place, keys.successor(place)
                 self.written_database().delete_range(low, high)
-                self.written_database().delete_range(PAST_PREFIX + low, PAST_PREFIX + high)
+                self.written_database().delete_range(ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + high)
             self._write(batch)
             self.store.release()
         return done
 
     def _collect_key(self, key: bytes, superseded_at: int, batch: WriteBatch) -> None:
-        """Versions of `key` older than `superseded_at`, and that version itself if it is a tombstone."""
+        """Delete the versions of `key` before `superseded_at`, and that version too if it is a tombstone."""
         length = len(key) + 8
         for stored, value in self.written_database().items(from_key=key + inverted(superseded_at)):
             if len(stored) != length or stored[:-8] != key:
@@ -589,8 +636,10 @@ class View:
     # ── whole contents ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def contents(self, snapshot: int | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Every stored version (key with timestamp, value) up to `snapshot` or the frontier, bookkeeping left out, in key order: for
-        verification."""
+        """Yield (key with version suffix, value) for every version up to `snapshot`, in key order.
+
+        Used for verification. `snapshot` defaults to the frontier, and bookkeeping records are omitted.
+        """
         suffix = inverted(self.frontier.commit_ts if snapshot is None else snapshot)
         database = self.written_database()
         for stored, value in heapq.merge(self._present(database), version_archive.versions(database)):
@@ -599,11 +648,14 @@ class View:
                 yield committed, value
 
     def as_committed(self, stored: bytes) -> bytes:
-        """A stored key with its true timestamp, where the row was written before it had one (storage.mvcc.staged_writes)."""
-        if not stored.endswith(FOUNDED):
+        """Return a stored key with its true commit timestamp if it was directly loaded (`storage.mvcc.staged_writes`).
+
+        Other keys are returned unchanged.
+        """
+        if not stored.endswith(DIRECT_LOAD_SUFFIX):
             return stored
-        commit_ts = self.store.founded.get(stored[: keys.PREFIX_LENGTH])
-        return stored[:-8] + inverted(_MAXIMUM if commit_ts is None else commit_ts)  # None: it may never commit
+        commit_ts = self.store.direct_loads.get(stored[: keys.PREFIX_LENGTH])
+        return stored[:-8] + inverted(_MAXIMUM if commit_ts is None else commit_ts)  # None: not committed
 
     def _present(self, database: Any) -> Iterator[tuple[bytes, bytes]]:
         last = keys.prefix(1, 0)
@@ -615,17 +667,17 @@ class View:
         raise damage(self._database, last)
 
     def row_count(self, storage: int) -> RowCount:
-        """How many rows a storage has at the frontier."""
+        """Return the maintained row count of a storage id at the frontier."""
         self.written_database()
         return self._row_counts[storage]
 
     def row_writes(self, storage: int) -> RowWrites:
-        """How often its rows were written since this process has the view open."""
+        """Return the row writes to a storage id since this process opened the storage view."""
         self.written_database()
         return self._row_counts.writes(storage)
 
     def row_writes_in(self, catalog: Catalog) -> RowWrites:
-        """The same for all rows of a database, those of dropped tables included."""
+        """Return a database's row writes since the storage view was opened, including those to dropped tables."""
         self.written_database()
         storages = [item.storage for item in catalog.objects.values() if isinstance(item, Table)]
         return self._row_counts.writes_in(catalog.database_oid, storages)
@@ -634,7 +686,7 @@ class View:
         return self.row_count(storage).rows if snapshot == self.snapshot else None
 
     def approximate_bytes(self, low: bytes, high: bytes) -> int:
-        """Bytes in files that may hold keys in [low, high): what pg_relation_size shows."""
+        """Return the total size of the files that may hold keys in [low, high), as pg_relation_size reports."""
         if self._ask_bytes is not None:
             return self._ask_bytes(low, high)
         total = 0
@@ -643,55 +695,64 @@ class View:
                 total += int(file["size"])
         return total
 
-    # ── copies of the process ──────────────────────────────────────────────────────────────────────────────────────
+    # ── forked workers ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def prepare_copy(self) -> object:
-        """Called right before the process is forked. Of RocksDB's threads only the calling one goes on in the copy, and what another
-        held stays held. So the copy must not need to write what waits, nor to ask for the newest state; that is in what is returned here,
-        which the copy has to keep, and the process itself to let go."""
+    def prepare_fork(self) -> object:
+        """Prepare for a fork. Must be called immediately before it.
+
+        Only the calling thread survives in the worker, so locks held by RocksDB's other threads are never released
+        there. The worker must therefore not need to write buffered events or to acquire RocksDB's newest state.
+
+        Returns:
+            An iterator that pins the newest state. The worker must keep it alive, and the parent must release it.
+        """
         cache = self.store.cache
         cache.left |= cache.begun
         cache.begun.clear()
         return self.written_database().iter()
 
     def try_read(self) -> None:
-        """Called in the copy first of all. It does not return where RocksDB has changed its state during the fork, and held the lock that is
-        needed to learn of it."""
+        """Probe RocksDB with one read, as the first action of a forked worker.
+
+        The call never returns if RocksDB changed its state during the fork while holding the lock that readers need to
+        pick up the change.
+        """
         self._database.get(META_KEY)
 
-    def become_copy(self, approximate_bytes: Callable[[bytes, bytes], int]) -> object:
-        """Called in the copy, which from now on reads, and never writes.
+    def become_worker(self, approximate_bytes: Callable[[bytes, bytes], int]) -> object:
+        """Switch to read-only operation in a forked worker.
 
         Args:
-            approximate_bytes: asks the process for what a copy must not ask RocksDB.
+            approximate_bytes: Callback that asks the parent process for file sizes, which a worker must not request
+                from RocksDB.
 
         Returns:
-            What the copy has to keep: freeing it might take a lock.
+            An object that the worker must keep alive, because freeing it might take a lock.
         """
         self._ask_bytes = approximate_bytes
-        self.store.cache.is_copy = True
+        self.store.cache.is_worker = True
         return self.store.take_iterator()
 
     def flush(self) -> None:
-        """Make everything applied so far durable in the view's own files; blocks."""
+        """Make all applied events durable in the storage view's own files. Blocks until done."""
         self._flush(wait=True)
 
     def _flush(self, *, wait: bool) -> None:
-        self._events_since_flush = self._settled_since_flush = 0
+        self._events_since_flush = self._archived_since_flush = 0
         try:
             self.written_database().flush(wait=wait)
         except Exception as error:
             raise failure(self.path, error) from error
 
-    async def flush_behind(self) -> None:
-        """`flush`, without blocking: RocksDB's own threads do the work."""
+    async def flush_async(self) -> None:
+        """Flush like `flush` without blocking the event loop: RocksDB's background threads do the work."""
         self._flush(wait=False)
-        while self.rocksdb_property("rocksdb.num-immutable-mem-table"):  # noqa: ASYNC110 - RocksDB tells nobody when it is done
+        while self.rocksdb_property("rocksdb.num-immutable-mem-table"):  # noqa: ASYNC110 - RocksDB has no completion callback
             await asyncio.sleep(FLUSH_POLL_SECONDS)
         self._flush(wait=True)
 
     def close(self) -> None:
-        """Flush and close."""
+        """Flush and close the storage view."""
         self.store.release()
         try:
             self.layers.close()
@@ -701,9 +762,9 @@ class View:
 
 
 class _UpToDate:
-    """RocksDB for `VersionedStore`: whatever is asked of it, it has everything that was applied."""
+    """A RocksDB proxy for `VersionedStore` that writes all buffered events before each access."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: StorageView) -> None:
         self._view = view
 
     def __getattr__(self, name: str) -> Any:
@@ -711,7 +772,7 @@ class _UpToDate:
 
 
 def changed_objects(event: Event) -> Iterator[tuple[int, CatalogObject | None]]:
-    """What an event or a part of it makes of objects of the catalog, by OID; None: nothing is left of it."""
+    """Yield (OID, new object or None if dropped) for each catalog write in an event or event part."""
     for key, value, _ in event.writes:
         if key[: keys.PREFIX_LENGTH] == CATALOG_PREFIX:
             oid = int.from_bytes(key[keys.PREFIX_LENGTH :], "big")
@@ -723,21 +784,21 @@ def _with_version(item: CatalogObject, version: int) -> CatalogObject:
 
 
 class Difference(NamedTuple):
-    """One place where a view is not what replaying the journal gives."""
+    """A key at which a storage view differs from a replay of the journal."""
 
     key: bytes
     in_view: bytes | None
     in_replay: bytes | None
 
 
-def compare(view: View, replayed: View, *, limit: int = 10) -> list[Difference]:
-    """Where two views differ, as snapshots up to the older one's frontier see them.
+def compare(view: StorageView, replayed: StorageView, *, limit: int = 10) -> list[Difference]:
+    """Return up to `limit` differences between two storage views, up to the older of their frontiers.
 
-    Behind a frontier may lie parts of a large event whose end is missing, where the node was killed in it. Nobody sees them, and they
-    are written again, the same, when the event comes again.
+    Data beyond a frontier is ignored. It can be the first parts of a large event during which the node was killed;
+    these are invisible, and are rewritten identically when the event is delivered again.
 
-    What garbage collection has removed from one of them is no difference: a version that a newer one of the same key supersedes, and
-    storage that no table owns any more, or no index.
+    Data that garbage collection has removed from only one storage view is not a difference: superseded versions, and
+    the key ranges of dropped tables and indexes.
     """
     differences: list[Difference] = []
     snapshot = min(view.frontier.commit_ts, replayed.frontier.commit_ts)
@@ -760,15 +821,18 @@ def compare(view: View, replayed: View, *, limit: int = 10) -> list[Difference]:
         if len(differences) >= limit:
             return differences
     if view.frontier.position == replayed.frontier.position:
-        for storage in storages:  # against the rows themselves: a fault in counting would be the same in both
+        for storage in storages:  # compare with a scan: a counting bug would affect both counters alike
             noted, found = view.row_count(storage).rows, replayed.count_rows(storage)
             if noted != found:
                 differences.append(Difference(record_key(storage), str(noted).encode(), str(found).encode()))
     return differences[:limit]
 
 
-def _newest(view: View, stored: bytes, snapshot: int) -> tuple[bytes, bytes] | None:
-    """The newest version of a stored key's key at `snapshot`; None where there is none or only a tombstone."""
+def _newest(view: StorageView, stored: bytes, snapshot: int) -> tuple[bytes, bytes] | None:
+    """Return (stored key, value) of the newest version at `snapshot` of the key in `stored`.
+
+    Returns None if there is no such version or it is a tombstone.
+    """
     key = stored[:-8]
     for found, value in view.written_database().items(from_key=key + inverted(snapshot)):
         if found[:-8] == key and value:
@@ -780,7 +844,7 @@ def _newest(view: View, stored: bytes, snapshot: int) -> tuple[bytes, bytes] | N
 def _merged(
     left: Iterable[tuple[bytes, bytes]], right: Iterable[tuple[bytes, bytes]]
 ) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
-    """Both sorted streams side by side."""
+    """Merge two sorted streams into (key, left value or None, right value or None)."""
     left_iterator, right_iterator = iter(left), iter(right)
     ours, theirs = next(left_iterator, None), next(right_iterator, None)
     while ours is not None or theirs is not None:
@@ -796,15 +860,15 @@ def _merged(
             ours, theirs = next(left_iterator, None), next(right_iterator, None)
 
 
-def replay(events: Iterable[Event], path: Path, *, chunk: int = 500) -> View:
-    """A new view made of events alone."""
-    view = View(path)
+def replay(events: Iterable[Event], path: Path, *, chunk: int = 500) -> StorageView:
+    """Build a new storage view at `path` by replaying `events`."""
+    view = StorageView(path)
     apply_all(view, events, chunk=chunk)
     return view
 
 
-def apply_all(view: View, events: Iterable[Event], *, chunk: int = 500) -> None:
-    """Have a view take in what follows, some events at a time."""
+def apply_all(view: StorageView, events: Iterable[Event], *, chunk: int = 500) -> None:
+    """Apply `events` to a storage view in batches of `chunk`."""
     waiting: list[Event] = []
     for event in events:
         waiting.append(event)

@@ -1,4 +1,4 @@
-"""A real S3 server for tests: SeaweedFS, in a directory of its own, with one bucket."""
+"""A real S3 server for tests: SeaweedFS in a temporary directory, with one bucket."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SECRET = "the secret of the operator"
 
 @contextmanager
 def bucket(address: str = "127.0.0.1") -> Iterator[dict[str, str]]:
-    """The variables with which clients get in, to s3://backups at an address of this machine."""
+    """Run the server on the local `address`, and yield the environment variables for access to s3://backups."""
     ports = {name: free_port() for name in ("master", "volume", "filer", "s3")}
     ports |= {f"{name}.grpc": free_port() for name in ("master", "volume", "filer", "s3")}
     with tempfile.TemporaryDirectory(prefix="boreal-bucket-") as directory:
@@ -75,7 +75,7 @@ def bucket(address: str = "127.0.0.1") -> Iterator[dict[str, str]]:
 
 
 def _takes_objects(environment: dict[str, str]) -> bool:
-    """The server makes the bucket with its first object."""
+    """Check whether the server accepts an object. The first object also creates the bucket."""
     store = S3Store(
         NAME,
         endpoint=environment["AWS_ENDPOINT_URL"],
@@ -92,7 +92,7 @@ def _takes_objects(environment: dict[str, str]) -> bool:
     return True
 
 
-if __name__ == "__main__":  # for another network namespace: print the variables, and serve until standard input ends
+if __name__ == "__main__":  # for use in another network namespace: print the variables, serve until stdin closes
     with bucket(sys.argv[1]) as variables:
         print(json.dumps(variables), flush=True)
         sys.stdin.read()

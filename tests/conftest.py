@@ -18,20 +18,23 @@ from tests.server import Server
 
 optimizations.check_plans = True
 
-# How fast examples are made is the machine's matter.
+# Disable Hypothesis's time checks, because they depend on the machine's speed.
 settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("any machine")
 
 
 def pytest_collection_finish() -> None:
-    """What has been imported and collected stays: no garbage collection looks through it again, which took a second each time."""
+    """Freeze the objects created by imports and collection, which would add a second to each full GC."""
     gc.collect()
     gc.freeze()
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """A test that fails shows the end of its nodes' logs: an internal error has its traceback there, and the files are gone after the run."""
+    """Attach the end of each node's log to the report of a failed test.
+
+    The tracebacks of internal errors are in those logs, and the files are deleted after the run.
+    """
     report = yield
     if report.failed:
         for name, value in getattr(item, "funcargs", {}).items():
@@ -42,13 +45,13 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 @pytest.fixture(scope="session")
 def oracle() -> Iterator[Oracle]:
-    """One PostgreSQL 16 for the whole test session."""
+    """Yield one PostgreSQL 16 server for the whole test session."""
     with Oracle() as server:
         yield server
 
 
 @pytest.fixture(scope="session")
 def boreal() -> Iterator[Server]:
-    """One Boreal node for the whole test session; tests use schemas of their own."""
+    """Yield one Boreal node for the whole test session. Tests use their own schemas."""
     with Server() as server:
         yield server

@@ -1,7 +1,8 @@
-"""Whether indexes have what their tables say, entry by entry.
+"""Checks that indexes match their tables, entry by entry.
 
-Method: every row of a view at its newest snapshot gives the entries that it should have; they are compared with those that there are. An index that is not valid may lack some,
-and must have no others. One that nobody keeps any more is not looked at.
+Method: the expected entries are computed from every row at the storage view's newest snapshot, and compared with the
+stored entries. An invalid index may lack entries but must have no extra ones. An index that is no longer maintained is
+skipped.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from frontend.sql.ddl.table_rewrite import entries_maker
 from storage.catalog.objects import Catalog, Index, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
-from storage.view import View
+from storage.view import StorageView
 
 
-def _all(view: View, storage: int, index: int) -> list[tuple[bytes, bytes]]:
+def _all(view: StorageView, storage: int, index: int) -> list[tuple[bytes, bytes]]:
     low = keys.prefix(storage, index)
     scan = view.store.scan(low, keys.successor(low), view.snapshot)
     found: list[tuple[bytes, bytes]] = []
@@ -27,8 +28,8 @@ def _all(view: View, storage: int, index: int) -> list[tuple[bytes, bytes]]:
     return found
 
 
-def index_differences(view: View) -> list[str]:
-    """What is wrong with each index of all databases; nothing is."""
+def index_differences(view: StorageView) -> list[str]:
+    """Return a description of each inconsistent index in any database; the list is empty if all match."""
     functions.load()
     return [
         f"{index.name}{'' if index.valid else ' (not valid)'}: {problem}"
@@ -36,11 +37,11 @@ def index_differences(view: View) -> list[str]:
         for table in catalog.objects.values()
         if isinstance(table, Table)
         for index in catalog.indexes_of(table)
-        if not index.holds_rows and index.is_kept and (problem := _difference(view, catalog, table, index))
+        if not index.holds_rows and index.is_maintained and (problem := _difference(view, catalog, table, index))
     ]
 
 
-def _difference(view: View, catalog: Catalog, table: Table, index: Index) -> str:
+def _difference(view: StorageView, catalog: Catalog, table: Table, index: Index) -> str:
     environment: Any = SimpleNamespace(draft=SimpleNamespace(catalog=catalog), context=plain_context(catalog))
     entries_of = entries_maker(environment, table, index)
     decode = table_decoder(table.columns)

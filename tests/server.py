@@ -1,4 +1,4 @@
-"""A real Boreal process for tests: started, killed, restarted, verified."""
+"""A real Boreal process that tests can start, kill, restart and verify."""
 
 from __future__ import annotations
 
@@ -23,14 +23,15 @@ from tests.stopwatch import stopwatch
 READY_SECONDS_MAX = 30.0
 LIBRARIES = "aiohttp.web, sqlglot, uvloop, rocksdict, msgspec, cryptography.x509, prometheus_client, click, pysyncobj"
 LIBRARIES_SECONDS = 0.4
-"""What loading them takes on the machine that limits of starting are written for."""
+"""Time to import `LIBRARIES` on the reference machine for which startup time limits are written."""
 
 
 def slowness() -> float:
-    """How many times slower than that machine this one is at this moment, at least 1: what a limit of starting is multiplied with.
+    """Return how many times slower this machine currently is than the reference machine (at least 1).
 
-    Virtual machines drift by a factor of two and more. The libraries are not ours, so a node that became slower, or sleeps, does
-    not change this."""
+    Multiply startup time limits by the result, because the speed of virtual machines varies by a factor of two or more.
+    Only third-party libraries are timed, so a node that has become slower, or sleeps, does not change the factor.
+    """
     seconds = []
     for _ in range(2):
         began = time.perf_counter()
@@ -40,16 +41,17 @@ def slowness() -> float:
 
 
 class Server:
-    """`boreal start` on free ports in a directory of its own.
+    """A `boreal start` process on free ports, with its own directory.
 
     Attributes:
-        dsn: for psycopg; `port` for anything else.
-        settings: of the node, by name. `OPTIMIZATIONS_OFF` in the environment is the default of `optimizations_off`.
-        environment: further variables for the process.
-        module: what is run; `tests.tiny_thresholds` with `TINY_THRESHOLDS` in the environment.
-        checkout: the source tree that it is run from, and `python` the interpreter.
-        descriptors_max: how many files it may open; 0: as many as this process.
-        ready_seconds: how long the last start took until the node said that it is ready.
+        dsn: Connection string for psycopg. Other clients use `port`.
+        settings: Node settings by name. `optimizations_off` defaults to the variable `OPTIMIZATIONS_OFF`.
+        environment: Additional environment variables for the process.
+        module: The module to run; `tests.tiny_thresholds` if the variable `TINY_THRESHOLDS` is set.
+        checkout: The source tree to run from.
+        python: The interpreter to run.
+        descriptors_max: The limit on open files; 0 inherits the limit of this process.
+        ready_seconds: The time from the last start until the node reported that it was ready.
     """
 
     def __init__(self, directory: Path | None = None, **settings: str) -> None:
@@ -78,12 +80,12 @@ class Server:
         return self.directory / "data"
 
     def connect(self, **options: object) -> psycopg.Connection[tuple[object, ...]]:
-        """A psycopg connection in autocommit mode unless said otherwise."""
+        """Return a new psycopg connection, in autocommit mode by default."""
         options.setdefault("autocommit", True)
         return psycopg.connect(self.dsn, **options)  # type: ignore[arg-type, no-any-return]
 
     def start(self) -> None:
-        """Start (again); returns when the node is ready."""
+        """Start or restart the node and wait until it is ready. Raise RuntimeError if it does not start."""
         began = time.perf_counter()
         settings = {f"BOREAL_{name.upper()}": value for name, value in self.settings.items()}
         if self.checkout == Path(__file__).parent.parent:  # an older build may not know the setting
@@ -111,14 +113,14 @@ class Server:
         resource.setrlimit(resource.RLIMIT_NOFILE, (self.descriptors_max, self.descriptors_max))
 
     def kill(self) -> None:
-        """kill -9."""
+        """Kill the process with SIGKILL and wait for it to exit."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
             self.process = None
 
     def stop(self) -> int:
-        """SIGTERM and wait; the exit status."""
+        """Send SIGTERM, wait for the process to exit, and return its exit status (0 if it is not running)."""
         if self.process is None:
             return 0
         self.process.send_signal(signal.SIGTERM)
@@ -127,7 +129,7 @@ class Server:
         return status
 
     def verify(self) -> dict[str, object]:
-        """`boreal verify --json` of the stopped node; its report."""
+        """Run `boreal verify --json` on the stopped node and return the report."""
         done = subprocess.run(
             [self.python, "-m", "deploy.cli", "verify", "--data", str(self.data), "--json"],
             capture_output=True,
@@ -141,20 +143,23 @@ class Server:
 
     @property
     def resident_bytes(self) -> int:
-        """Resident memory of the process."""
+        """Return the resident memory of the process."""
         assert self.process is not None
         pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
     @property
     def busy_seconds(self) -> float:
-        """Processor time of the process's main thread, in which the event loop runs."""
+        """Return the CPU time of the process's main thread, which runs the event loop."""
         assert self.process is not None
         number = self.process.pid
         return int(Path(f"/proc/{number}/task/{number}/schedstat").read_text().split()[0]) / 1e9
 
     def stopwatch(self) -> Callable[[], float]:
-        """Seconds from now on, without what this process or the node's wait for a processor; see tests/stopwatch.py."""
+        """Start a stopwatch that excludes the time this process or the node waits for a CPU.
+
+        See tests/stopwatch.py.
+        """
         assert self.process is not None
         return stopwatch(self.process.pid)
 

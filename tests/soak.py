@@ -1,4 +1,4 @@
-"""What only `make soak` runs: tests that take long for what they add to the others of their kind."""
+"""The marker for tests that only `make soak` runs, because they are slow for the coverage they add."""
 
 from __future__ import annotations
 

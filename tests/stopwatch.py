@@ -1,11 +1,12 @@
-"""How long something took, whatever else the machine had to do.
+"""A stopwatch that is insensitive to other load on the machine.
 
     elapsed = stopwatch(server.process.pid)
     …
     assert elapsed() < 1.0
 
-A limit on the time of a clock fails when others use the processors. So what the threads of this process, and those of the named ones and their
-children, have spent ready to run and without a processor does not count (the kernel's run delay, proc(5)). What they wait for otherwise does.
+A limit on wall-clock time fails when other programs use the CPUs. This stopwatch therefore subtracts the time that
+threads were runnable but waiting for a CPU (the kernel's run delay, proc(5)). That covers the threads of this process,
+of the given processes and of their children. All other waiting still counts.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from pathlib import Path
 
 
 def stopwatch(*processes: int) -> Callable[[], float]:
-    """Starts; the result tells the seconds since."""
+    """Start a stopwatch and return a function that gives the elapsed seconds, excluding run delay."""
     began, before = time.monotonic(), _delays(processes)
 
     def elapsed() -> float:
@@ -30,11 +31,11 @@ def stopwatch(*processes: int) -> Callable[[], float]:
 
 
 def _delays(processes: tuple[int, ...]) -> dict[str, float]:
-    """What each thread has waited for a processor since it began, in seconds."""
+    """Return the seconds that each thread has waited for a CPU since it started, by thread id."""
     found = {}
     for process in (os.getpid(), *processes, *[child for each in processes for child in _children(each)]):
         for thread in Path(f"/proc/{process}/task").glob("*"):
-            with suppress(OSError):  # it has ended
+            with suppress(OSError):  # the thread has exited
                 found[thread.name] = int((thread / "schedstat").read_text().split()[1]) / 1e9
     return found
 

@@ -1,12 +1,13 @@
-"""What an operator may order a running node to do: change who belongs, hand over the leadership, lend a checkpoint.
+"""The admin API of a running node: membership changes, leadership transfer, checkpoints and diagnostics.
 
     boreal member … --data DIR ──reads DIR/control.json──▶ POST /control/… with the token ──▶ Replica
 
-Only whoever can read the data directory may: the node writes a fresh token there when it starts, in a file for its owner
-alone. The HTTP listener has no authentication otherwise, and needs none for what only reads. Changes of members are the
-leader's to make (`journal.raft.membership`); any other node answers with the leader's name.
+Only users who can read the data directory may send admin requests: at startup the node writes a fresh token there, in a
+file readable only by its owner. Membership changes must be made on the leader (`journal.raft.membership`). Any other
+node responds with the leader's name.
 
-A checkpoint (`deploy.data.checkpoints`) is lent as long as the request lasts, so that nothing is left behind, however he ends who has asked for it.
+A checkpoint (`deploy.data.checkpoints`) exists only as long as the request for it stays open, so nothing is left behind
+however the requesting process exits.
 """
 
 from __future__ import annotations
@@ -30,20 +31,20 @@ if TYPE_CHECKING:
 
 FILE = "control.json"
 SECONDS_MAX = 15.0
-"""A change that is not decided by then is unknown to the operator: look at the status."""
+"""Timeout for an admin request. After it the outcome is unknown, and the operator must check the status."""
 
 CHECKPOINT_SECONDS_MAX = 300.0
-"""What the node may need to write what it has in memory."""
+"""Timeout for a checkpoint request, which must wait for the node to flush its in-memory data."""
 
 
 class ControlError(BorealError):
-    """The order was refused, or nobody can take it; the message says why."""
+    """An admin request was rejected, or no node is running to accept it. The message gives the reason."""
 
     sqlstate = "55000"
 
 
 class ControlFile(msgspec.Struct):
-    """Where the node takes orders, what shows that they are the owner's, and `database_name`."""
+    """The contents of control.json: the admin API's URL, its bearer token, and the result of `database_name`."""
 
     url: str
     token: str
@@ -51,7 +52,7 @@ class ControlFile(msgspec.Struct):
 
 
 class MemberOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Add a learner (with its address), promote it, or remove a member."""
+    """Request to add a learner (with its address), promote a learner, or remove a member."""
 
     change: Literal["add", "promote", "remove"]
     name: str
@@ -61,54 +62,59 @@ class MemberOrder(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class LeaderOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Hand the leadership to a member; "": to the best one."""
+    """Request to transfer leadership to the named member, or to the most suitable one if the name is empty."""
 
     name: str = ""
 
 
 class CheckpointOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Lend a checkpoint. The answer's first line is a `LentCheckpoint`; it is lent until the connection ends."""
+    """Request for a checkpoint.
+
+    The first line of the response is a `LentCheckpoint`. The checkpoint is kept until the connection closes.
+    """
 
 
 class LentCheckpoint(msgspec.Struct):
-    """Where it is."""
+    """Response with the directory of a checkpoint."""
 
     path: str
 
 
 class PositionOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Tell how far the journal is. The files may have it a little later."""
+    """Request for the journal's current position. The event log files may reach it slightly later."""
 
 
 class Position(msgspec.Struct):
-    """Of the last event that is applied."""
+    """Response with the position of the last applied event."""
 
     position: int
 
 
 class PictureOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Tell all that helps who helps (`deploy.debug.node_state`)."""
+    """Request for the node's diagnostic state (`deploy.debug.node_state`)."""
 
 
 class ControlAnswer(msgspec.Struct):
-    """`error` is "" if it was done."""
+    """Response to an admin request. `error` is empty on success."""
 
     error: str = ""
 
 
 def database_name(cluster: str, identity: int) -> str:
-    """What tells a database from others, and from what it was before it was restored: the cluster's name, or the identity of a single node's
-    directory."""
+    """Return a name that distinguishes this database from others, including the one it was restored from.
+
+    This is the cluster name or, for a single node, the identity of its data directory.
+    """
     return cluster or f"directory {identity:x}"
 
 
 class Control:
-    """The node's side: where it takes orders, and from whom. `deploy.admin.handlers` carries them out.
+    """Server-side state of the admin API: its token and the control file. `deploy.admin.handlers` has the handlers.
 
     Args:
-        cluster: its name; "": a node that has no other members.
+        cluster: The cluster name, or "" for a single node.
         checkpoints: None on a witness, which has no tables.
-        picture: what the node says of itself.
+        picture: Callback that returns the node's diagnostic state.
     """
 
     def __init__(
@@ -128,7 +134,7 @@ class Control:
         self._file = directory / FILE
 
     def open(self, host: str, port: int) -> None:
-        """Say where orders are taken."""
+        """Write the control file, which publishes the admin API's address and token."""
         shown = f"[{host}]" if ":" in host else host
         database = database_name(self.cluster, self.replica.members.identities.own)
         body = msgspec.json.encode(ControlFile(f"http://{shown}:{port}", self.token, database))
@@ -140,62 +146,65 @@ class Control:
         os.replace(temporary, self._file)
 
     def close(self) -> None:
-        """Nobody takes orders any more."""
+        """Mark the admin API as closed and remove the control file."""
         self.is_closed = True
         self._file.unlink(missing_ok=True)
 
 
-def give_order(directory: Path, order: MemberOrder | LeaderOrder) -> None:
-    """Have the node that uses a data directory do something; returns when it is done.
+def send_admin_request(directory: Path, order: MemberOrder | LeaderOrder) -> None:
+    """Send an admin request to the node running in `directory` and wait for it to complete.
 
     Raises:
-        ControlError: it was refused, or there is no node.
+        ControlError: The request was rejected, or no node is running.
     """
     file = read_control_file(directory)
-    with _ordered(directory, file, "member" if isinstance(order, MemberOrder) else "leader", order, SECONDS_MAX + 5):
+    with _post(directory, file, "member" if isinstance(order, MemberOrder) else "leader", order, SECONDS_MAX + 5):
         pass
 
 
 @contextmanager
 def borrow_checkpoint(directory: Path) -> Iterator[Path]:
-    """Have the node that uses a data directory lend a checkpoint of its tables.
+    """Yield the path of a checkpoint from the node running in `directory`, valid until the context exits.
 
     Raises:
-        ControlError: it was refused, or there is no node.
+        ControlError: The request was rejected, or no node is running.
     """
     file = read_control_file(directory)
-    with _ordered(directory, file, "checkpoint", CheckpointOrder(), CHECKPOINT_SECONDS_MAX) as response:
+    with _post(directory, file, "checkpoint", CheckpointOrder(), CHECKPOINT_SECONDS_MAX) as response:
         yield Path(msgspec.json.decode(response.readline(), type=LentCheckpoint).path)
 
 
-def ask_position(directory: Path) -> int:
-    """How far the journal of the node is that uses a data directory. Raises ControlError where there is none."""
+def fetch_position(directory: Path) -> int:
+    """Return the journal position of the node running in `directory`. Raise ControlError if there is none."""
     file = read_control_file(directory)
-    with _ordered(directory, file, "position", PositionOrder(), SECONDS_MAX) as response:
+    with _post(directory, file, "position", PositionOrder(), SECONDS_MAX) as response:
         return msgspec.json.decode(response.read(), type=Position).position
 
 
-def ask_picture(directory: Path) -> bytes:
-    """What the node says of itself that uses a data directory. Raises ControlError where there is none."""
+def fetch_node_state(directory: Path) -> bytes:
+    """Return the diagnostic state, as JSON, of the node running in `directory`.
+
+    Raise ControlError if no node is running there.
+    """
     file = read_control_file(directory)
-    with _ordered(directory, file, "picture", PictureOrder(), SECONDS_MAX) as response:
+    with _post(directory, file, "picture", PictureOrder(), SECONDS_MAX) as response:
         return response.read()
 
 
 def read_control_file(directory: Path) -> ControlFile:
-    """Of a running node. Raises ControlError where there is none."""
+    """Read the control file of a running node. Raise ControlError if it is missing or unreadable."""
     try:
         return msgspec.json.decode((directory / FILE).read_bytes(), type=ControlFile)
     except (OSError, msgspec.MsgspecError) as error:
-        raise ControlError(f"no node takes orders in {directory}: {error}") from error
+        raise ControlError(f"no node is running in {directory}, or its control file is unreadable: {error}") from error
 
 
 @contextmanager
-def _ordered(
+def _post(
     directory: Path, file: ControlFile, path: str, order: msgspec.Struct, seconds_max: float
 ) -> Iterator[HTTPResponse]:
-    """The answer to an order."""
-    # Nodes import this module to take orders, not to give them.
+    """Send an admin request and yield the HTTP response. Raise ControlError if the request fails."""
+    # Imported lazily: nodes load this module only to receive requests.
     import urllib.error
     import urllib.request
 
@@ -215,6 +224,6 @@ def _ordered(
             reason = f"{error.code} {error.reason}"
         raise ControlError(reason) from error
     except (OSError, ValueError) as error:
-        raise ControlError(f"the node of {directory} does not answer: {error}") from error
+        raise ControlError(f"the node in {directory} does not respond: {error}") from error
     with response:
         yield response

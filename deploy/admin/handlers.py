@@ -1,6 +1,6 @@
-"""Orders of an operator, as they come over HTTP, are carried out. `deploy.admin.api` says what they are, and gives them.
+"""HTTP handlers for admin requests. `deploy.admin.api` defines the requests and has the client side.
 
-Loaded with the first visitor of the HTTP port (`deploy.node.http`).
+Imported on the first HTTP connection (`deploy.node.http`).
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ from journal.configuration import Change, Member
 from journal.event import Outcome, Verdict
 
 FREE_SECONDS_MAX = 3.0
-"""How long a change waits for the one before it."""
+"""How long a membership change waits for the previous one to finish."""
 
-ALONE = "this node is no member of a cluster"
+ALONE = "this node is not a member of a cluster"
 _LENT_POLL_SECONDS = 0.2
 
 Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder)
 
 
-class Orders:
-    """All of them.
+class AdminHandlers:
+    """The handlers of all admin requests.
 
     Args:
-        control: has the token that they must have.
+        control: Holds the bearer token that requests must present.
     """
 
     def __init__(self, control: Control) -> None:
@@ -51,7 +51,7 @@ class Orders:
 
     @property
     def routes(self) -> list[web.RouteDef]:
-        """For the HTTP application."""
+        """Return the routes to add to the HTTP application."""
         return [
             web.post("/control/member", self._member),
             web.post("/control/leader", self._leader),
@@ -61,12 +61,12 @@ class Orders:
         ]
 
     async def _member(self, request: web.Request) -> web.Response:
-        order = await self._order(request, MemberOrder)
+        order = await self._decode_request(request, MemberOrder)
         if not self._control.cluster:
             return _answer(ALONE)
         member = Member(order.name, order.host, order.port, voter=False, witness=order.witness)
         if order.change == "add" and not (order.name and order.host and 0 < order.port < 65536):
-            return _answer("a member to be added needs a name, a host and a port")
+            return _answer("adding a member requires a name, a host and a port")
         await self._free_for_change()
         verdict = await self._decided(
             lambda callback: self._control.replica.members.change(Change(order.change), member, callback)
@@ -76,7 +76,7 @@ class Orders:
         return _answer("")
 
     async def _leader(self, request: web.Request) -> web.Response:
-        order = await self._order(request, LeaderOrder)
+        order = await self._decode_request(request, LeaderOrder)
         if not self._control.cluster:
             return _answer(ALONE)
         verdict = await self._decided(
@@ -85,15 +85,15 @@ class Orders:
         return _answer("") if verdict is None else self._refused(verdict)
 
     async def _position(self, request: web.Request) -> web.Response:
-        await self._order(request, PositionOrder)
+        await self._decode_request(request, PositionOrder)
         return web.Response(body=msgspec.json.encode(Position(self._control.replica.frontier.position)))
 
     async def _picture(self, request: web.Request) -> web.Response:
-        await self._order(request, PictureOrder)
+        await self._decode_request(request, PictureOrder)
         return web.Response(body=msgspec.json.encode(self._control.picture()))
 
     async def _checkpoint(self, request: web.Request) -> web.StreamResponse:
-        await self._order(request, CheckpointOrder)
+        await self._decode_request(request, CheckpointOrder)
         if self._control.checkpoints is None:
             return _answer("a witness has no tables")
         try:
@@ -101,26 +101,26 @@ class Orders:
                 response = web.StreamResponse()
                 await response.prepare(request)
                 await response.write(msgspec.json.encode(LentCheckpoint(str(path))) + b"\n")
-                while not (self._control.is_closed or request.transport is None or request.transport.is_closing()):  # noqa: ASYNC110 - nobody tells of it
+                while not (self._control.is_closed or request.transport is None or request.transport.is_closing()):  # noqa: ASYNC110 - there is no event to wait for
                     await asyncio.sleep(_LENT_POLL_SECONDS)
                 return response
         except (CheckpointRefused, OSError) as error:
             return _answer(str(error))
 
-    async def _order(self, request: web.Request, kind: type[Order]) -> Order:
-        """The order in a request; 401 without the token, 400 if it is none."""
+    async def _decode_request(self, request: web.Request, kind: type[Order]) -> Order:
+        """Authenticate and decode a request. Respond with 401 for a wrong token and 400 for an invalid body."""
         given = request.headers.get("Authorization", "")
         if not hmac.compare_digest(given.encode(), f"Bearer {self._control.token}".encode()):
             raise web.HTTPUnauthorized
         try:
             return msgspec.json.decode(await request.read(), type=kind)
         except msgspec.MsgspecError as error:
-            raise web.HTTPBadRequest(reason="no such order") from error
+            raise web.HTTPBadRequest(reason="invalid admin request") from error
 
     async def _free_for_change(self) -> None:
-        """A leader that is new, or has another change under way, is asked again in a moment."""
+        """Wait briefly while the leader cannot accept a membership change (newly elected, or one is in progress)."""
         deadline, replica = time.monotonic() + FREE_SECONDS_MAX, self._control.replica
-        while replica.is_leader and replica.members.change_refusal and time.monotonic() < deadline:  # noqa: ASYNC110 - there is no event of it
+        while replica.is_leader and replica.members.change_refusal and time.monotonic() < deadline:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.02)
 
     def _refused(self, verdict: Verdict) -> web.Response:
@@ -139,7 +139,9 @@ class Orders:
         try:
             return await asyncio.wait_for(ended, SECONDS_MAX)
         except TimeoutError:
-            return Verdict(Outcome.UNKNOWN, reason=f"not decided within {SECONDS_MAX:g} s; look at the status")
+            return Verdict(
+                Outcome.UNKNOWN, reason=f"the outcome is unknown after {SECONDS_MAX:g} s; check `boreal status`"
+            )
 
 
 def _answer(error: str) -> web.Response:

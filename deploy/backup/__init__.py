@@ -1,1 +1,1 @@
-"""Backups: the journal's events, piece by piece, and now and then a copy of the tables. See deploy/DESIGN.md."""
+"""Backups: journal events archived in segments, plus occasional base snapshots of the tables. See deploy/DESIGN.md."""

@@ -1,11 +1,11 @@
-"""Taking a backup: what is new in a node's journal goes to the target, again and again.
+"""Takes backups by repeatedly writing a node's new journal events to the target.
 
-    journal ──new events──▶ a piece ──▶ eight small ones become a larger one ──▶ …
-    tables  ──a checkpoint, when the pieces behind the last one have become larger than it──▶ a base
+    journal ──new events──▶ a segment ──▶ eight small segments are merged into a larger one ──▶ …
+    tables  ──checkpoint, once the segments after the last base snapshot outgrow it──▶ a base snapshot
 
-Nothing but the target remembers how far it has come: whoever comes next, on whatever member, goes on where it ends. A piece is only removed when another one
-has all its events, and a base counts when its manifest is there, which is written last. So the backup can be used at every moment, and no crash leaves
-anything to repair.
+Progress is recorded only in the target, so the next backup process, on any member, continues where the target ends. A
+segment is deleted only when another one contains all its events, and a base snapshot counts only once its manifest,
+which is written last, exists. The backup is therefore always usable, and a crash leaves nothing to repair.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from deploy.admin.api import ControlError, ask_position, borrow_checkpoint, read_control_file
+from deploy.admin.api import ControlError, borrow_checkpoint, fetch_position, read_control_file
 from deploy.backup.encryption import SUFFIX, SealedTarget
 from deploy.backup.journal_reader import JournalReader, Place
 from deploy.backup.listing import (
@@ -28,20 +28,20 @@ from deploy.backup.listing import (
     MANIFEST,
     MARK,
     Base,
-    Piece,
+    Segment,
     base_folder,
     chain_to,
     exact_time,
-    piece_name,
-    read_catalogue,
+    read_listing,
+    segment_name,
     short_hash,
     superfluous,
 )
-from deploy.backup.segments import BYTES_MAX, next_piece, piece_bytes
+from deploy.backup.segments import BYTES_MAX, next_segment, segment_bytes
 from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
-from storage.view import View
+from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
 
@@ -50,19 +50,19 @@ CHUNK_BYTES = 1 << 20
 MERGED_MIN = 8
 BEHIND_SECONDS_MAX = 600.0
 BEHIND_POLL_SECONDS = 0.1
-LOOK_SECONDS = 60.0
-"""How often to look what others have written."""
+RELIST_SECONDS = 60.0
+"""Interval between listings of the target, which pick up objects written by other members."""
 BASE_BYTES_MIN = 64 << 20
-"""What so many bytes of events have changed is replayed as fast as a base is copied."""
+"""Below this many bytes of new events, replaying them is as fast as copying a new base snapshot."""
 
 
 class Mark(msgspec.Struct, forbid_unknown_fields=True):
-    """What says that a target holds a backup.
+    """The marker object that identifies a target as a Boreal backup.
 
     Attributes:
-        recipients: the public keys that every new object must be encrypted to; empty: it is not encrypted.
-        timelines: the restores that led to the database.
-        sha256: of the other fields; empty in marks from before there were recipients and timelines.
+        recipients: Public keys that every new object must be encrypted to. Empty means no encryption.
+        timelines: History of restores that led to the database.
+        sha256: Checksum of the other fields. Empty in older markers that have no recipients or timelines.
     """
 
     format: int
@@ -72,13 +72,13 @@ class Mark(msgspec.Struct, forbid_unknown_fields=True):
     sha256: str = ""
 
     def with_checksum(self) -> Mark:
-        """Return the mark with the checksum that it should have."""
+        """Return a copy of the marker with `sha256` computed from the other fields."""
         content = msgspec.json.encode(msgspec.structs.replace(self, sha256=""))
         return msgspec.structs.replace(self, sha256=hashlib.sha256(content).hexdigest())
 
 
 class BaseFile(msgspec.Struct):
-    """One of a base's files, under its name in the view's directory."""
+    """One file of a base snapshot, under its name in the storage view's directory."""
 
     name: str
     byte_count: int
@@ -86,45 +86,48 @@ class BaseFile(msgspec.Struct):
 
 
 class Manifest(msgspec.Struct):
-    """All of them. `sha256` is of their list, encoded."""
+    """The files of a base snapshot. `sha256` is the checksum of the JSON-encoded list."""
 
     files: list[BaseFile]
     sha256: str
 
 
 def manifest_of(files: list[BaseFile]) -> Manifest:
-    """Of these files."""
+    """Build the manifest, including its checksum, for these files."""
     return Manifest(files, hashlib.sha256(msgspec.json.encode(files)).hexdigest())
 
 
-class Taker:
-    """Takes the backup of one data directory.
+class BackupWriter:
+    """Writes the backup of one data directory.
 
     Raises:
-        BackupError: the target holds something else, or the directory no journal.
+        BackupError: The target contains other data, or the directory has no journal.
     """
 
     def __init__(self, target: SealedTarget, directory: Path) -> None:
         self._target = target
         self._directory = directory
         self._reader = JournalReader(directory)
-        self._places: dict[int, Place] = {}  # where pieces begin that were written here
-        self._place: Place | None = None  # behind the last event that was written here
-        self._is_known = True  # to be the database that the target has; only a node that runs can say
+        self._places: dict[int, Place] = {}  # start of each segment written by this process
+        self._place: Place | None = None  # just after the last event written by this process
+        self._is_known = True  # whether a running node confirmed that the target belongs to this database
         self._agree_on_database()
         self._timelines = _decode_mark(target).timelines
         self._require_timeline()
-        self._look()
+        self._refresh_listing()
 
     def _agree_on_database(self) -> None:
-        """A database that was restored goes its own way: it must not go on with the backup of what it was."""
+        """Check that the target belongs to this database, and write the marker if the target is empty.
+
+        A restored database diverges from its source, so it must not continue the source's backup (OtherHistory).
+        """
         mark = read_mark(self._target)
         try:
             database = read_control_file(self._directory).database
         except ControlError as error:
             if mark is None:
                 raise
-            logger.warning("%s: what its journal has is backed up", error)
+            logger.warning("%s; backing up the events already in its journal", error)
             self._is_known = False
             return
         if mark is None:
@@ -135,14 +138,15 @@ class Taker:
             )
         elif mark.database != database:
             raise OtherHistory(
-                f"{self._target} holds the backup of {mark.database!r}, and this is {database!r}: it needs a target of its own, also if it was restored from that one"
+                f"{self._target} holds the backup of {mark.database!r}, but this database is {database!r}: it needs a target of its own, even if it was restored from that backup"
             )
 
     def _require_timeline(self) -> None:
-        """Raise OtherHistory for a restored directory, also if no node runs there or it was restored under `--follow`.
+        """Raise OtherHistory if the data directory is on a different timeline than the target.
 
-        A restore takes its timelines from the mark. With events of another timeline in the target, it would take that
-        timeline's slots and webhooks for its own.
+        This detects a restored directory even if no node is running there or it was restored during `--follow`. A
+        restore takes its timelines from the marker. If the target held events of another timeline, the restored
+        database would adopt that timeline's replication slots and webhooks.
         """
         own = self._reader.timelines()
         if own != self._timelines:
@@ -152,7 +156,12 @@ class Taker:
             )
 
     def _agree_on_recipients(self, items: Sequence[Item]) -> None:
-        """Encrypt to the recipients that the target remembers, or make it remember ours. Raises OtherRecipients."""
+        """Adopt the encryption keys recorded in the target, or record ours if it has none.
+
+        Raises:
+            OtherRecipients: The given keys differ from the recorded ones, or the target is encrypted and no keys are
+                known.
+        """
         target, mark = self._target, _decode_mark(self._target)
         if mark.recipients and target.recipients not in ((), mark.recipients):
             raise OtherRecipients(
@@ -169,39 +178,43 @@ class Taker:
             )
 
     @property
-    def newest(self) -> Piece | None:
-        """The piece with the last event."""
-        return max(self._catalogue.pieces, key=lambda piece: piece.last, default=None)
+    def newest(self) -> Segment | None:
+        """Return the segment that contains the newest event, or None if there are no segments."""
+        return max(self._listing.segments, key=lambda segment: segment.last, default=None)
 
     def advance(self) -> int:
-        """Bring the target up to the journal's end; how many events that took.
+        """Write the journal's new events to the target and return how many were written.
 
         Raises:
-            BackupError: the target cannot be written, or has another history.
-            CorruptData: the journal is damaged.
+            BackupError: The target cannot be written or belongs to a different history.
+            CorruptData: The journal is damaged.
         """
-        if time.monotonic() - self._looked > LOOK_SECONDS:
-            self._look()
+        if time.monotonic() - self._listed_at > RELIST_SECONDS:
+            self._refresh_listing()
         count = 0
         place = self._begin()
-        while place is not None and (found := next_piece(self._reader, place)) is not None:
-            piece, end = found
-            self._put(piece, place, end)
-            self._places[piece.first] = place
+        while place is not None and (found := next_segment(self._reader, place)) is not None:
+            segment, end = found
+            self._put(segment, place, end)
+            self._places[segment.first] = place
             self._place = place = end
-            count += piece.last - piece.first + 1
+            count += segment.last - segment.first + 1
             self._merge()
-            if piece.byte_count < BYTES_MAX:
+            if segment.byte_count < BYTES_MAX:
                 break
         return count
 
     def advance_to_now(self) -> int:
-        """The same, up to whatever is committed at this moment. A node writes large transactions into its files behind the answer."""
+        """Back up everything that is committed now and return the number of events written.
+
+        Unlike `advance`, this waits for large transactions, which a node writes to its event log after acknowledging
+        them. Raise BackupError if that takes longer than `BEHIND_SECONDS_MAX`.
+        """
         count = self.advance()
         try:
-            position = ask_position(self._directory)
+            position = fetch_position(self._directory)
         except ControlError:
-            return count  # nobody commits anything
+            return count  # no node is running, so nothing is being committed
         deadline = time.monotonic() + BEHIND_SECONDS_MAX
         while position > (self.newest.last if self.newest is not None else 0):
             if time.monotonic() > deadline:
@@ -212,23 +225,27 @@ class Taker:
             count += self.advance()
         return count
 
-    # ---- where to go on ---------------------------------------------------------------------------------------------
+    # ---- where to resume
+    # ----------------------------------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _refresh_listing(self) -> None:
         items = self._target.items(EVENTS) + self._target.items(BASES)
         self._agree_on_recipients(items)
-        self._catalogue = read_catalogue(items)
-        self._looked = time.monotonic()
+        self._listing = read_listing(items)
+        self._listed_at = time.monotonic()
         self._tidy()
 
     def _begin(self) -> Place | None:
-        """Behind what the target has; None if that is more than this node's journal, since another member has been faster."""
+        """Return the point in the journal at which the backup resumes.
+
+        Return None if the target is ahead of this node's journal because another member wrote to it first.
+        """
         newest, first = self.newest, self._reader.first_position()
         if newest is None:
             return self._reader.place_before(first)
         if newest.last + 1 < first:
             logger.warning(
-                "the journal has removed the events %d to %d before they were backed up: no moment between %s and the next base can be restored",
+                "events %d to %d were removed from the journal before they were backed up: no point between %s and the next base snapshot can be restored",
                 newest.last + 1,
                 first - 1,
                 exact_time(newest.commit_ts),
@@ -244,74 +261,76 @@ class Taker:
         if place.position < newest.last and not any(found.is_whole for found in self._reader.read(place)):
             if not self._is_known:
                 raise BackupError(
-                    f"{self._directory} ends at position {place.position}, and the backup at {newest.last}: start the node, so that it can say whether it is the same database"
+                    f"{self._directory} ends at position {place.position}, and the backup at {newest.last}: start the node, so that it can confirm that this is the same database"
                 )
             return None
         return place
 
-    def _put(self, piece: Piece, begin: Place, end: Place) -> None:
+    def _put(self, segment: Segment, begin: Place, end: Place) -> None:
         self._require_timeline()
         if not self._target.recipients:
-            self._agree_on_recipients(())  # another member may have turned encryption on
-        piece = piece._replace(name=piece_name(piece, self._target.suffix))
-        self._target.put(piece.name, piece_bytes(self._reader, begin, end))
-        self._catalogue.pieces[:] = [each for each in self._catalogue.pieces if each.name != piece.name] + [piece]
+            self._agree_on_recipients(())  # another member may have enabled encryption
+        segment = segment._replace(name=segment_name(segment, self._target.suffix))
+        self._target.put(segment.name, segment_bytes(self._reader, begin, end))
+        self._listing.segments[:] = [each for each in self._listing.segments if each.name != segment.name] + [segment]
 
-    # ---- fewer and larger pieces ------------------------------------------------------------------------------------
+    # ---- merging segments
+    # ---------------------------------------------------------------------------------------------
 
     def _merge(self) -> None:
-        """Put one piece in the place of many small ones, made of the journal, while that has their events."""
-        while run := mergeable(self._catalogue.pieces):
+        """Replace runs of small segments with one larger segment, reread from the journal if it still has them."""
+        while run := mergeable(self._listing.segments):
             first, last = run[0].first, run[-1].last
             try:
                 place = self._places.get(first) or self._reader.place_before(first)
             except Removed:
                 return
             if place.position != first - 1 or short_hash(place.hash) != run[0].before:
-                return  # another member has begun it elsewhere
-            found = next_piece(self._reader, place, through=last)
+                return  # another member started this segment at a different record boundary
+            found = next_segment(self._reader, place, through=last)
             if found is None or found[0].last != last:
                 return
             self._put(found[0], place, found[1])
             self._tidy()
 
     def _tidy(self) -> None:
-        """Remove pieces that others make superfluous, also what a backup has left that ended too early."""
-        pieces = self._catalogue.pieces
-        gone = set(superfluous(pieces))
-        self._target.remove([piece.name for piece in gone])
-        pieces[:] = [piece for piece in pieces if piece not in gone]
-        known = {piece.first for piece in pieces}
+        """Delete segments that are contained in others, including those left by an interrupted backup."""
+        segments = self._listing.segments
+        gone = set(superfluous(segments))
+        self._target.remove([segment.name for segment in gone])
+        segments[:] = [segment for segment in segments if segment not in gone]
+        known = {segment.first for segment in segments}
         self._places = {first: place for first, place in self._places.items() if first in known}
 
-    # ---- bases ------------------------------------------------------------------------------------------------------
+    # ---- base snapshots
+    # -----------------------------------------------------------------------------------------------
 
     @property
     def base_is_due(self) -> bool:
-        """Whether a restoration would take much longer than with a new base, or cannot do without."""
+        """Check whether a restore would be impossible, or much slower, without a new base snapshot."""
         newest = self.newest
         if newest is None:
             return False
-        base = max(self._catalogue.bases, default=None)
-        chain = chain_to(self._catalogue.pieces, newest.last)
+        base = max(self._listing.bases, default=None)
+        chain = chain_to(self._listing.segments, newest.last)
         if chain[0].first > 1 and (base is None or base.position < chain[0].first - 1):
             return True
         position, base_bytes = (base.position, base.byte_count) if base is not None else (0, 0)
-        behind = sum([piece.byte_count for piece in chain if piece.last > position])
+        behind = sum([segment.byte_count for segment in chain if segment.last > position])
         return behind > max(BASE_BYTES_MIN, base_bytes)
 
     def take_base(self) -> Base:
-        """Copy the tables to the target.
+        """Copy a checkpoint of the tables to the target as a new base snapshot.
 
         Raises:
-            ControlError: no node uses the directory, or it is a witness.
-            CorruptData: the tables are damaged.
-            BackupError: the target cannot be written.
+            ControlError: No node is running in the directory, or the node is a witness.
+            CorruptData: The tables are damaged.
+            BackupError: The target cannot be written.
         """
         with borrow_checkpoint(self._directory) as path:
-            view = View(path, cache_bytes=CACHE_BYTES)
+            view = StorageView(path, cache_bytes=CACHE_BYTES)
             try:
-                for _ in view.contents():  # reads everything once: damage must not go into the backup
+                for _ in view.contents():  # read everything once, so that corruption is not backed up
                     pass
                 position, commit_ts, _ = view.frontier
             finally:
@@ -329,43 +348,48 @@ class Taker:
             manifest = f"{folder}/{MANIFEST}{suffix}"
             put_json(self._target, manifest, manifest_of(files))
         base = Base(position, commit_ts, folder, manifest, sum([file.byte_count for file in files]))
-        self._catalogue.bases.append(base)
+        self._listing.bases.append(base)
         return base
 
 
-def mergeable(pieces: Sequence[Piece]) -> list[Piece]:
-    """The newest pieces, if they are so many and so small that one should take their place: so each event is written some times only, and
-    the number of pieces grows with the logarithm of what is in them.
+def mergeable(segments: Sequence[Segment]) -> list[Segment]:
+    """Return the newest segments if they are numerous and small enough to merge, otherwise [].
 
-    Without a gap and in order; [] if there are none."""
-    run: list[Piece] = []
+    The segments returned are contiguous and in order. With this policy each event is rewritten only a few times, and
+    the number of segments grows logarithmically with their total size.
+    """
+    run: list[Segment] = []
     byte_count = 0
-    for piece in sorted(pieces, key=lambda piece: (piece.last, -piece.first), reverse=True):
-        if run and piece.last >= run[0].first:
-            continue  # one that another member has written, too
-        if run and piece.last != run[0].first - 1:
+    for segment in sorted(segments, key=lambda segment: (segment.last, -segment.first), reverse=True):
+        if run and segment.last >= run[0].first:
+            continue  # overlaps a segment written by another member
+        if run and segment.last != run[0].first - 1:
             return []
-        if byte_count + piece.byte_count > BYTES_MAX:
+        if byte_count + segment.byte_count > BYTES_MAX:
             return []
-        run.insert(0, piece)
-        if len(run) >= MERGED_MIN and piece.byte_count <= byte_count:
+        run.insert(0, segment)
+        if len(run) >= MERGED_MIN and segment.byte_count <= byte_count:
             return run
-        byte_count += piece.byte_count
+        byte_count += segment.byte_count
     return []
 
 
 def put_json(target: SealedTarget, name: str, content: object) -> None:
-    """Write an object that people can read. Raises BackupError."""
+    """Write an object as indented JSON. Raise BackupError on failure."""
     target.put(name, [msgspec.json.format(msgspec.json.encode(content))])
 
 
 def read_mark(target: SealedTarget) -> Mark | None:
-    """Whose backup it is; None where there is nothing. Raises BackupError where there is something else."""
+    """Return the target's backup marker, or None if the target is empty.
+
+    Raises:
+        BackupError: The target contains something other than a backup, or the marker is damaged.
+    """
     items = target.items("")
     if not items:
         return None
     if MARK not in [item.name for item in items]:
-        raise BackupError(f"{target} holds {items[0].name}, and no backup of Boreal's ({MARK})")
+        raise BackupError(f"{target} holds {items[0].name} but is not a Boreal backup ({MARK} is missing)")
     return _decode_mark(target)
 
 
@@ -377,5 +401,5 @@ def _decode_mark(target: SealedTarget) -> Mark:
     if mark.sha256 and mark != mark.with_checksum():
         raise BackupError(f"{target}/{MARK} is damaged: checksum mismatch")
     if mark.format != FORMAT:
-        raise BackupError(f"{target}/{MARK}: format {mark.format}, known is {FORMAT}")
+        raise BackupError(f"{target}/{MARK}: unsupported format {mark.format}, expected {FORMAT}")
     return mark

@@ -1,10 +1,10 @@
-"""Encryption with the operator's own keys, by age (https://age-encryption.org).
+"""Backup encryption with the operator's own keys, using age (https://age-encryption.org).
 
-    backup   knows the public key (age1…), and so can write and not read
-    restore  needs the secret one (AGE-SECRET-KEY-1…), which never has to be on a node before
+    backup   has only the public key (age1…), so it can write objects but not read them
+    restore  needs the secret key (AGE-SECRET-KEY-1…), which need not be on any node until then
 
-Each object is a file that `age --decrypt` can read, too. Its name is not encrypted: it says which events, and up to when.
-Objects are encrypted and decrypted as streams: only ciphertext is ever in a temporary file.
+Each object can also be read with `age --decrypt`. Object names are not encrypted and reveal event positions and
+timestamps. Objects are encrypted and decrypted as streams, so temporary files only ever hold ciphertext.
 """
 
 from __future__ import annotations
@@ -28,12 +28,16 @@ def _age() -> Any:
     try:
         import pyrage
     except ImportError as error:
-        raise BackupError("encryption needs a package that is not installed: pip install boreal[backup]") from error
+        raise BackupError("encryption requires a package that is not installed: pip install boreal[backup]") from error
     return pyrage
 
 
 def make_key(file: Path) -> str:
-    """Write a new secret key into a file for its owner alone; the public one. Raises OSError where the file exists."""
+    """Write a new secret key to `file` with mode 0600 and return the public key.
+
+    Raises:
+        OSError: The file already exists or cannot be written.
+    """
     identity = _age().x25519.Identity.generate()
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(descriptor, "w") as written:
@@ -42,12 +46,12 @@ def make_key(file: Path) -> str:
 
 
 def is_public_key(key: str) -> bool:
-    """Check the form of a public key of age or SSH, where pyrage may not be installed."""
+    """Check whether `key` looks like an age or SSH public key. This does not require pyrage."""
     return re.fullmatch(r"age1[a-z0-9]{58}|ssh-[a-z0-9]+ [A-Za-z0-9+/=]+( .*)?", key) is not None
 
 
 def read_recipients(keys: Sequence[str]) -> list[Any]:
-    """Public keys, of age or of SSH. Raises BackupError."""
+    """Parse age or SSH public keys into pyrage recipients. Raise BackupError if one is invalid."""
     age = _age() if keys else None
     found = []
     for key in keys:
@@ -56,12 +60,15 @@ def read_recipients(keys: Sequence[str]) -> list[Any]:
         try:
             found.append(kind.Recipient.from_str(key))
         except age.RecipientError as error:
-            raise BackupError(f"{key!r} is no public key of age or SSH: {error}") from error
+            raise BackupError(f"{key!r} is not an age or SSH public key: {error}") from error
     return found
 
 
 def read_identities(file: Path | None) -> list[Any]:
-    """The secret keys in a file, as `age-keygen` writes it, or of SSH. Raises BackupError."""
+    """Read the secret keys from an `age-keygen` file or an SSH private key file.
+
+    Return an empty list if `file` is None. Raise BackupError if the file is unreadable or invalid.
+    """
     if file is None:
         return []
     age = _age()
@@ -72,18 +79,18 @@ def read_identities(file: Path | None) -> list[Any]:
         lines = [line.strip() for line in content.splitlines()]
         return [age.x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
     except (OSError, ValueError, age.IdentityError) as error:
-        raise BackupError(f"{file} holds no secret key of age or SSH: {error}") from error
+        raise BackupError(f"{file} does not contain an age or SSH secret key: {error}") from error
 
 
 @contextmanager
 def anonymous_file(folder: Path | None = None) -> Iterator[Path]:
-    """Make a temporary file without a directory entry, so that a killed process leaves nothing behind."""
+    """Create a temporary file without a directory entry, so that a killed process leaves nothing behind."""
     with tempfile.TemporaryFile(dir=folder) as file:
         yield Path(f"/proc/self/fd/{file.fileno()}")
 
 
 class _ChunkReader:
-    """A file-like reader of chunks. It keeps the chunks' exception, which pyrage would turn into one of its own."""
+    """File-like reader over chunks. It saves the iterator's exception, which pyrage would replace with its own."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = filter(None, chunks)
@@ -101,7 +108,7 @@ class _ChunkReader:
 
 
 class _Writer:
-    """A file-like writer that keeps its error. pyrage buffers its output, and may drop an error of the last write."""
+    """File-like writer that saves its error, because pyrage buffers output and may drop the last write's error."""
 
     def __init__(self, stream: BinaryIO) -> None:
         self._stream = stream
@@ -119,22 +126,22 @@ class _Writer:
 
 
 class SealedTarget:
-    """A target whose objects are encrypted on the way, and decrypted on the way back.
+    """A backup target that encrypts objects on upload and decrypts them on download.
 
     Args:
-        identities: keys for what is read.
+        identities: Secret keys for decryption.
 
     Attributes:
-        recipients: public keys that new objects are encrypted to; empty: they are not encrypted.
+        recipients: Public keys that new objects are encrypted to. Empty means no encryption.
 
     Raises:
-        BackupError: a recipient is no public key.
+        BackupError: A recipient is not a valid public key.
     """
 
     def __init__(self, target: Target, recipients: Sequence[str] = (), identities: Sequence[Any] = ()) -> None:
         read_recipients(recipients)
         self._target = target
-        self.recipients = tuple(sorted({" ".join(key.split()[:2]) for key in recipients}))  # without SSH's comments
+        self.recipients = tuple(sorted({" ".join(key.split()[:2]) for key in recipients}))  # drops SSH key comments
         self._identities = identities
 
     def __str__(self) -> str:
@@ -142,11 +149,15 @@ class SealedTarget:
 
     @property
     def suffix(self) -> str:
-        """Of the names of what is written."""
+        """Return the name suffix for new objects: `SUFFIX` if they are encrypted, otherwise ""."""
         return SUFFIX if self.recipients else ""
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
-        """Write an object, encrypted if its name ends with `SUFFIX`. Raises BackupError, OSError, and what `chunks` raises."""
+        """Write an object, encrypting it if its name ends with `SUFFIX`.
+
+        Raises:
+            BackupError, OSError: The object cannot be encrypted or written. Exceptions from `chunks` also propagate.
+        """
         with anonymous_file() as file:
             with file.open("wb") as written:
                 if name.endswith(SUFFIX):
@@ -165,14 +176,19 @@ class SealedTarget:
             raise failure
 
     def download(self, name: str, file: Path) -> None:
-        """Write an object into a file as it is stored. Raises Missing, and BackupError, also if there is no key for it."""
+        """Download an object into `file` without decrypting it.
+
+        Raises:
+            Missing: The object does not exist.
+            BackupError: The object cannot be read, or it is encrypted and no secret key was given.
+        """
         if name.endswith(SUFFIX) and not self._identities:
             raise BackupError(f"{self}/{name} is encrypted: its secret key is needed (--key FILE)")
         self._target.get(name, file)
 
     @contextmanager
     def content(self, name: str, file: Path) -> Iterator[BinaryIO]:
-        """Open a downloaded object for reading, decrypted. Raises BackupError on exit if decryption has failed."""
+        """Open a downloaded object as a decrypted stream. Raise BackupError on exit if decryption failed."""
         if not name.endswith(SUFFIX):
             with file.open("rb") as stream:
                 yield stream
@@ -184,10 +200,10 @@ class SealedTarget:
                 with os.fdopen(read_end, "rb") as stream:
                     yield stream
             finally:
-                decrypted.result()  # a failed decryption is the cause of whatever the reader has raised
+                decrypted.result()  # a decryption failure is the root cause of any error in the reader
 
     def _decrypt(self, name: str, file: Path, descriptor: int) -> None:
-        """Decrypt into a pipe. The reader may close it early."""
+        """Decrypt `file` into a pipe, which the reader may close early."""
         with suppress(BrokenPipeError), os.fdopen(descriptor, "wb") as pipe, file.open("rb") as sealed:
             writer = _Writer(pipe)
             try:
@@ -197,16 +213,16 @@ class SealedTarget:
                     raise BackupError(f"cannot decrypt {self}/{name}: {error}") from error
 
     def read(self, name: str) -> bytes:
-        """Return the content of a small object. Raises Missing, BackupError."""
+        """Return the decrypted contents of a small object. Raise Missing or BackupError if it cannot be read."""
         with anonymous_file() as file:
             self.download(name, file)
             with self.content(name, file) as stream:
                 return stream.read()
 
     def items(self, folder: str) -> list[Item]:
-        """See Target."""
+        """List the objects under `folder`. See `Target.items`."""
         return self._target.items(folder)
 
     def remove(self, names: Sequence[str]) -> None:
-        """See Target."""
+        """Delete objects. See `Target.remove`."""
         self._target.remove(names)

@@ -1,9 +1,10 @@
-"""The event log, read beside the node that writes it.
+"""Reads the event log while a running node is writing it.
 
-What stands in its files is committed, and stays as it is: a node that was killed may write the end of them anew, and writes the same again. So nothing has to be
-asked of the node, which does not notice the reader. What is being written at this moment may look damaged; it is looked at again.
+Everything in the log files is committed and immutable: a node that was killed may rewrite the tail, but writes the same
+events again. The reader therefore needs no coordination with the node and does not affect it. A record that is still
+being written may look damaged, so the reader retries it.
 
-Every event is proven: its record's CRC, and its link of the hash chain.
+Every event is verified against its record's CRC and the hash chain.
 """
 
 from __future__ import annotations
@@ -24,14 +25,19 @@ from journal.log.timelines import Timelines, load_timelines
 from journal.runtime.host import SystemDisk
 
 HEADER_BYTES = 4096
-"""More than a segment's header takes."""
+"""Upper bound on the size of a segment header."""
 _ATTEMPTS = 20
 _ATTEMPT_SECONDS = 0.05
 
 
 class Place(NamedTuple):
-    """Between two records: the segment's number and the offset in it, and what comes before: the last event's position, commit timestamp, hash and
-    the LSN behind it."""
+    """A point between two records of the event log.
+
+    Attributes:
+        sequence, offset: Segment number and byte offset within that segment.
+        position, commit_ts, hash: Position, commit timestamp and chain hash of the last event before this point.
+        lsn: The LSN just after that event.
+    """
 
     sequence: int
     offset: int
@@ -42,7 +48,7 @@ class Place(NamedTuple):
 
 
 class Found(NamedTuple):
-    """A record, and the place behind it. `is_whole`: no event is open there."""
+    """A record and the point just after it. `is_whole` is False if that point is inside a multi-record event."""
 
     record: Record
     place: Place
@@ -50,7 +56,7 @@ class Found(NamedTuple):
 
 
 class JournalReader:
-    """Of one data directory."""
+    """Reader of the event log in one data directory."""
 
     def __init__(self, directory: Path) -> None:
         self._disk = SystemDisk()
@@ -59,27 +65,29 @@ class JournalReader:
             raise BackupError(f"{directory} holds no journal")
 
     def timelines(self) -> Timelines:
-        """Read the restores that led to this journal. Raises CorruptData."""
+        """Read the history of restores that led to this journal. Raise CorruptData if it is damaged."""
         return load_timelines(self._disk, self._directory)
 
     def first_position(self) -> int:
-        """The oldest one that the journal has."""
+        """Return the oldest position that the journal retains."""
         return self._segments(only_first=True)[0].next_position
 
     def place_before(self, position: int) -> Place:
-        """The place between two records behind which the event at `position` follows, or another one and then that; where the journal ends before, its
-        end.
+        """Return the last record boundary before the event at `position`.
+
+        Earlier events that share a record with that event may follow the boundary. If the journal ends before
+        `position`, return its end.
 
         Raises:
-            Removed: the position is not retained.
-            CorruptData: the journal is damaged.
+            Removed: The position is no longer retained.
+            CorruptData: The journal is damaged.
         """
         segments = self._segments()
         if position < segments[0].next_position:
             raise Removed(f"position {position} is not retained")
         begin = segments[0]
         for header in segments:
-            # Segments from before there were LSNs do not know where they begin.
+            # Skip segments whose header has no starting LSN (older format).
             if header.next_position <= position and not header.open_part and header.lsn:
                 begin = header
         place = Place(
@@ -93,7 +101,12 @@ class JournalReader:
         return place
 
     def read(self, place: Place) -> Iterator[Found]:
-        """What follows a place, to the present end; the last event may be incomplete. Raises Removed, CorruptData."""
+        """Yield the records from `place` to the current end of the log. The last event may be incomplete.
+
+        Raises:
+            Removed: The events are no longer retained.
+            CorruptData: The journal is damaged.
+        """
         sequence, offset, position, commit_ts, previous, lsn = place
         while True:
             is_newest = not self._exists(sequence + 1)
@@ -124,16 +137,16 @@ class JournalReader:
     def _records(
         self, sequence: int, offset: int, read_bytes: int = READ_BYTES_DEFAULT, *, is_newest: bool
     ) -> Iterator[Record]:
-        """Read the records of one segment.
+        """Yield the records of one segment.
 
-        In the newest one, what looks damaged may be a record that the node is writing. It is read again. Only if it
-        stays unreadable is it examined as the torn tail of a crash, which reads the rest of the file into memory.
+        In the newest segment, an unreadable record may be one that the node is still writing, so it is retried. Only if
+        it stays unreadable is it examined as a torn tail left by a crash, which reads the rest of the file into memory.
         """
         path = self._path(sequence)
         try:
             file = self._disk.open(path)
         except FileNotFoundError as error:
-            raise Removed(f"{path} was removed: the journal does not retain these events any more") from error
+            raise Removed(f"{path} was removed: the journal no longer retains these events") from error
         stuck_at = offset
         for attempt in range(_ATTEMPTS):
             is_final = attempt == _ATTEMPTS - 1
@@ -151,17 +164,17 @@ class JournalReader:
             time.sleep(_ATTEMPT_SECONDS)
 
     def _segments(self, *, only_first: bool = False) -> list[SegmentHeader]:
-        """The headers, the oldest first."""
+        """Return the segment headers, oldest first."""
         for _ in range(_ATTEMPTS):
             numbers = [int(name[7:-4]) for name in self._disk.names(self._directory) if name.endswith(".log")]
             headers = []
             try:
                 for number in numbers[:1] if only_first else numbers:
                     record = next(self._records(number, 0, HEADER_BYTES, is_newest=number == numbers[-1]), None)
-                    if record is not None:  # the newest one may be in the making
+                    if record is not None:  # the newest segment may not have its header yet
                         headers.append(decode_header(self._path(number), record.payload))
             except Removed:
-                continue  # the oldest one has just gone
+                continue  # the oldest segment was just removed
             if headers:
                 return headers
             time.sleep(_ATTEMPT_SECONDS)

@@ -1,12 +1,13 @@
-"""What a backup holds, told by the names of its objects alone.
+"""The contents of a backup, derived from its object names alone.
 
-    boreal-backup.json                                      that it is one, and of which cluster
-    events/FIRST-LAST-TIME-BEFORE-AFTER                     a piece: the events of these positions
-    bases/POSITION-TIME-BEGUN/…                             the tables as they were there: the files of a view, and `manifest`
+    boreal-backup.json                    marks the target as a backup and identifies the cluster
+    events/FIRST-LAST-TIME-BEFORE-AFTER   a segment: the events at positions FIRST to LAST
+    bases/POSITION-TIME-BEGUN/…           a base snapshot: the storage view's files at POSITION, and `manifest`
 
-TIME is the commit timestamp of the last event. BEFORE and AFTER are the hash chain's value there, shortened. So a name tells what is in a piece, two objects of one
-name are the same, and nothing has to be kept up to date beside the pieces, by whoever writes them. Pieces may overlap, since several
-members of a cluster may write them at once; what is in another one entirely can go at any time.
+TIME is the commit timestamp of the last event. BEFORE and AFTER are the shortened hash chain values before the first
+event and after the last. A name thus determines a segment's contents, two objects with the same name are identical, and
+writers have no separate index to maintain. Segments may overlap, because several cluster members may write them
+concurrently. A segment that is fully contained in another can be deleted at any time.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ MANIFEST = "manifest"
 _HASH_DIGITS = 16
 
 
-class Piece(NamedTuple):
-    """Events of contiguous positions.
+class Segment(NamedTuple):
+    """A backup object that holds the events at contiguous positions.
 
     Attributes:
-        commit_ts: of the last one (µs).
-        before, after: the hash chain's value before the first and behind the last one, shortened (`short_hash`).
+        commit_ts: Commit timestamp of the last event, in microseconds.
+        before, after: Hash chain value before the first event and after the last, shortened by `short_hash`.
     """
 
     first: int
@@ -45,12 +46,12 @@ class Piece(NamedTuple):
 
 
 class Base(NamedTuple):
-    """A copy of the tables.
+    """A base snapshot: a copy of the tables at one journal position.
 
     Attributes:
-        position, commit_ts: of the last event that they contain.
-        folder: where its files are.
-        manifest: name of the object that lists them; written last, so that a base without it is none.
+        position, commit_ts: Position and commit timestamp of the last event that the snapshot includes.
+        folder: Object name prefix of the snapshot's files.
+        manifest: Name of the object that lists the files. It is written last; a snapshot without it is incomplete.
     """
 
     position: int
@@ -60,53 +61,56 @@ class Base(NamedTuple):
     byte_count: int
 
     def file_name(self, name: str) -> str:
-        """Of the object with one of its files."""
+        """Return the name of the object that stores the snapshot's file `name`."""
         return f"{self.folder}/{name}{SUFFIX if self.manifest.endswith(SUFFIX) else ''}"
 
 
-class Catalogue(NamedTuple):
-    """Both, in order.
+class Listing(NamedTuple):
+    """The segments and base snapshots of a backup, each sorted by position.
 
     Attributes:
-        remains: objects that belong to no base: it is being written, or that ended too early.
+        remains: Objects of incomplete base snapshots, which are still being written or were interrupted.
     """
 
-    pieces: list[Piece]
+    segments: list[Segment]
     bases: list[Base]
     remains: list[Item] = []
 
 
 def short_hash(value: bytes) -> str:
-    """The hash chain's value, as names have it."""
+    """Shorten a hash chain value to the hex prefix used in object names."""
     return value.hex()[:_HASH_DIGITS]
 
 
-def piece_name(piece: Piece, suffix: str) -> str:
-    """Of the object."""
-    return f"{EVENTS}/{piece.first:016d}-{piece.last:016d}-{piece.commit_ts:016d}-{piece.before}-{piece.after}{suffix}"
+def segment_name(segment: Segment, suffix: str) -> str:
+    """Return the object name for a segment."""
+    return f"{EVENTS}/{segment.first:016d}-{segment.last:016d}-{segment.commit_ts:016d}-{segment.before}-{segment.after}{suffix}"
 
 
 def base_folder(position: int, commit_ts: int, now_ns: int) -> str:
-    """Of the objects of a base that is begun now, which tells it from those that others write."""
+    """Return the folder for a new base snapshot. `now_ns` distinguishes it from those of other writers."""
     return f"{BASES}/{position:016d}-{commit_ts:016d}-{now_ns:019d}"
 
 
 def begun_ns(name: str) -> int:
-    """When the base was begun that an object belongs to; what does not say so is left for ever."""
+    """Return the start time, in Unix nanoseconds, of the base snapshot that an object belongs to.
+
+    If the name has no start time, return a time far in the future, so that the object is never pruned.
+    """
     number = name.partition("/")[2].partition("/")[0].rpartition("-")[2]
     return int(number) if number.isdecimal() else 1 << 63
 
 
-def read_catalogue(items: Iterable[Item]) -> Catalogue:
-    """What these objects are. Objects that a backup does not write are left alone."""
-    pieces = []
+def read_listing(items: Iterable[Item]) -> Listing:
+    """Classify objects by name into segments and base snapshots, ignoring unrelated objects."""
+    segments = []
     files: dict[str, list[Item]] = {}
     for item in items:
         kind, _, rest = item.name.partition("/")
         parts = rest.removesuffix(SUFFIX).split("-")
         if kind == EVENTS and len(parts) == 5 and all(part.isdecimal() for part in parts[:3]):
             numbers = [int(part) for part in parts[:3]]
-            pieces.append(Piece(numbers[0], numbers[1], numbers[2], parts[3], parts[4], item.name, item.byte_count))
+            segments.append(Segment(numbers[0], numbers[1], numbers[2], parts[3], parts[4], item.name, item.byte_count))
         elif kind == BASES:
             files.setdefault(item.name.rpartition("/")[0], []).append(item)
     bases = []
@@ -119,20 +123,23 @@ def read_catalogue(items: Iterable[Item]) -> Catalogue:
             bases.append(Base(int(parts[0]), int(parts[1]), folder, manifest, size))
         else:
             remains += found
-    return Catalogue(sorted(pieces), sorted(bases), remains)
+    return Listing(sorted(segments), sorted(bases), remains)
 
 
-def chain_to(pieces: Sequence[Piece], position: int) -> list[Piece]:
-    """The pieces that lead to the event at a position without a gap, from as far back as there are any; none that another one makes superfluous."""
-    pieces = sorted(pieces)
-    reach = list(accumulate([piece.last for piece in pieces], max))
-    chain: list[Piece] = []
+def chain_to(segments: Sequence[Segment], position: int) -> list[Segment]:
+    """Return the longest gapless run of segments that reaches `position`, oldest first.
+
+    Redundant segments are left out. The result is empty if no segment contains `position`.
+    """
+    segments = sorted(segments)
+    reach = list(accumulate([segment.last for segment in segments], max))
+    chain: list[Segment] = []
     while True:
-        place = bisect_right(pieces, position, key=lambda piece: piece.first) - 1
+        place = bisect_right(segments, position, key=lambda segment: segment.first) - 1
         best = None
         while place >= 0 and reach[place] >= position:
-            if pieces[place].last >= position:
-                best = pieces[place]
+            if segments[place].last >= position:
+                best = segments[place]
             place -= 1
         if best is None:
             return chain[::-1]
@@ -140,17 +147,17 @@ def chain_to(pieces: Sequence[Piece], position: int) -> list[Piece]:
         position = best.first - 1
 
 
-def superfluous(pieces: Iterable[Piece]) -> list[Piece]:
-    """Those whose events are all in one of the others."""
+def superfluous(segments: Iterable[Segment]) -> list[Segment]:
+    """Return the segments that are fully contained in another segment."""
     found = []
     last = 0
-    for piece in sorted(pieces, key=lambda piece: (piece.first, -piece.last, piece.name)):
-        if piece.last <= last:
-            found.append(piece)
-        last = max(last, piece.last)
+    for segment in sorted(segments, key=lambda segment: (segment.first, -segment.last, segment.name)):
+        if segment.last <= last:
+            found.append(segment)
+        last = max(last, segment.last)
     return found
 
 
 def exact_time(commit_ts: int) -> str:
-    """A moment for people, to the microsecond, as `--at` takes it."""
+    """Format a commit timestamp as ISO 8601 in UTC with microseconds, as accepted by `--at`."""
     return datetime.fromtimestamp(commit_ts / 1e6, UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")

@@ -1,87 +1,95 @@
-"""Which objects of a backup lead to a chosen moment."""
+"""Selects the backup objects needed to restore to a given point in time."""
 
 from __future__ import annotations
 
 from datetime import datetime
 from typing import NamedTuple
 
-from deploy.backup.listing import Base, Catalogue, Piece, chain_to, exact_time
+from deploy.backup.listing import Base, Listing, Segment, chain_to, exact_time
 from deploy.backup.target import BackupError
 
 
-class Moment(NamedTuple):
-    """Up to where: an event's position, or a commit timestamp (µs); neither: everything."""
+class RestorePoint(NamedTuple):
+    """The point up to which to restore: a position or a commit timestamp (µs). The default includes everything."""
 
     position: int = 1 << 62
     commit_ts: int = 1 << 62
 
-    def holds(self, position: int, commit_ts: int) -> bool:
-        """Whether an event belongs."""
+    def includes(self, position: int, commit_ts: int) -> bool:
+        """Check whether an event is at or before this restore point."""
         return position <= self.position and commit_ts <= self.commit_ts
 
 
-def parse_moment(text: str) -> Moment:
-    """A position, or a time with its zone. Raises BackupError."""
+def parse_restore_point(text: str) -> RestorePoint:
+    """Parse a journal position or an ISO 8601 time with a time zone. Raise BackupError for anything else."""
     if text.isdecimal():
-        return Moment(position=int(text))
+        return RestorePoint(position=int(text))
     try:
         time_given = datetime.fromisoformat(text)
     except ValueError as error:
         raise BackupError(f"{text!r} is neither a position nor a time like 2026-01-31T12:00:00Z") from error
     if time_given.tzinfo is None:
-        raise BackupError(f"{text!r} is a time without its zone: say 2026-01-31T12:00:00Z, or +01:00 in the place of Z")
+        raise BackupError(
+            f"{text!r} has no time zone: write 2026-01-31T12:00:00Z, or use an offset such as +01:00 instead of Z"
+        )
     seconds = int(time_given.replace(microsecond=0).timestamp())
-    return Moment(commit_ts=seconds * 1_000_000 + time_given.microsecond)
+    return RestorePoint(commit_ts=seconds * 1_000_000 + time_given.microsecond)
 
 
 class Plan(NamedTuple):
-    """What is to be read.
+    """The objects that a restore reads.
 
     Attributes:
-        base: the tables to begin with; None: with none.
-        pieces: the events.
-        newest_us: commit timestamp of the last transaction that the backup knows of.
+        base: Base snapshot to start from. None means starting from an empty database.
+        segments: Journal segments to read, in order.
+        newest_us: Commit timestamp of the last transaction in the whole backup.
     """
 
     base: Base | None
-    pieces: list[Piece]
+    segments: list[Segment]
     newest_us: int
 
 
-def plan(catalogue: Catalogue, moment: Moment, *, is_recent: bool, is_witness: bool) -> Plan:
-    """What leads to a moment.
+def plan(listing: Listing, restore_point: RestorePoint, *, is_recent: bool, is_witness: bool) -> Plan:
+    """Choose the base snapshot and segments needed to reach a restore point.
 
     Args:
-        is_recent: the journal may begin with the base.
+        is_recent: Let the restored journal start at the base snapshot, omitting older segments.
 
     Raises:
-        BackupError: nothing does; the message says what is missing.
+        BackupError: The backup cannot reach the restore point. The message says what is missing.
     """
-    pieces = catalogue.pieces
-    if not pieces:
+    segments = listing.segments
+    if not segments:
         raise BackupError("the backup holds no events")
-    newest = max(pieces, key=lambda piece: piece.last)
-    if moment.position < 1 << 62 and moment.position > newest.last:
+    newest = max(segments, key=lambda segment: segment.last)
+    if restore_point.position < 1 << 62 and restore_point.position > newest.last:
         raise BackupError(f"the backup ends at position {newest.last}, at {exact_time(newest.commit_ts)}")
-    if moment.commit_ts < 1 << 62 and moment.commit_ts > newest.commit_ts:
+    if restore_point.commit_ts < 1 << 62 and restore_point.commit_ts > newest.commit_ts:
         raise BackupError(
-            f"the backup ends at {exact_time(newest.commit_ts)}, at position {newest.last}; whether anything was committed between this and "
-            f"{exact_time(moment.commit_ts)} it does not know. Without --at all of it is restored"
+            f"the backup ends at {exact_time(newest.commit_ts)}, at position {newest.last}; it may be missing commits between then and "
+            f"{exact_time(restore_point.commit_ts)}. Omit --at to restore the entire backup"
         )
-    # The first piece that reaches the moment; without one, the newest.
-    reaching = [piece for piece in pieces if piece.last >= moment.position or piece.commit_ts >= moment.commit_ts]
-    last = min(reaching, key=lambda piece: piece.last, default=newest)
-    chain = chain_to(pieces, last.last)
+    # Find the first segment that reaches the restore point, or else the newest.
+    reaching = [
+        segment
+        for segment in segments
+        if segment.last >= restore_point.position or segment.commit_ts >= restore_point.commit_ts
+    ]
+    last = min(reaching, key=lambda segment: segment.last, default=newest)
+    chain = chain_to(segments, last.last)
     if is_witness:
         return Plan(None, chain[-1:], newest.commit_ts)
     bases = [
-        base for base in catalogue.bases if moment.holds(base.position, base.commit_ts) and base.position <= last.last
+        base
+        for base in listing.bases
+        if restore_point.includes(base.position, base.commit_ts) and base.position <= last.last
     ]
     base = max([base for base in bases if base.position >= chain[0].first - 1], default=None)
     if base is None and chain[0].first > 1:
         raise BackupError(
-            f"the backup lacks the events before position {chain[0].first}, and a copy of the tables from there up to the chosen moment"
+            f"the backup lacks the events before position {chain[0].first} and has no base snapshot between that position and the restore point"
         )
     if is_recent and base is not None:
-        chain = [piece for piece in chain if piece.last > base.position] or chain[-1:]
+        chain = [segment for segment in chain if segment.last > base.position] or chain[-1:]
     return Plan(base, chain, newest.commit_ts)

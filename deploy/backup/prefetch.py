@@ -1,4 +1,4 @@
-"""Objects of a backup on their way to this host: some are fetched ahead, while others are read."""
+"""Downloads backup objects, prefetching the next few while the caller reads the current one."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ AHEAD_MAX = 3
 
 
 def fetched(target: SealedTarget, names: Sequence[str], folder: Path | None = None) -> Generator[Path]:
-    """Download objects in order, for `SealedTarget.content`. Each file lasts until the next one is asked for.
+    """Download objects and yield their temporary files in order, for `SealedTarget.content`.
 
-    The caller closes the generator.
+    Each file is valid until the next one is requested. The caller must close the generator.
 
     Args:
-        folder: on whose file system the files are; None: the temporary directory.
+        folder: Directory on whose file system the files are created. None means the system's temporary directory.
 
     Raises:
-        Missing, BackupError: an object cannot be read.
+        Missing, BackupError: An object cannot be read.
     """
     waiting: deque[tuple[ExitStack, Path, Future[None]]] = deque()
     upcoming = iter(names)
@@ -48,17 +48,18 @@ def fetched(target: SealedTarget, names: Sequence[str], folder: Path | None = No
             yield file
             waiting.popleft()[0].close()
     finally:
-        threads.shutdown(cancel_futures=True)  # first: the files' names are descriptor numbers, which are used again
+        # Stop the downloads before closing the files: their paths are descriptor numbers, which get reused.
+        threads.shutdown(cancel_futures=True)
         for stack, _, _ in waiting:
             stack.close()
 
 
 def read_base(target: SealedTarget, base: Base, into: Path | None, progress: Callable[[str, int, int], None]) -> None:
-    """Check the files of a base against its manifest, and write them into a directory unless `into` is None.
+    """Verify a base snapshot against its manifest, and write its files to `into` unless that is None.
 
     Raises:
-        BackupError: an object cannot be read.
-        CorruptData: it is not what was written.
+        BackupError: An object cannot be read.
+        CorruptData: The manifest or a file is damaged.
     """
     try:
         read = msgspec.json.decode(target.read(base.manifest), type=Manifest)
@@ -66,7 +67,7 @@ def read_base(target: SealedTarget, base: Base, into: Path | None, progress: Cal
         raise CorruptData(f"{target}/{base.manifest} is damaged: {error}") from error
     files = read.files
     if read != manifest_of(files) or any("/" in file.name for file in files):
-        raise CorruptData(f"{target}/{base.manifest} is damaged: it is not what was written")
+        raise CorruptData(f"{target}/{base.manifest} is damaged: checksum mismatch or invalid file name")
     names = [base.file_name(file.name) for file in files]
     done, total = 0, sum([file.byte_count for file in files])
     with closing(fetched(target, names, into)) as copies:
@@ -78,6 +79,6 @@ def read_base(target: SealedTarget, base: Base, into: Path | None, progress: Cal
                     digest.update(chunk)
                     written.write(chunk)
             if digest.hexdigest() != file.sha256:
-                raise CorruptData(f"{target}/{name} is damaged: it is not what was written")
+                raise CorruptData(f"{target}/{name} is damaged: checksum mismatch")
             done += file.byte_count
             progress("tables", done, total)

@@ -1,4 +1,4 @@
-"""What is done to a backup that lies in its place: it is looked through, and what is too old goes."""
+"""Maintenance of an existing backup: listing restorable ranges, verifying, and pruning old objects."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from typing import BinaryIO, NamedTuple
 
 from deploy.backup.create import read_mark
 from deploy.backup.encryption import SUFFIX, SealedTarget
-from deploy.backup.listing import EVENTS, Base, Catalogue, Piece, begun_ns, chain_to, read_catalogue, short_hash
+from deploy.backup.listing import EVENTS, Base, Listing, Segment, begun_ns, chain_to, read_listing, short_hash
 from deploy.backup.prefetch import fetched, read_base
-from deploy.backup.segments import read_piece
+from deploy.backup.segments import read_segment
 from deploy.backup.target import BackupError, Missing
 from journal.errors import CorruptData
 from journal.event import chain_hash
 from journal.log.event_records import KIND_EVENTS, OPEN_KINDS, bodies_of
 
 REMAINS_SECONDS = 24 * 3600.0
-"""A base whose manifest is not there after such a time will never have one."""
+"""A base snapshot that still has no manifest after this long is considered abandoned."""
 
 
 class Span(NamedTuple):
-    """Moments that can be restored, all of them from the first to the last: positions and commit timestamps (µs)."""
+    """A range in which every point can be restored, as positions and as commit timestamps (µs)."""
 
     first: int
     last: int
@@ -31,81 +31,82 @@ class Span(NamedTuple):
     through_us: int
 
 
-def read_backup(target: SealedTarget) -> Catalogue:
-    """What a backup holds. Raises BackupError where there is none."""
+def read_backup(target: SealedTarget) -> Listing:
+    """List the contents of a backup. Raise BackupError if the target holds no backup."""
     if read_mark(target) is None:
         raise BackupError(f"{target} holds no backup")
-    return read_catalogue(target.items(""))
+    return read_listing(target.items(""))
 
 
-def encryption_state(catalogue: Catalogue) -> tuple[int, int]:
-    """Count the pieces, bases and files of unfinished bases: (encrypted, not encrypted)."""
-    names = [each.name for each in catalogue.pieces] + [each.name for each in catalogue.remains]
-    names += [base.manifest for base in catalogue.bases]
+def encryption_state(listing: Listing) -> tuple[int, int]:
+    """Count the segments, base snapshots and files of incomplete snapshots as (encrypted, unencrypted)."""
+    names = [each.name for each in listing.segments] + [each.name for each in listing.remains]
+    names += [base.manifest for base in listing.bases]
     encrypted_count = sum(name.endswith(SUFFIX) for name in names)
     return encrypted_count, len(names) - encrypted_count
 
 
-def spans(catalogue: Catalogue) -> list[Span]:
-    """What can be restored; more than one where events are missing in between."""
+def spans(listing: Listing) -> list[Span]:
+    """Return the restorable ranges, oldest first. There are several if the backup has gaps."""
     found: list[Span] = []
-    pieces, bases = catalogue.pieces, catalogue.bases
-    last = max([piece.last for piece in pieces], default=0)
-    while chain := chain_to(pieces, last):
+    segments, bases = listing.segments, listing.bases
+    last = max([segment.last for segment in segments], default=0)
+    while chain := chain_to(segments, last):
         first, end = chain[0].first, chain[-1]
         base = min([base for base in bases if first - 1 <= base.position <= end.last], default=None)
         if first == 1:
             found.insert(0, Span(1, end.last, 0, end.commit_ts))
         elif base is not None:
             found.insert(0, Span(base.position, end.last, base.commit_ts, end.commit_ts))
-        last = max([piece.last for piece in pieces if piece.last < first], default=0)
+        last = max([segment.last for segment in segments if segment.last < first], default=0)
     return found
 
 
-def verify(target: SealedTarget, progress: Callable[[str, int, int], None]) -> Catalogue:
-    """Read everything, and prove it: each event by its record's CRC and the hash chain, each base by its files' SHA-256.
+def verify(target: SealedTarget, progress: Callable[[str, int, int], None]) -> Listing:
+    """Verify every event by its record's CRC and the hash chain, and every base snapshot file by its SHA-256.
 
     Raises:
-        CorruptData, BackupError: naming the first object that is damaged, or cannot be read.
+        CorruptData, BackupError: An object is damaged or unreadable, or events are missing. The message names the first
+            such object or gap.
     """
     proven: set[str] = set()
     while True:
-        # The backup may go on meanwhile: a piece can go whose events are in another one.
-        catalogue = read_backup(target)
-        pieces = [piece for piece in catalogue.pieces if piece.name not in proven]
+        # A concurrent backup may delete a segment after merging it into another one.
+        listing = read_backup(target)
+        segments = [segment for segment in listing.segments if segment.name not in proven]
         try:
-            _prove_all(target, pieces, proven, progress)
+            _verify_segments(target, segments, proven, progress)
             break
         except Missing:
             listed = {item.name for item in target.items(EVENTS)}
-            if all(piece.name in listed for piece in pieces):
+            if all(segment.name in listed for segment in segments):
                 raise
-    for base in catalogue.bases:
+    for base in listing.bases:
         read_base(target, base, None, progress)
-    for earlier, later in pairwise(spans(catalogue)):
-        raise CorruptData(f"{target} lacks events between the positions {earlier.last} and {later.first}")
-    return catalogue
+    for earlier, later in pairwise(spans(listing)):
+        raise CorruptData(f"{target} lacks events between positions {earlier.last} and {later.first}")
+    return listing
 
 
-def _prove_all(
+def _verify_segments(
     target: SealedTarget,
-    pieces: list[Piece],
+    segments: list[Segment],
     proven: set[str],
     progress: Callable[[str, int, int], None],
 ) -> None:
-    done, total = 0, sum([piece.byte_count for piece in pieces])
-    with closing(fetched(target, [piece.name for piece in pieces])) as files:
-        for piece, file in zip(pieces, files, strict=True):
-            with target.content(piece.name, file) as stream:
-                prove(piece, stream, f"{target}/{piece.name}")
-            proven.add(piece.name)
-            done += piece.byte_count
+    done, total = 0, sum([segment.byte_count for segment in segments])
+    with closing(fetched(target, [segment.name for segment in segments])) as files:
+        for segment, file in zip(segments, files, strict=True):
+            with target.content(segment.name, file) as stream:
+                verify_segment(segment, stream, f"{target}/{segment.name}")
+            proven.add(segment.name)
+            done += segment.byte_count
             progress("events", done, total)
 
 
-def prove(piece: Piece, stream: BinaryIO, name: str) -> None:
-    """Raise CorruptData if a stream is not the piece that its name tells of."""
-    header, records = read_piece(stream, name)
+def verify_segment(segment: Segment, stream: BinaryIO, name: str) -> None:
+    """Raise CorruptData unless the stream is intact and matches the positions and hashes in the segment's name."""
+    header, records = read_segment(stream, name)
     position, previous = header.next_position - 1, header.previous_hash
     begins = position + 1, short_hash(previous)
     for record in records:
@@ -115,35 +116,42 @@ def prove(piece: Piece, stream: BinaryIO, name: str) -> None:
             previous = own
             position += record.kind == KIND_EVENTS
         position += record.kind not in (KIND_EVENTS, *OPEN_KINDS)
-    if (*begins, position, short_hash(previous)) != (piece.first, piece.before, piece.last, piece.after):
-        raise CorruptData(f"{name} ends at position {position}: it is cut, or not what its name says")
+    if (*begins, position, short_hash(previous)) != (segment.first, segment.before, segment.last, segment.after):
+        raise CorruptData(f"{name} ends at position {position}: it is truncated or does not match its name")
 
 
-def expire(target: SealedTarget, keep_us: int) -> tuple[list[Base], list[Piece]]:
-    """Remove what only moments before a commit timestamp (µs) need.
+def expire(target: SealedTarget, keep_us: int) -> tuple[list[Base], list[Segment]]:
+    """Delete the objects that are needed only to restore to times before `keep_us`.
 
-    They need the newest base before that and what follows; so without such a base nothing goes. The oldest bases go first, and then the pieces from the oldest
-    on, so that what is left can be restored, wherever this ends.
+    Later restore points need the newest base snapshot at or before `keep_us` and everything after it. Without such a
+    snapshot, only abandoned snapshot files are deleted. Base snapshots are deleted first and then segments, each oldest
+    first, so that the remainder is restorable wherever the deletion is interrupted.
+
+    Args:
+        keep_us: Commit timestamp in microseconds since the Unix epoch.
+
+    Returns:
+        (deleted base snapshots, deleted segments).
 
     Raises:
-        BackupError: the target cannot be written.
+        BackupError: The target cannot be written.
     """
-    catalogue = read_backup(target)
-    before = [base for base in catalogue.bases if base.commit_ts <= keep_us]
-    _remove_remains(target, catalogue)
+    listing = read_backup(target)
+    before = [base for base in listing.bases if base.commit_ts <= keep_us]
+    _remove_remains(target, listing)
     if not before:
         return [], []
     *bases, kept = before
     for base in bases:
         files = [item.name for item in target.items(base.folder) if item.name != base.manifest]
         target.remove([base.manifest, *files])
-    # The event that the base ends with stays, so that the hash chain before the next one is known.
-    pieces = [piece for piece in catalogue.pieces if piece.last < kept.position]
-    target.remove([piece.name for piece in pieces])
-    return bases, pieces
+    # Keep the base snapshot's last event, so that the hash chain value before the next event is known.
+    segments = [segment for segment in listing.segments if segment.last < kept.position]
+    target.remove([segment.name for segment in segments])
+    return bases, segments
 
 
-def _remove_remains(target: SealedTarget, catalogue: Catalogue) -> None:
-    """Files of bases that were never finished."""
+def _remove_remains(target: SealedTarget, listing: Listing) -> None:
+    """Delete the files of abandoned base snapshots."""
     old_ns = time.time_ns() - round(REMAINS_SECONDS * 1e9)
-    target.remove([item.name for item in catalogue.remains if begun_ns(item.name) < old_ns])
+    target.remove([item.name for item in listing.remains if begun_ns(item.name) < old_ns])

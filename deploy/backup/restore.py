@@ -1,10 +1,11 @@
-"""Restoring: a new data directory, as of a chosen event, from a backup.
+"""Restores a backup into a new data directory, up to a chosen event.
 
-    base ──copied──▶ view ◀──events behind the base── pieces ──proven, one by one──▶ event log
-                                                                └──▶ a Raft log that begins behind them
+    base snapshot ──copy──▶ storage view ◀──later events── segments ──verify──▶ event log
+                                                                └──▶ a Raft log that starts after them
 
-Each event is proven before it counts: by its record's CRC, its link of the hash chain, and its position. So whatever is damaged, cut, missing or of another
-database ends the restoration, by its name. Until all is there the directory has a mark, and no node starts in it.
+Each event is verified against its record's CRC, the hash chain and its position before it is accepted. An object that
+is damaged, truncated, missing or from another database therefore fails the restore with an error that names it. Until
+the restore completes, a marker file prevents a node from starting in the directory.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ import msgspec
 
 from deploy.backup.create import read_mark
 from deploy.backup.encryption import SealedTarget
-from deploy.backup.listing import Piece, read_catalogue, short_hash
-from deploy.backup.planning import Moment, Plan, plan
+from deploy.backup.listing import Segment, read_listing, short_hash
+from deploy.backup.planning import Plan, RestorePoint, plan
 from deploy.backup.prefetch import fetched, read_base
-from deploy.backup.segments import read_piece
+from deploy.backup.segments import read_segment
 from deploy.backup.target import BackupError, Missing
 from deploy.config import Config
 from deploy.data.view_consumer import BASE_NAME, VIEW_NAME
@@ -38,19 +39,24 @@ from journal.log.event_segments import SegmentHeader, begin_log
 from journal.log.segment import Record
 from journal.runtime.host import SystemDisk
 from journal.runtime.restore_bootstrap import FIRST_INDEX, begin_cluster
-from storage.base_snapshot import copy_durably, synchronize_directory
-from storage.view import View
+from storage.base_snapshot import copy_durably, fsync_directory
+from storage.view import StorageView
 
-EVENTS_TOGETHER = 500
+APPLY_BATCH_EVENTS = 500
 WRITE_BUFFER_BYTES = 64 << 20
 _MAY_BE_THERE = (LOCK_NAME, "lost+found")
 
 Progress = Callable[[str, int, int], None]
-"""Told what is being done, how many bytes of it are done, and of how many."""
+"""Progress callback, called with (phase, bytes done, total bytes)."""
 
 
 class Restored(NamedTuple):
-    """What is there now: events from one position to another, the last one's commit timestamp (µs), and the hash chain's value there."""
+    """The result of a restore.
+
+    Attributes:
+        first, position: Positions of the first and last restored events.
+        commit_ts, hash: Commit timestamp (µs) and hash chain value of the last event.
+    """
 
     first: int
     position: int
@@ -59,31 +65,36 @@ class Restored(NamedTuple):
     timeline: int
 
 
-def restore(target: SealedTarget, config: Config, moment: Moment, *, is_recent: bool, progress: Progress) -> Restored:
-    """Make the data directory of a configuration anew, as of a moment.
+def restore(
+    target: SealedTarget, config: Config, restore_point: RestorePoint, *, is_recent: bool, progress: Progress
+) -> Restored:
+    """Create the configured data directory from a backup, up to a restore point.
 
     Raises:
-        BackupError: the backup does not have it, cannot be read, or the directory is not empty.
-        CorruptData: an object is damaged, which the message names.
-        OSError, NodeFatal: the disk is full, or fails.
+        BackupError: The backup is unreadable or cannot reach the restore point, the configuration does not allow a
+            restore, or the directory is not empty.
+        CorruptData: An object is damaged. The message names it.
+        OSError, NodeFatal: The disk is full or has failed.
     """
     directory = Path(config.data_directory)
     mark = read_mark(target)
     if mark is None:
         raise BackupError(f"{target} holds no backup")
     if config.joins:
-        raise BackupError(f"{config.name} is no founding member: it gets everything from the others")
+        raise BackupError(
+            f"{config.name} is not a founding member: do not restore it, it gets its data from the other members"
+        )
     if config.members and mark.database == config.cluster:
         raise BackupError(
-            f"cluster {config.cluster!r} is the one that was backed up, and members of it may still run: give the restored one a name that was never used, "
+            f"cluster {config.cluster!r} is the one that was backed up, and its members may still be running: give the restored cluster a name that has never been used, "
             f"with `cluster = …` in the configuration of every member"
         )
-    planned = plan(read_catalogue(target.items("")), moment, is_recent=is_recent, is_witness=config.is_witness)
+    planned = plan(read_listing(target.items("")), restore_point, is_recent=is_recent, is_witness=config.is_witness)
     directory.mkdir(0o700, parents=True, exist_ok=True)
     with lock(directory), _unfinished(directory):
         view = None if config.is_witness else _begin_view(target, directory, planned, progress)
         try:
-            log = _read_events(target, config, planned, moment, view, progress)
+            log = _read_events(target, config, planned, restore_point, view, progress)
         finally:
             if view is not None:
                 view.close()
@@ -96,26 +107,29 @@ def restore(target: SealedTarget, config: Config, moment: Moment, *, is_recent: 
 
 @contextmanager
 def _unfinished(directory: Path) -> Iterator[None]:
-    """While this goes on, and where it has failed, no node starts here; the next attempt begins anew."""
+    """Mark the directory as being restored until the block succeeds, so that no node starts in it.
+
+    After a failure the marker stays, and the next attempt clears the directory and starts over.
+    """
     mark = directory / RESTORING_NAME
     others = sorted([path.name for path in directory.iterdir() if path.name not in _MAY_BE_THERE])
     if others and not mark.exists():
-        raise BackupError(f"{directory} is not empty: it holds {others[0]}. A backup is restored into a new directory")
+        raise BackupError(f"{directory} is not empty: it holds {others[0]}. Restore into a new or empty directory")
     mark.touch()
-    synchronize_directory(directory)
+    fsync_directory(directory)
     for name in others:
         if (directory / name).is_dir():
             shutil.rmtree(directory / name)
     yield
     make_private(directory)
     _give_to_owner(directory)
-    os.sync()  # everything is here, and on the disk, before the mark goes
+    os.sync()  # all data must be durable before the marker is removed
     mark.unlink()
-    synchronize_directory(directory)
+    fsync_directory(directory)
 
 
 def _give_to_owner(directory: Path) -> None:
-    """What root has restored belongs to whom the directory belongs: the node's user."""
+    """Transfer the restored files to the directory's owner (the node's user) when running as root."""
     if os.geteuid() != 0:
         return
     owner = directory.stat()
@@ -123,15 +137,18 @@ def _give_to_owner(directory: Path) -> None:
         os.chown(path, owner.st_uid, owner.st_gid)
 
 
-def _begin_view(target: SealedTarget, directory: Path, planned: Plan, progress: Progress) -> View:
-    """The tables as the base has them. A journal that does not begin with the first event keeps a copy of that (`storage.base_snapshot`)."""
+def _begin_view(target: SealedTarget, directory: Path, planned: Plan, progress: Progress) -> StorageView:
+    """Create the storage view from the plan's base snapshot, or an empty one if the plan has none.
+
+    If the restored journal will not start at position 1, also keep a copy of the base snapshot (`storage.base_snapshot`).
+    """
     path = directory / VIEW_NAME
     if planned.base is not None:
         path.mkdir()
         read_base(target, planned.base, path, progress)
-        if planned.pieces[0].first > 1:
+        if planned.segments[0].first > 1:
             copy_durably(path, directory / BASE_NAME)
-    view = View(path, write_buffer_bytes=WRITE_BUFFER_BYTES)
+    view = StorageView(path, write_buffer_bytes=WRITE_BUFFER_BYTES)
     if planned.base is not None and view.frontier[:2] != planned.base[:2]:
         view.close()
         raise CorruptData(f"{target}/{planned.base.folder} holds the tables at position {view.frontier.position}")
@@ -142,40 +159,43 @@ def _read_events(
     target: SealedTarget,
     config: Config,
     planned: Plan,
-    moment: Moment,
-    view: View | None,
+    restore_point: RestorePoint,
+    view: StorageView | None,
     progress: Progress,
 ) -> EventLog:
-    """The event log up to the moment, durable and closed, its events also in the view."""
+    """Write the events up to the restore point to the event log and the storage view.
+
+    Return the event log, durable and closed.
+    """
     reader: _Reader | None = None
-    base, pieces, _ = planned
-    done, total = 0, sum([piece.byte_count for piece in pieces])
-    while pieces:
+    base, segments, _ = planned
+    done, total = 0, sum([segment.byte_count for segment in segments])
+    while segments:
         try:
-            with closing(fetched(target, [piece.name for piece in pieces], Path(config.data_directory))) as files:
-                for piece, file in zip(pieces, files, strict=True):
-                    name = f"{target}/{piece.name}"
-                    with target.content(piece.name, file) as stream:
-                        header, records = read_piece(stream, name)
+            with closing(fetched(target, [segment.name for segment in segments], Path(config.data_directory))) as files:
+                for segment, file in zip(segments, files, strict=True):
+                    name = f"{target}/{segment.name}"
+                    with target.content(segment.name, file) as stream:
+                        header, records = read_segment(stream, name)
                         if reader is None:
-                            reader = _Reader(_begin_log(config, header), view, moment)
-                        reader.take(name, piece, records)
-                    done += piece.byte_count
+                            reader = _Reader(_begin_log(config, header), view, restore_point)
+                        reader.take(name, segment, records)
+                    done += segment.byte_count
                     progress("events", min(done, total), total)
             break
         except Missing:
-            # The backup may go on meanwhile, and have put another piece in the place of this one.
+            # A concurrent backup may have merged this segment into another one, so plan again.
             position = reader.log.position if reader is not None else 0
-            catalogue = read_catalogue(target.items(""))
-            again = plan(catalogue, moment, is_recent=False, is_witness=config.is_witness).pieces
-            again = [piece for piece in again if piece.last > position]
-            if set(again) & set(pieces) == set(pieces):
+            listing = read_listing(target.items(""))
+            again = plan(listing, restore_point, is_recent=False, is_witness=config.is_witness).segments
+            again = [segment for segment in again if segment.last > position]
+            if set(again) & set(segments) == set(segments):
                 raise
-            pieces = again
-    assert reader is not None  # a plan has pieces
+            segments = again
+    assert reader is not None  # a plan always has segments
     log = reader.finish()
     if not log.position:
-        raise BackupError("the backup begins later")
+        raise BackupError("the restore point is before the start of the backup")
     if base is not None and base.position > log.position:
         raise CorruptData(f"{target}/{base.folder} is ahead of the events, which end at position {log.position}")
     return log
@@ -194,19 +214,19 @@ def _begin_log(config: Config, header: SegmentHeader) -> EventLog:
 
 
 class _Reader:
-    """Appends the records of pieces to the event log, which proves them, and gives the events to the view."""
+    """Appends backup records to the event log, which verifies them, and applies their events to the storage view."""
 
-    def __init__(self, log: EventLog, view: View | None, moment: Moment) -> None:
+    def __init__(self, log: EventLog, view: StorageView | None, restore_point: RestorePoint) -> None:
         self.log = log
         self._view = view
-        self._moment = moment
+        self._restore_point = restore_point
         self._waiting: list[Event] = []
 
-    def take(self, name: str, piece: Piece, records: Iterator[Record]) -> None:
-        """The next piece. Raises CorruptData, naming it."""
+    def take(self, name: str, segment: Segment, records: Iterator[Record]) -> None:
+        """Restore the next segment. Raise CorruptData, naming the segment, if it is damaged."""
         log, view = self.log, self._view
         known = view.frontier.position if view is not None else 0
-        is_within = self._moment.holds(piece.last, piece.commit_ts)
+        is_within = self._restore_point.includes(segment.last, segment.commit_ts)
         for record in records:
             payload = record.payload
             if not is_within or record.term <= log.position:
@@ -216,29 +236,32 @@ class _Reader:
             events = log.append_record(name, record.kind, FIRST_INDEX, payload)
             if view is not None and events[-1].position > known:
                 self._apply(view, events)
-        if is_within and (log.position, short_hash(log.hash)) != (piece.last, piece.after):
-            raise CorruptData(f"{name} ends at position {log.position}: it is cut, or not what its name says")
+        if is_within and (log.position, short_hash(log.hash)) != (segment.last, segment.after):
+            raise CorruptData(f"{name} ends at position {log.position}: it is truncated or does not match its name")
 
     def _wanted(self, name: str, record: Record) -> bytes:
-        """The events of a record that the log lacks, and that belong to the moment; later ones of an event's parts do if the first one does."""
-        log, moment = self.log, self._moment
+        """Return the record's encoded events that are not yet in the log and not after the restore point.
+
+        The later parts of a multi-part event are included if its first part is.
+        """
+        log, restore_point = self.log, self._restore_point
         payload, wanted, offset, position = record.payload, [], 0, record.term
         for _, body in bodies_of(name, record):
             end = offset + EVENT_PREFIX_BYTES + len(body)
-            if position > log.position and moment.holds(position, decode_event_head(body).commit_ts):
+            if position > log.position and restore_point.includes(position, decode_event_head(body).commit_ts):
                 wanted.append(payload[offset:end])
             offset = end
             position += record.kind == KIND_EVENTS
         return b"".join(wanted)
 
-    def _apply(self, view: View, events: list[Event]) -> None:
+    def _apply(self, view: StorageView, events: list[Event]) -> None:
         self._waiting += events
-        if len(self._waiting) >= EVENTS_TOGETHER or events[0].more or events[0].part:
+        if len(self._waiting) >= APPLY_BATCH_EVENTS or events[0].more or events[0].part:
             view.apply(self._waiting)
             self._waiting = []
 
     def finish(self) -> EventLog:
-        """Everything is there."""
+        """Apply the remaining events, then close and return the event log."""
         if self._view is not None:
             self._view.apply(self._waiting)
         self.log.close()

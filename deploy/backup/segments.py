@@ -1,6 +1,8 @@
-"""Pieces: files with events, in the format of the event log's segments (`journal.log.segment`), so that they prove themselves.
+"""Backup segments: files of events in the event log's own segment format (`journal.log.segment`).
 
-header: position, time, chain value and LSN before the first event │ records …
+The format has CRCs and the hash chain, so each file can be verified on its own. Its layout is:
+
+    header: position, timestamp, chain hash and LSN before the first event │ records …
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from typing import BinaryIO
 import msgspec
 
 from deploy.backup.journal_reader import JournalReader, Place
-from deploy.backup.listing import Piece, short_hash
+from deploy.backup.listing import Segment, short_hash
 from deploy.backup.target import BackupError
 from journal.errors import CorruptData
 from journal.log.event_records import KIND_HEADER
@@ -19,21 +21,24 @@ from journal.log.event_segments import FORMAT_VERSION, SegmentHeader, decode_hea
 from journal.log.segment import OVERHEAD_BYTES, Record, encode_record, read_stream
 
 BYTES_MAX = 64 << 20
-"""A piece ends with the first event behind which it is larger."""
+"""A segment ends with the first event that brings it to this size."""
 
 _NUMBER = 0
-"""The segment's number, with which the records' checksums begin."""
+"""Segment number written to every backup segment. It seeds the record checksums."""
 
 
-def next_piece(reader: JournalReader, begin: Place, through: int | None = None) -> tuple[Piece, Place] | None:
-    """Find the whole events behind a place that make the next piece, and the place behind them; None if there are none.
+def next_segment(reader: JournalReader, begin: Place, through: int | None = None) -> tuple[Segment, Place] | None:
+    """Determine the next backup segment from the complete events after `begin`.
 
     Args:
-        through: the last position wanted; None: whatever there is, up to `BYTES_MAX`.
+        through: Last position to include. None means all available events, up to `BYTES_MAX`.
+
+    Returns:
+        (segment, point just after it), or None if no complete event follows `begin`.
 
     Raises:
-        CorruptData: the journal is damaged.
-        Removed: the journal has these events no more.
+        CorruptData: The journal is damaged.
+        Removed: The journal no longer retains these events.
     """
     end, byte_count, end_bytes = begin, len(_header(begin)), 0
     for found in reader.read(begin):
@@ -45,20 +50,20 @@ def next_piece(reader: JournalReader, begin: Place, through: int | None = None) 
             break
     if end.position == begin.position:
         return None
-    piece = Piece(
+    segment = Segment(
         begin.position + 1, end.position, end.commit_ts, short_hash(begin.hash), short_hash(end.hash), "", end_bytes
     )
-    return piece, end
+    return segment, end
 
 
-def piece_bytes(reader: JournalReader, begin: Place, end: Place) -> Iterator[bytes]:
-    """Yield the content of the piece that `next_piece` has found, a record at a time.
+def segment_bytes(reader: JournalReader, begin: Place, end: Place) -> Iterator[bytes]:
+    """Yield the contents of a segment found by `next_segment`, one record at a time.
 
-    The journal is read a second time, so that a piece of any size can be encrypted without a plaintext file.
+    The journal is read a second time, so that a segment of any size can be encrypted without a plaintext file.
 
     Raises:
-        CorruptData, Removed: as `next_piece`.
-        BackupError: the node has rewritten the end of its journal after a crash; try again.
+        CorruptData, Removed: See `next_segment`.
+        BackupError: The node rewrote the tail of its journal after a crash. The caller should retry.
     """
     yield _header(begin)
     for record, place, is_whole in reader.read(begin):
@@ -73,14 +78,14 @@ def _header(begin: Place) -> bytes:
     return encode_record(_NUMBER, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
 
 
-def read_piece(stream: BinaryIO, name: str) -> tuple[SegmentHeader, Iterator[Record]]:
-    """What is in a piece.
+def read_segment(stream: BinaryIO, name: str) -> tuple[SegmentHeader, Iterator[Record]]:
+    """Return the header of a backup segment and an iterator over its records.
 
     Args:
-        name: of the object, for errors.
+        name: Object name, for error messages.
 
     Raises:
-        CorruptData: it is damaged, also while the records are read.
+        CorruptData: The segment is damaged. The iterator can raise this too.
     """
     records = read_stream(stream, name, _NUMBER)
     head = next(records, None)

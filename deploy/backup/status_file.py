@@ -1,8 +1,9 @@
-"""What a node knows of its backups: a file in its data directory, which `boreal backup` writes each time that the target has everything.
+"""The backup status file, which `boreal backup` writes to the node's data directory whenever the target is up to date.
 
     boreal backup ──▶ DIR/backup.json ──▶ boreal status, metrics, `boreal debug bundle`
 
-So the node tells of a backup that has ended, whatever has ended it, also after it was started again itself. If several back up the same directory, the last one counts.
+The file lets the node report that backups have stopped, for whatever reason, even after the node restarts. If several
+processes back up the same directory, the last writer wins.
 """
 
 from __future__ import annotations
@@ -16,20 +17,20 @@ import msgspec
 
 FILE = "backup.json"
 DAY_SECONDS = 86_400.0
-"""When a backup without `--follow` is expected again."""
+"""Expected interval between backups taken without `--follow`."""
 WRITTEN_SECONDS_MIN = 5.0
-"""One that goes on does not write more often."""
+"""Minimum interval between updates of the status file during a continuous backup."""
 _LATE_SECONDS = 600.0
 _LATE_SHARE = 0.1
 
 
 class BackupRecord(msgspec.Struct, frozen=True):
-    """The last one.
+    """Status of the last backup.
 
     Attributes:
-        target: its address.
-        at: when it had everything that the journal had, seconds since the Unix epoch.
-        again_seconds: how long after that it is to have everything again.
+        target: Address of the backup target.
+        at: When the target was last up to date with the journal, in seconds since the Unix epoch.
+        again_seconds: Expected interval until the next backup.
     """
 
     target: str
@@ -37,12 +38,12 @@ class BackupRecord(msgspec.Struct, frozen=True):
     again_seconds: float
 
     def is_overdue(self, now: float) -> bool:
-        """Whether the next one should have been there for a while."""
+        """Check whether the next backup is late by more than 10% of its interval plus 10 minutes."""
         return now - self.at > self.again_seconds * (1 + _LATE_SHARE) + _LATE_SECONDS
 
 
 def without_secrets(address: str) -> str:
-    """A target's address as anybody may read it: no name, password or signature in it."""
+    """Strip the user name, password and query string (signature) from a target address."""
     if "://" not in address:
         return address
     parts = urlsplit(address)
@@ -50,18 +51,18 @@ def without_secrets(address: str) -> str:
 
 
 def write_record(directory: Path, address: str, again_seconds: float) -> None:
-    """The target has everything now. Raises OSError."""
+    """Atomically record that the target is up to date now. Raise OSError if the file cannot be written."""
     temporary = directory / f"{FILE}.{os.getpid()}"
     try:
         temporary.write_bytes(msgspec.json.encode(BackupRecord(without_secrets(address), time.time(), again_seconds)))
-        temporary.chmod(0o644)  # for the node, should root have written it
+        temporary.chmod(0o644)  # the node must be able to read the file even if root wrote it
         temporary.replace(directory / FILE)
     finally:
         temporary.unlink(missing_ok=True)
 
 
 def read_record(directory: Path) -> BackupRecord | None:
-    """The last one; None: none that is known."""
+    """Return the status of the last backup, or None if the status file is missing or unreadable."""
     try:
         return msgspec.json.decode((directory / FILE).read_bytes(), type=BackupRecord)
     except (OSError, msgspec.MsgspecError):

@@ -1,7 +1,7 @@
-"""Where a backup lies: a directory, or a bucket of an object store.
+"""Backup targets: a directory, or a bucket in an object store.
 
-Both keep whole objects under names. An object is there completely or not at all, whatever ends the process that writes it, and is never changed. That is
-all that the rest of this package relies on.
+Both store whole objects by name. An object is written atomically, even if the writing process is killed, and is never
+modified afterward. The rest of this package relies on nothing else.
 """
 
 from __future__ import annotations
@@ -16,38 +16,38 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from journal.errors import BorealError
-from storage.base_snapshot import synchronize_directory
+from storage.base_snapshot import fsync_directory
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore
 
 RETRY_SECONDS = 30
-"""How long a request is repeated that an object store does not answer."""
+"""How long to retry a request that the object store does not answer."""
 UPLOADS_MAX = 4
-"""Parts of 5 MB that are in memory at once."""
+"""Maximum number of 5 MB upload parts held in memory at a time."""
 _UNFINISHED = ".unfinished-"
 
 
 class BackupError(BorealError):
-    """There is no such backup, or it cannot be written, read or used; the message names the object."""
+    """The backup does not exist, or cannot be written, read or used. The message names the object."""
 
     sqlstate = "58030"
 
 
 class Missing(BackupError):
-    """There is no such object. Where a backup goes on, one may have gone whose events are in another one now."""
+    """The backup object does not exist. A running backup may have merged it into another object."""
 
 
 class Removed(BackupError):
-    """The journal does not retain these events any more."""
+    """The journal no longer retains the requested events."""
 
 
 class OtherHistory(BackupError):
-    """The target's events are not the journal's."""
+    """The backup target holds events of a different database or timeline than the journal."""
 
 
 class OtherRecipients(BackupError):
-    """The target is encrypted, and the keys that were given are not its keys."""
+    """The backup target is encrypted to different keys than those given."""
 
 
 class Item(NamedTuple):
@@ -58,30 +58,30 @@ class Item(NamedTuple):
 
 
 class Target(Protocol):
-    """Whole objects under names like `events/…`."""
+    """A store of whole objects with names such as `events/…`."""
 
     def put(self, name: str, file: Path) -> None:
-        """Keep a copy of a file, durably. Raises BackupError."""
+        """Durably store a copy of `file` under `name`. Raise BackupError on failure."""
         ...
 
     def get(self, name: str, file: Path) -> None:
-        """Write an object into a file. Raises Missing, BackupError."""
+        """Download an object into `file`. Raise Missing if it does not exist, or BackupError on other failures."""
         ...
 
     def items(self, folder: str) -> list[Item]:
-        """What is in a folder and those in it, in the order of the names. Raises BackupError."""
+        """List the objects under `folder` recursively, sorted by name. Raise BackupError on failure."""
         ...
 
     def remove(self, names: Sequence[str]) -> None:
-        """Remove objects, in this order; one that is gone already is none the worse. Raises BackupError."""
+        """Delete objects in the given order, ignoring missing ones. Raise BackupError on failure."""
         ...
 
 
 def open_target(address: str) -> Target:
-    """The target with this address: a directory, or a URL such as s3://bucket/folder.
+    """Open the target at `address`, which is a directory or a URL such as s3://bucket/folder.
 
     Raises:
-        BackupError: the address is none, or needs a package that is not installed.
+        BackupError: The address is invalid or requires a package that is not installed.
     """
     if "://" not in address:
         return DirectoryTarget(Path(address))
@@ -89,7 +89,7 @@ def open_target(address: str) -> Target:
 
 
 class DirectoryTarget:
-    """A directory, perhaps of another machine."""
+    """A backup target in a directory, which may be on a network file system."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -98,7 +98,7 @@ class DirectoryTarget:
         return str(self._path)
 
     def put(self, name: str, file: Path) -> None:
-        """See Target."""
+        """Copy `file` to a temporary name, fsync it, and rename it to `name`."""
         target = self._path / name
         unfinished = target.with_name(f"{_UNFINISHED}{uuid.uuid4().hex}")
         try:
@@ -113,12 +113,11 @@ class DirectoryTarget:
                 unfinished.rename(target)
             finally:
                 unfinished.unlink(missing_ok=True)
-            synchronize_directory(target.parent)
+            fsync_directory(target.parent)
         except OSError as error:
             raise BackupError(f"cannot write {target}: {error}") from error
 
     def get(self, name: str, file: Path) -> None:
-        """See Target."""
         try:
             shutil.copyfile(self._path / name, file)
         except FileNotFoundError as error:
@@ -127,7 +126,6 @@ class DirectoryTarget:
             raise BackupError(f"cannot read {self._path / name}: {error}") from error
 
     def items(self, folder: str) -> list[Item]:
-        """See Target."""
         found = []
         try:
             for path in (self._path / folder).rglob("*"):
@@ -138,19 +136,21 @@ class DirectoryTarget:
         return sorted(found)
 
     def remove(self, names: Sequence[str]) -> None:
-        """See Target."""
         for name in names:
             path = self._path / name
             try:
                 path.unlink(missing_ok=True)
             except OSError as error:
                 raise BackupError(f"cannot remove {path}: {error}") from error
-            with contextlib.suppress(OSError):  # there is more in it
+            with contextlib.suppress(OSError):  # the directory is not empty yet
                 path.parent.rmdir()
 
 
 class BucketTarget:
-    """A bucket, or a part of one. How to get in says the environment, as for the provider's own tools (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL …)."""
+    """A backup target in a bucket, or under a prefix in one.
+
+    Credentials come from the provider's standard environment variables (AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL, …).
+    """
 
     def __init__(self, address: str) -> None:
         self._address = address.rstrip("/")
@@ -158,7 +158,9 @@ class BucketTarget:
             import obstore
             from obstore.store import from_url
         except ImportError as error:
-            raise BackupError(f"{address} needs a package that is not installed: pip install boreal[backup]") from error
+            raise BackupError(
+                f"{address} requires a package that is not installed: pip install boreal[backup]"
+            ) from error
         self._obstore = obstore
         endpoint = os.environ.get("AWS_ENDPOINT_URL", os.environ.get("AWS_ENDPOINT", ""))
         try:
@@ -176,25 +178,22 @@ class BucketTarget:
         return self._address
 
     def put(self, name: str, file: Path) -> None:
-        """See Target."""
         try:
             self._obstore.put(self._store, name, file, max_concurrency=UPLOADS_MAX)
         except (self._obstore.exceptions.BaseError, OSError) as error:
             raise BackupError(f"cannot write {self._address}/{name}: {_first_line(error)}") from error
 
     def get(self, name: str, file: Path) -> None:
-        """See Target."""
         try:
             with file.open("wb") as copy:
-                for piece in self._obstore.get(self._store, name).stream():
-                    copy.write(piece)
+                for chunk in self._obstore.get(self._store, name).stream():
+                    copy.write(chunk)
         except FileNotFoundError as error:
             raise Missing(f"{self._address}/{name} is missing") from error
         except (self._obstore.exceptions.BaseError, OSError) as error:
             raise BackupError(f"cannot read {self._address}/{name}: {_first_line(error)}") from error
 
     def items(self, folder: str) -> list[Item]:
-        """See Target."""
         try:
             listed = self._obstore.list(self._store, folder).collect()
         except (self._obstore.exceptions.BaseError, OSError) as error:
@@ -202,7 +201,6 @@ class BucketTarget:
         return sorted([Item(each["path"], each["size"]) for each in listed])
 
     def remove(self, names: Sequence[str]) -> None:
-        """See Target."""
         for name in names:
             try:
                 self._obstore.delete(self._store, name)
@@ -213,5 +211,5 @@ class BucketTarget:
 
 
 def _first_line(error: Exception) -> str:
-    """The rest is the client's own state."""
+    """Return the first line of an error message. The remaining lines dump the client's internal state."""
     return str(error).partition("\n")[0]

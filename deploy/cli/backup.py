@@ -1,4 +1,4 @@
-"""`boreal backup` and `boreal restore`."""
+"""The `boreal backup` and `boreal restore` commands."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ import click
 
 from deploy import logs
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, write_record
-from deploy.cli.cluster import Failing, FailingCommand
+from deploy.cli.cluster import ErrorReportingCommand, ErrorReportingGroup
 
 if TYPE_CHECKING:
-    from deploy.backup.create import Taker
+    from deploy.backup.create import BackupWriter
     from deploy.backup.encryption import SealedTarget
-    from deploy.backup.listing import Catalogue
+    from deploy.backup.listing import Listing
 
 logger = logging.getLogger(__name__)
 
 TAKE = "take"
 BASE_SECONDS_MIN = 600.0
-"""From one copy of the tables to the next attempt."""
+"""Minimum interval between two attempts to take a base snapshot."""
 
 
-class WithoutVerb(Failing):
-    """`boreal backup TARGET` takes one."""
+class DefaultCommandGroup(ErrorReportingGroup):
+    """A command group that treats `boreal backup TARGET` as `boreal backup take TARGET`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Add the verb where there is none."""
+        """Insert the default subcommand if none is given."""
         if args and args[0] not in self.commands and args[0] not in self.get_help_option_names(ctx):
             args = [TAKE, *args]
         return super().parse_args(ctx, args)
@@ -49,7 +49,7 @@ _key = click.option(
     "--key",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Secret key of an encrypted backup, as `boreal backup key` or age-keygen writes it, or of SSH.",
+    help="Secret key for an encrypted backup: a file from `boreal backup key` or age-keygen, or an SSH private key.",
 )
 _json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
@@ -63,7 +63,7 @@ def _open(address: str, recipients: tuple[str, ...] = (), key: Path | None = Non
 
 @contextmanager
 def _progress() -> Iterator[Callable[[str, int, int], None]]:
-    """Bars for people, and nothing for a file."""
+    """Yield a progress callback that draws progress bars if standard error is a terminal."""
     from rich.console import Console
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
@@ -78,27 +78,27 @@ def _progress() -> Iterator[Callable[[str, int, int], None]]:
     with Progress(*columns, console=console, disable=not console.is_terminal) as shown:
         tasks = {}
 
-        def tell(what: str, done: int, total: int) -> None:
+        def report(what: str, done: int, total: int) -> None:
             if what not in tasks:
                 tasks[what] = shown.add_task(what)
             shown.update(tasks[what], completed=done, total=total)
 
-        yield tell
+        yield report
 
 
-@click.group(cls=WithoutVerb)
+@click.group(cls=DefaultCommandGroup)
 def backup() -> None:
     """Back up a node's journal: `boreal backup TARGET`.
 
-    TARGET is a directory, or a bucket like s3://bucket/folder; who may write there say the variables of the provider's own tools,
-    AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL.
+    TARGET is a directory or a bucket URL such as s3://bucket/folder. Bucket credentials and settings come from the
+    provider's standard environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL.
     """
 
 
 @backup.command(TAKE)
 @_target
 @_data
-@click.option("--follow", is_flag=True, help="Go on until it is stopped (SIGTERM, Ctrl-C).")
+@click.option("--follow", is_flag=True, help="Back up continuously until stopped by SIGTERM or Ctrl-C.")
 @click.option(
     "--every",
     "seconds",
@@ -106,67 +106,74 @@ def backup() -> None:
     default=5.0,
     show_default=True,
     metavar="SECONDS",
-    help="With --follow: how often what is new is written. So much may be lost with all hosts.",
+    help="With --follow: interval between writes. Commits from the last interval may be lost if all hosts are lost.",
 )
 @click.option(
     "--base",
     "wants_base",
     is_flag=True,
-    help="Copy the tables, too, though it is not time for that: restoring is faster from there.",
+    help="Also take a base snapshot of the tables, even if none is due. This makes restores faster.",
 )
 @click.option(
     "--encrypt-to",
     "recipients",
     multiple=True,
     metavar="KEY",
-    help="Public key of age (age1…) or SSH; any one of the secret keys can restore. The target remembers its keys.",
+    help="Encrypt to this age (age1…) or SSH public key; may be repeated. Any one of the secret keys can restore. The target remembers the public keys for later runs.",
 )
 def take(
     address: str, data_directory: str, follow: bool, seconds: float, wants_base: bool, recipients: tuple[str, ...]
 ) -> None:
-    """Write what is new in a node's journal to TARGET. The node goes on meanwhile, and does not notice."""
-    from deploy.backup.create import Taker
+    """Write a node's new journal events to TARGET. The node keeps running and is not affected."""
+    from deploy.backup.create import BackupWriter
     from deploy.backup.listing import exact_time
 
     logs.configure()
-    taker = Taker(_open(address, recipients), Path(data_directory))
+    taker = BackupWriter(_open(address, recipients), Path(data_directory))
     count = taker.advance_to_now()
     if wants_base or taker.base_is_due:
         _take_base(taker)
         count += taker.advance_to_now()
-    _note(Path(data_directory), address, seconds if follow else DAY_SECONDS)
+    _record_backup(Path(data_directory), address, seconds if follow else DAY_SECONDS)
     newest = taker.newest
     if newest is None:
         click.echo("the journal holds no events yet")
     else:
         click.echo(f"{count} events written; the backup ends at position {newest.last}, {exact_time(newest.commit_ts)}")
     if follow:
-        _follow(taker, seconds, lambda: _note(Path(data_directory), address, seconds))
+        _follow(taker, seconds, lambda: _record_backup(Path(data_directory), address, seconds))
 
 
-def _note(directory: Path, address: str, again_seconds: float) -> None:
-    """Have the node tell when there was a backup. That one is good, whether it tells or not."""
+def _record_backup(directory: Path, address: str, again_seconds: float) -> None:
+    """Record the backup in the node's status file. A failure is only logged, because the backup itself is valid."""
     try:
         write_record(directory, address, again_seconds)
     except OSError as error:
-        logger.warning("the node does not learn of its backup: %s", error)
+        logger.warning("could not record the backup in the node's data directory: %s", error)
 
 
-def _take_base(taker: Taker) -> None:
-    """Without one, everything can be restored, only slower; so the backup goes on where it fails."""
+def _take_base(taker: BackupWriter) -> None:
+    """Take a base snapshot, and log a failure instead of raising it.
+
+    Without a new base snapshot everything can still be restored, only more slowly, so the backup continues.
+    """
     from journal.errors import BorealError
 
     try:
         base = taker.take_base()
     except (BorealError, OSError) as error:
-        logger.error("the tables are not copied: %s", error)
+        logger.error("could not take a base snapshot: %s", error)
     else:
-        logger.info("the tables are copied as of position %d, %d bytes", base.position, base.byte_count)
+        logger.info("took a base snapshot at position %d, %d bytes", base.position, base.byte_count)
 
 
-def _follow(taker: Taker, seconds: float, note: Callable[[], None]) -> None:
-    """Until it is stopped, and then once more. What the target or the node does not do now it may do later. Copying the tables takes its time, and
-    holds up nothing; it ends with the process."""
+def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> None:
+    """Back up new events every `seconds` until SIGTERM or SIGINT arrives, and then once more.
+
+    Errors from the target or the node may be transient and are retried, except for a mismatch of history or encryption
+    keys. Base snapshots are slow, so they run in a daemon thread that does not delay the events and ends with the
+    process.
+    """
     import sdnotify
 
     from deploy.backup.target import BackupError, OtherHistory, OtherRecipients
@@ -191,7 +198,7 @@ def _follow(taker: Taker, seconds: float, note: Callable[[], None]) -> None:
             raise
         except (BackupError, OSError) as error:
             if not is_failing:
-                logger.error("the backup falls behind: %s", error)
+                logger.error("the backup is falling behind: %s", error)
             is_failing = True
         else:
             if is_failing:
@@ -206,20 +213,20 @@ def _follow(taker: Taker, seconds: float, note: Callable[[], None]) -> None:
 @_target
 @_json
 def list_backup(address: str, as_json: bool) -> None:
-    """Show which moments can be restored."""
+    """Show the time ranges that can be restored."""
     from deploy.backup.listing import exact_time
     from deploy.backup.prune import encryption_state, read_backup, spans
 
-    catalogue = read_backup(_open(address))
-    found = spans(catalogue)
-    byte_count = sum([piece.byte_count for piece in catalogue.pieces] + [base.byte_count for base in catalogue.bases])
+    listing = read_backup(_open(address))
+    found = spans(listing)
+    byte_count = sum([segment.byte_count for segment in listing.segments] + [base.byte_count for base in listing.bases])
     if as_json:
         report = {
             "spans": [span._asdict() for span in found],
-            "bases": [{"position": base.position, "commit_ts": base.commit_ts} for base in catalogue.bases],
-            "pieces": len(catalogue.pieces),
+            "bases": [{"position": base.position, "commit_ts": base.commit_ts} for base in listing.bases],
+            "pieces": len(listing.segments),
             "bytes": byte_count,
-            "unencrypted": encryption_state(catalogue)[1],
+            "unencrypted": encryption_state(listing)[1],
         }
         click.echo(json.dumps(report))
         return
@@ -227,24 +234,20 @@ def list_backup(address: str, as_json: bool) -> None:
         click.echo("nothing can be restored")
     for span in found:
         since = exact_time(span.since_us) if span.since_us else "the first transaction"
-        click.echo(
-            f"every moment from {since} to {exact_time(span.through_us)} (positions {span.first} to {span.last})"
-        )
-    for base in catalogue.bases:
-        click.echo(
-            f"a copy of the tables at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes"
-        )
-    click.echo(f"{len(catalogue.pieces)} pieces of the journal, {byte_count} bytes in all")
-    _show_encryption(catalogue)
+        click.echo(f"restorable from {since} to {exact_time(span.through_us)} (positions {span.first} to {span.last})")
+    for base in listing.bases:
+        click.echo(f"base snapshot at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")
+    click.echo(f"{len(listing.segments)} journal segments, {byte_count} bytes in total")
+    _show_encryption(listing)
 
 
-def _show_encryption(catalogue: Catalogue) -> None:
+def _show_encryption(listing: Listing) -> None:
     from deploy.backup.prune import encryption_state
 
-    encrypted_count, plain_count = encryption_state(catalogue)
+    encrypted_count, plain_count = encryption_state(listing)
     if encrypted_count and plain_count:
         click.echo(
-            f"warning: {plain_count} of {encrypted_count + plain_count} pieces and copies of the tables are not "
+            f"warning: {plain_count} of {encrypted_count + plain_count} segments and base snapshots are not "
             "encrypted: start a new target and delete this one"
         )
     else:
@@ -255,46 +258,59 @@ def _show_encryption(catalogue: Catalogue) -> None:
 @_target
 @_key
 def verify_backup(address: str, key: Path | None) -> None:
-    """Read everything in a backup, and prove that it is whole. Exit status 1 names the first object that is not."""
+    """Read the entire backup and verify its integrity.
+
+    If an object is damaged, the command names the first one and exits with status 1.
+    """
     from deploy.backup.prune import verify
 
     with _progress() as progress:
-        catalogue = verify(_open(address, key=key), progress)
-    click.echo(f"whole: {len(catalogue.pieces)} pieces of the journal, {len(catalogue.bases)} copies of the tables")
-    _show_encryption(catalogue)
+        listing = verify(_open(address, key=key), progress)
+    click.echo(f"verified: {len(listing.segments)} journal segments, {len(listing.bases)} base snapshots")
+    _show_encryption(listing)
 
 
 @backup.command("expire")
 @_target
 @click.option(
-    "--keep", "days", type=click.FloatRange(0), required=True, metavar="DAYS", help="These can still be restored."
+    "--keep",
+    "days",
+    type=click.FloatRange(0),
+    required=True,
+    metavar="DAYS",
+    help="Retention period: the number of days that must remain restorable.",
 )
 def expire_backup(address: str, days: float) -> None:
-    """Remove what only older moments need. They are kept up to the newest copy of the tables that is old enough."""
+    """Delete backup data older than the retention period.
+
+    The newest base snapshot from before the retention period is kept, along with everything after it.
+    """
     from deploy.backup.prune import expire
 
-    bases, pieces = expire(_open(address), round((time.time() - days * 86_400) * 1e6))
-    click.echo(f"removed: {len(pieces)} pieces of the journal, {len(bases)} copies of the tables")
+    bases, segments = expire(_open(address), round((time.time() - days * 86_400) * 1e6))
+    click.echo(f"removed: {len(segments)} journal segments, {len(bases)} base snapshots")
 
 
 @backup.command("key")
 @click.argument("file", type=click.Path(path_type=Path))
 def key(file: Path) -> None:
-    """Make a key for encrypted backups: the secret one goes into FILE, the public one is printed.
+    """Generate a key pair for encrypted backups.
 
-    Keep FILE where no node is. Without it nobody can restore, you included."""
+    The secret key is written to FILE and the public key is printed. Store FILE away from the nodes. Without it, the
+    backup cannot be restored.
+    """
     from deploy.backup.encryption import make_key
 
     click.echo(make_key(file))
 
 
-@click.command(cls=FailingCommand)
+@click.command(cls=ErrorReportingCommand)
 @_target
 @click.option(
     "--at",
     default="",
     metavar="TIME|POSITION",
-    help="As of this time, like 2026-01-31T12:00:00Z, or the journal's position [default: all there is].",
+    help="Restore up to this time (such as 2026-01-31T12:00:00Z) or journal position [default: the end of the backup].",
 )
 @click.option("--data", "data_directory", metavar="DIR", help="A new data directory [default: ./boreal-data].")
 @click.option(
@@ -302,32 +318,33 @@ def key(file: Path) -> None:
     "config_file",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="The node's TOML file with settings.",
+    help="The node's TOML configuration file.",
 )
 @click.option(
     "--recent",
     is_flag=True,
-    help="Leave out older events: the journal begins with the newest copy of the tables before that moment.",
+    help="Skip older history: start the journal at the newest base snapshot before the restore point.",
 )
 @_key
 def restore(
     address: str, at: str, data_directory: str | None, config_file: Path | None, recent: bool, key: Path | None
 ) -> None:
-    """Restore a backup into a new data directory, then start a node there.
+    """Restore a backup into a new data directory. Start a node on that directory afterward.
 
-    A cluster is restored by the same command on every host, with the same --at, and gets another name than the one that was backed up (`cluster` in the
-    configuration)."""
+    To restore a cluster, run this command with the same --at on every host. The restored cluster needs a different name
+    from the one that was backed up (the `cluster` setting).
+    """
     from deploy import config as configuration
     from deploy.backup.listing import exact_time
-    from deploy.backup.planning import Moment, parse_moment
+    from deploy.backup.planning import RestorePoint, parse_restore_point
     from deploy.backup.restore import restore as restore_from
 
-    moment = parse_moment(at) if at else Moment()
+    restore_point = parse_restore_point(at) if at else RestorePoint()
     config = configuration.load(config_file, os.environ, {"data_directory": data_directory})
     os.umask(0o077)
     with _progress() as progress:
-        restored = restore_from(_open(address, key=key), config, moment, is_recent=recent, progress=progress)
-    if config.is_witness:  # it needs only the end of the journal, which may hold no event
+        restored = restore_from(_open(address, key=key), config, restore_point, is_recent=recent, progress=progress)
+    if config.is_witness:  # a witness needs only the end of the journal, which may contain no events
         positions = f"a witness at position {restored.position}"
     elif restored.first > restored.position:
         positions = f"the tables at position {restored.position}"

@@ -1,6 +1,6 @@
-"""`boreal cert`, `boreal token`, `boreal member`, `boreal cluster`: who may come in, who belongs, and a whole cluster on one machine.
+"""The `boreal cert`, `token`, `member` and `cluster` commands: credentials, membership and local clusters.
 
-What the commands are made of is imported when one of them runs: `boreal status` should not load cryptography and aiohttp.
+Each command imports its implementation when it runs, so that `boreal status` does not load cryptography and aiohttp.
 """
 
 from __future__ import annotations
@@ -28,43 +28,51 @@ DATA_DEFAULT = "./boreal-cluster"
 BASE_PORT_DEFAULT = 5440
 
 
-class Failing(click.Group):
-    """A group whose commands end with the message of what went wrong, and exit status 1."""
+class ErrorReportingGroup(click.Group):
+    """A command group that reports BorealError and OSError as an error message with exit status 1."""
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run."""
         try:
             return super().invoke(ctx)
         except (BorealError, OSError) as error:
             raise click.ClickException(str(error)) from error
 
 
-class FailingCommand(click.Command):
-    """The same for a command of its own."""
+class ErrorReportingCommand(click.Command):
+    """A standalone command that reports BorealError and OSError as an error message with exit status 1."""
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run."""
         try:
             return super().invoke(ctx)
         except (BorealError, OSError) as error:
             raise click.ClickException(str(error)) from error
 
 
-# ── certificates ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── certificates ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@click.group(cls=Failing)
+@click.group(cls=ErrorReportingGroup)
 def cert() -> None:
-    """Make the certificates by which members of a cluster know each other, those of clients, and keys that sign tokens."""
+    """Create certificates and token signing keys.
+
+    Certificates authenticate cluster members to each other, and clients to the cluster.
+    """
 
 
 @cert.command("ca")
 @click.option(
-    "--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Where ca.pem and ca.key go."
+    "--out",
+    type=click.Path(path_type=Path),
+    required=True,
+    metavar="DIR",
+    help="Output directory for ca.pem and ca.key.",
 )
-@click.option("--days", type=click.IntRange(1), help="How long it is valid [default: ten years].")
+@click.option("--days", type=click.IntRange(1), help="Validity period in days [default: ten years].")
 def cert_ca(out: Path, days: int | None) -> None:
-    """Make a certificate authority. Keep ca.key where no node is: whoever has it can become a member."""
+    """Create a certificate authority (CA).
+
+    Keep ca.key off the nodes: anyone who has it can issue member certificates.
+    """
     from deploy.certificates import AUTHORITY_DAYS, make_authority
 
     make_authority(out, days=days or AUTHORITY_DAYS)
@@ -74,13 +82,21 @@ def cert_ca(out: Path, days: int | None) -> None:
 @cert.command("node")
 @click.argument("name")
 @click.option(
-    "--host", "hosts", multiple=True, required=True, metavar="H", help="Address the others dial; may be repeated."
+    "--host",
+    "hosts",
+    multiple=True,
+    required=True,
+    metavar="H",
+    help="Address at which other members connect to the node; may be repeated.",
 )
-@click.option("--ca", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Where the authority is.")
-@click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Where the files go.")
-@click.option("--days", type=click.IntRange(1), help="How long it is valid [default: 825].")
+@click.option("--ca", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Directory of the CA.")
+@click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Output directory.")
+@click.option("--days", type=click.IntRange(1), help="Validity period in days [default: 825].")
 def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int | None) -> None:
-    """Make the certificate of the node NAME: NAME.pem, NAME.key, and a copy of ca.pem."""
+    """Create a certificate for node NAME.
+
+    Writes NAME.pem, NAME.key and a copy of ca.pem.
+    """
     from deploy.certificates import NODE_DAYS, make_node
 
     make_node(name, hosts, ca, out, days=days or NODE_DAYS)
@@ -90,12 +106,19 @@ def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int 
 @cert.command("client")
 @click.argument("role")
 @click.option(
-    "--ca", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Where the clients' authority is."
+    "--ca",
+    type=click.Path(path_type=Path),
+    required=True,
+    metavar="DIR",
+    help="Directory of the CA for client certificates.",
 )
-@click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Where the files go.")
-@click.option("--days", type=click.IntRange(1), help="How long it is valid [default: 365].")
+@click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Output directory.")
+@click.option("--days", type=click.IntRange(1), help="Validity period in days [default: 365].")
 def cert_client(role: str, ca: Path, out: Path, days: int | None) -> None:
-    """Make the certificate of a client that comes in as ROLE: ROLE.pem, ROLE.key, and a copy of ca.pem. No member listens to it."""
+    """Create a client certificate for logging in as ROLE.
+
+    Writes ROLE.pem, ROLE.key and a copy of ca.pem. The certificate cannot be used as a member certificate.
+    """
     from deploy.certificates import CLIENT_DAYS, make_client
 
     make_client(role, ca, out, days=days or CLIENT_DAYS)
@@ -103,9 +126,12 @@ def cert_client(role: str, ca: Path, out: Path, days: int | None) -> None:
 
 
 @cert.command("token-key")
-@click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Where the files go.")
+@click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Output directory.")
 def cert_token_key(out: Path) -> None:
-    """Make a key that signs tokens: token.key for `boreal token`, and token.pem for the nodes' token_keys_file."""
+    """Create a key pair for signing login tokens.
+
+    Writes token.key, for `boreal token`, and token.pem, for the nodes' token_keys_file setting.
+    """
     from deploy.certificates import TOKEN_KEY, TOKEN_PUBLIC_KEY, make_token_key
 
     make_token_key(out)
@@ -115,24 +141,24 @@ def cert_token_key(out: Path) -> None:
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
-def _life(text: str) -> int:
-    """30s, 15m, 8h or 7d, in seconds."""
+def _parse_lifetime_seconds(text: str) -> int:
+    """Parse a token lifetime such as 30s, 15m, 8h or 7d into seconds."""
     number, unit = text[:-1], text[-1:]
     if not (number.isdecimal() and number.isascii() and unit in _SECONDS and int(number)):
         raise click.BadParameter(f"{text!r}: write 30s, 15m, 8h or 7d")
     return int(number) * _SECONDS[unit]
 
 
-@click.command(cls=FailingCommand)
-@click.option("--role", required=True, metavar="NAME", help="The role that it lets in.")
+@click.command(cls=ErrorReportingCommand)
+@click.option("--role", required=True, metavar="NAME", help="Role that the token authenticates.")
 @click.option(
     "--expires",
     "seconds",
-    type=_life,
+    type=_parse_lifetime_seconds,
     default="15m",
     show_default=True,
     metavar="TIME",
-    help="How long it is valid, at most 7d.",
+    help="Lifetime of the token, at most 7d.",
 )
 @click.option(
     "--key",
@@ -140,17 +166,20 @@ def _life(text: str) -> int:
     default="token.key",
     show_default=True,
     metavar="FILE",
-    help="The key that signs it, from `boreal cert token-key`.",
+    help="Signing key, from `boreal cert token-key`.",
 )
 @click.option(
     "--cluster",
     default="boreal",
     show_default=True,
     metavar="NAME",
-    help="Where it is valid: the nodes' setting `cluster`.",
+    help="Cluster in which the token is valid (the nodes' `cluster` setting).",
 )
 def token(role: str, seconds: int, key: Path, cluster: str) -> None:
-    """Print a token: the password of a role for a short time, where the access rules say `token`."""
+    """Print a short-lived login token for a role.
+
+    Use the token as the password on connections for which hba_file specifies the `token` method.
+    """
     from deploy.certificates import load_token_key
     from frontend.wire.auth.tokens import LIFE_SECONDS_MAX, sign
 
@@ -161,7 +190,7 @@ def token(role: str, seconds: int, key: Path, cluster: str) -> None:
     click.echo(sign(load_token_key(key), role, cluster, seconds))
 
 
-# ── members ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── members ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _node_data = click.option(
     "--data",
@@ -173,65 +202,75 @@ _node_data = click.option(
 )
 
 
-def _order(data: Path, order: MemberOrder | LeaderOrder) -> None:
-    from deploy.admin.api import give_order
+def _send_request(data: Path, order: MemberOrder | LeaderOrder) -> None:
+    from deploy.admin.api import send_admin_request
 
-    give_order(data, order)
+    send_admin_request(data, order)
 
 
-@click.group(cls=Failing)
+@click.group(cls=ErrorReportingGroup)
 def member() -> None:
-    """Change who belongs to a cluster, and who leads it. Run it where the leader is; others name the leader."""
+    """Change cluster membership and leadership.
+
+    Run these commands on the leader's host. Any other node responds with the name of the leader.
+    """
 
 
 @member.command("add")
 @click.argument("name")
-@click.option("--host", required=True, metavar="H", help="Where it listens for the others.")
-@click.option("--port", type=click.IntRange(1, 65535), required=True, metavar="N", help="Its peer_port.")
-@click.option("--witness", is_flag=True, help="It has the role journal alone.")
+@click.option("--host", required=True, metavar="H", help="Address at which the node listens for other members.")
+@click.option("--port", type=click.IntRange(1, 65535), required=True, metavar="N", help="The node's peer_port.")
+@click.option("--witness", is_flag=True, help="Add the node as a witness (journal role only).")
 @_node_data
 def member_add(name: str, host: str, port: int, witness: bool, data: Path) -> None:
-    """Add the node NAME, without a vote. Started on an empty directory, it gets everything from the others."""
+    """Add node NAME as a non-voting member.
+
+    When started on an empty data directory, the node gets all data from the other members.
+    """
     from deploy.admin.api import MemberOrder
 
-    _order(data, MemberOrder("add", name, host, port, witness))
-    click.echo(f"{name} is a member without a vote")
+    _send_request(data, MemberOrder("add", name, host, port, witness))
+    click.echo(f"{name} was added as a non-voting member")
 
 
 @member.command("promote")
 @click.argument("name")
 @_node_data
 def member_promote(name: str, data: Path) -> None:
-    """Give the member NAME a vote, once it has caught up."""
+    """Make member NAME a voter once it has caught up."""
     from deploy.admin.api import MemberOrder
 
-    _order(data, MemberOrder("promote", name))
-    click.echo(f"{name} votes")
+    _send_request(data, MemberOrder("promote", name))
+    click.echo(f"{name} is now a voting member")
 
 
 @member.command("remove")
 @click.argument("name")
 @_node_data
 def member_remove(name: str, data: Path) -> None:
-    """Remove the member NAME, which stops. A member whose disk was lost has to be removed before it is added again."""
+    """Remove member NAME from the cluster.
+
+    The removed node stops. A member that has lost its disk must be removed before it is added again.
+    """
     from deploy.admin.api import MemberOrder
 
-    _order(data, MemberOrder("remove", name))
-    click.echo(f"{name} is no member any more")
+    _send_request(data, MemberOrder("remove", name))
+    click.echo(f"{name} was removed from the cluster")
 
 
 @member.command("lead")
 @click.argument("name", required=False, default="", metavar="[NAME]")
 @_node_data
 def member_lead(name: str, data: Path) -> None:
-    """Hand the leadership to NAME, or to the member that is fittest."""
+    """Transfer leadership to NAME, or to the most suitable member."""
     from deploy.admin.api import LeaderOrder
 
-    _order(data, LeaderOrder(name))
-    click.echo(f"{name or 'another member'} leads")
+    _send_request(data, LeaderOrder(name))
+    click.echo(f"{name or 'another member'} is now the leader")
 
 
-# ── a cluster on this machine ──────────────────────────────────────────────────────────────────────────────────────────
+# ── local cluster
+# ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _data = click.option(
     "--data",
@@ -250,14 +289,14 @@ def _open(data: Path) -> LocalCluster:
     return LocalCluster.open(data)
 
 
-@click.group(cls=Failing)
+@click.group(cls=ErrorReportingGroup)
 def cluster() -> None:
-    """Run a cluster of real processes on this machine, and hurt it."""
+    """Run a local multi-process cluster and inject faults into it."""
 
 
 @cluster.command("start")
 @click.option(
-    "--regions", type=click.IntRange(3, 9), default=3, show_default=True, help="How many nodes, each a region."
+    "--regions", type=click.IntRange(3, 9), default=3, show_default=True, help="Number of regions, with one node each."
 )
 @click.option(
     "--witness/--no-witness", default=True, show_default=True, help="Whether the last region is only a witness."
@@ -269,12 +308,12 @@ def cluster() -> None:
     default=BASE_PORT_DEFAULT,
     show_default=True,
     metavar="N",
-    help="Node i listens on N+i, N+100+i (HTTP) and N+200+i (peers); 0: on free ports.",
+    help="Node i listens on N+i, N+100+i (HTTP) and N+200+i (peers). 0 picks free ports.",
 )
 @click.option(
     "--wan",
     metavar="T,T,T",
-    help="Round-trip times between the pairs 1-2, 1-3, 2-3 (and so on); each way takes half. Such as 12ms,62ms,60ms.",
+    help="Simulated round-trip times between nodes 1-2, 1-3, 2-3 and so on, such as 12ms,62ms,60ms. Each direction takes half.",
 )
 @click.option(
     "--set", "settings", multiple=True, metavar="KEY=VALUE", help="A setting for every new node; may be repeated."
@@ -282,9 +321,10 @@ def cluster() -> None:
 def cluster_start(
     regions: int, witness: bool, data: Path, base_port: int, wan: str | None, settings: tuple[str, ...]
 ) -> None:
-    """Start a cluster in the foreground; Ctrl-C drains and stops it.
+    """Start a local cluster in the foreground. Ctrl-C drains and stops it.
 
-    The first start makes certificates and configurations; later ones use what is in DIR, with the same ports and data.
+    The first start creates certificates and configuration files. Later starts reuse the contents of DIR, with the same
+    ports and data.
     """
     from deploy.data_directory import lock
     from deploy.sandbox.local_cluster import LocalCluster, parse_wan
@@ -316,12 +356,12 @@ def cluster_start(
 
 
 def _is_given(parameter: str) -> bool:
-    """Whether the user has said it, and not the default."""
+    """Check whether the user set the option explicitly."""
     return click.get_current_context().get_parameter_source(parameter) is not ParameterSource.DEFAULT
 
 
 def _run(found: LocalCluster) -> None:
-    """Until somebody says stop."""
+    """Start the nodes and report any that exit, then stop them all on SIGINT or SIGTERM."""
     asked = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: asked.set())
@@ -329,10 +369,10 @@ def _run(found: LocalCluster) -> None:
         for node in found.nodes:
             if found.process(node.name) is None:
                 found.start(node.name)
-        _print_nodes(found, found.wait_for_those_left())
+        _print_nodes(found, found.wait_for_remaining_nodes())
         while not asked.wait(0.5):
             for name, status in found.ended().items():
-                click.echo(f"{name} has ended with {status}; `boreal cluster revive {name}` starts it again")
+                click.echo(f"{name} exited with status {status}; `boreal cluster revive {name}` starts it again")
     finally:
         click.echo("stopping")
         late = found.stop()
@@ -371,15 +411,15 @@ def _each(names: tuple[str, ...], act: Callable[[str], None], done: str) -> None
 @_names
 @_data
 def cluster_kill(names: tuple[str, ...], data: Path) -> None:
-    """End nodes by SIGKILL."""
-    _each(names, _open(data).kill, "is killed")
+    """Kill nodes with SIGKILL."""
+    _each(names, _open(data).kill, "was killed")
 
 
 @cluster.command("revive")
 @_names
 @_data
 def cluster_revive(names: tuple[str, ...], data: Path) -> None:
-    """Start nodes that have ended, and wait until they have joined."""
+    """Restart stopped nodes and wait until they have rejoined."""
     found = _open(data)
     _each(names, found.start, "is starting")
     found.wait_until_ready(names)
@@ -388,13 +428,15 @@ def cluster_revive(names: tuple[str, ...], data: Path) -> None:
 
 @cluster.command("join")
 @click.argument("name")
-@click.option("--vote/--no-vote", default=True, show_default=True, help="Whether it gets a vote when it has caught up.")
+@click.option(
+    "--vote/--no-vote", default=True, show_default=True, help="Whether the node becomes a voter once it has caught up."
+)
 @click.option(
     "--within", type=click.FloatRange(1), default=60.0, show_default=True, metavar="SECONDS", help="How long to wait."
 )
 @_data
 def cluster_join(name: str, vote: bool, within: float, data: Path) -> None:
-    """Add a node NAME with an empty disk to the running cluster, and wait until it has caught up."""
+    """Add a new, empty node NAME to the running cluster and wait until it has caught up."""
     from deploy.sandbox.local_cluster import HOST
 
     found = _open(data)
@@ -406,7 +448,7 @@ def cluster_join(name: str, vote: bool, within: float, data: Path) -> None:
 @_names
 @_data
 def cluster_pause(names: tuple[str, ...], data: Path) -> None:
-    """Stop nodes in their tracks, by SIGSTOP."""
+    """Suspend nodes with SIGSTOP."""
     _each(names, _open(data).pause, "is paused")
 
 
@@ -414,22 +456,22 @@ def cluster_pause(names: tuple[str, ...], data: Path) -> None:
 @_names
 @_data
 def cluster_resume(names: tuple[str, ...], data: Path) -> None:
-    """Let paused nodes go on."""
-    _each(names, _open(data).resume, "goes on")
+    """Resume paused nodes."""
+    _each(names, _open(data).resume, "was resumed")
 
 
 @cluster.command("partition")
 @_names
-@click.option("--one-way", is_flag=True, help="What they send is lost; they still hear the others.")
-@click.option("--deaf", is_flag=True, help="What is sent to them is lost; the others still hear them.")
+@click.option("--one-way", is_flag=True, help="Drop only the messages that these nodes send.")
+@click.option("--deaf", is_flag=True, help="Drop only the messages sent to these nodes.")
 @_data
 def cluster_partition(names: tuple[str, ...], one_way: bool, deaf: bool, data: Path) -> None:
-    """Cut nodes off from all others, together."""
+    """Partition the named nodes, as a group, from all other nodes."""
     if one_way and deaf:
-        raise click.UsageError("--one-way and --deaf are opposites; without either nothing passes")
+        raise click.UsageError("--one-way and --deaf cannot be combined; omit both to drop messages in both directions")
     found = _open(data)
     if deaf:
-        found.deafen(names)
+        found.drop_inbound(names)
     else:
         found.partition(names, one_way=one_way)
     click.echo(f"cut off: {', '.join(names)}")
@@ -439,49 +481,47 @@ def cluster_partition(names: tuple[str, ...], one_way: bool, deaf: bool, data: P
 @click.argument("name")
 @_data
 def cluster_bridge(name: str, data: Path) -> None:
-    """Cut all other nodes off from each other; each of them still reaches NAME."""
+    """Partition all other nodes from each other. Each can still reach NAME."""
     _open(data).bridge(name)
-    click.echo(f"only {name} is reached by all")
+    click.echo(f"the other nodes can now reach only {name}")
 
 
 @cluster.command("slow-disk")
 @_names
-@click.option("--by", required=True, metavar="DURATION", help="By how much every synchronization takes longer.")
+@click.option("--by", required=True, metavar="DURATION", help="Latency to add to every fsync.")
 @_data
 def cluster_slow_disk(names: tuple[str, ...], by: str, data: Path) -> None:
-    """Make the disks of nodes' journals slow."""
+    """Add fsync latency to the nodes' journals."""
     from deploy.sandbox.local_cluster import parse_duration_us
 
     found, delay_ms = _open(data), parse_duration_us(by) / 1000
     if not 0 <= delay_ms <= 60_000:
-        raise click.BadParameter("between 0 and 60s", param_hint="--by")
-    _each(names, lambda name: found.slow_disk(name, delay_ms), f"synchronizes {delay_ms:g} ms slower")
+        raise click.BadParameter("must be between 0 and 60s", param_hint="--by")
+    _each(names, lambda name: found.slow_disk(name, delay_ms), f"has {delay_ms:g} ms of added fsync latency")
 
 
 @cluster.command("fill-disk")
 @_names
 @_data
 def cluster_fill_disk(names: tuple[str, ...], data: Path) -> None:
-    """Give nodes' journals no further space."""
+    """Simulate a full disk for the nodes' journals."""
     _each(names, _open(data).fill_disk, "has a full disk")
 
 
 @cluster.command("heal")
 @_data
 def cluster_heal(data: Path) -> None:
-    """End every partition and disk fault, and set every clock right; delays stay."""
+    """Clear all partitions, disk faults and clock skew. Network delays remain."""
     _open(data).heal()
     click.echo("healed")
 
 
 @cluster.command("skew")
 @_names
-@click.option(
-    "--by", required=True, metavar="DURATION", help="How far ahead of the host's clock; such as 250ms or -5s."
-)
+@click.option("--by", required=True, metavar="DURATION", help="Offset from the host's clock, such as 250ms or -5s.")
 @_data
 def cluster_skew(names: tuple[str, ...], by: str, data: Path) -> None:
-    """Set nodes' clocks wrong."""
+    """Skew the nodes' clocks."""
     from deploy.sandbox.local_cluster import parse_duration_us
 
     found, skew_us = _open(data), parse_duration_us(by)
@@ -491,9 +531,12 @@ def cluster_skew(names: tuple[str, ...], by: str, data: Path) -> None:
 @cluster.command("status")
 @click.argument("names", nargs=-1, metavar="[NAME]...")
 @_data
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object, by name of the node.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object, keyed by node name.")
 def cluster_status(names: tuple[str, ...], data: Path, as_json: bool) -> None:
-    """Show all nodes, or some. Exit status 0: all of them are ready; 1: they are not."""
+    """Show the status of all nodes, or of the named ones.
+
+    Exit status: 0 if all of them are ready; 1 otherwise.
+    """
     import msgspec
 
     from deploy.text_tables import show
@@ -509,7 +552,7 @@ def cluster_status(names: tuple[str, ...], data: Path, as_json: bool) -> None:
 
 
 def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Table:
-    """One line a node; how far each is behind is the leader's word."""
+    """Build the status table, with one row per node. The lag column is as reported by the leader."""
     from deploy.text_tables import table
 
     nodes = table("node", "state", "leader", "term", "position", "behind", "closed ms ago", "read path", "faults")
@@ -525,7 +568,7 @@ def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Ta
         shown += ["disk full"] if faults.disk_full else []
         cluster = status.cluster if status is not None else None
         if status is None or cluster is None:
-            state = "down" if found.process(name) is None else "silent"
+            state = "down" if found.process(name) is None else "unresponsive"
             nodes.add_row(name, state, *["–"] * 6, "; ".join(shown))
             continue
         values = (

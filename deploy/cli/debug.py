@@ -1,4 +1,4 @@
-"""`boreal debug bundle`."""
+"""The `boreal debug bundle` command."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from deploy.cli.cluster import Failing
+from deploy.cli.cluster import ErrorReportingGroup
 
 if TYPE_CHECKING:
     from deploy.config import Config
@@ -20,9 +20,9 @@ INSTALLED_DATA = "/var/lib/boreal"
 _STANDARD_OUTPUT = Path("-")
 
 
-@click.group(cls=Failing)
+@click.group(cls=ErrorReportingGroup)
 def debug() -> None:
-    """Find out what is wrong with a node."""
+    """Troubleshoot a node."""
 
 
 @debug.command("bundle")
@@ -31,33 +31,43 @@ def debug() -> None:
     "--output",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Where it goes; -: to the standard output [default: boreal-debug-NODE-TIME.tar.gz].",
+    help="Output file, or - for standard output [default: boreal-debug-NODE-TIME.tar.gz].",
 )
-@click.option("--data", metavar="DIR", help="Data directory of the node [default: what its settings say].")
+@click.option("--data", metavar="DIR", help="Data directory of the node [default: from its configuration].")
 @click.option(
     "--config",
     "config_file",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help=f"The node's TOML file with settings [default: {INSTALLED}, if there is one].",
+    help=f"The node's TOML configuration file [default: {INSTALLED}, if it exists].",
 )
 @click.option(
     "--log",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     metavar="FILE",
-    help="The node's log [default: where it writes to, or the journal of systemd].",
+    help="The node's log file [default: the file that the node logs to, or the systemd journal].",
 )
 @click.option(
-    "--unit", default="boreal.service", show_default=True, help="The unit of a node that does not run, for its log."
+    "--unit",
+    default="boreal.service",
+    show_default=True,
+    help="systemd unit whose log is read if the node is not running.",
 )
-@click.option("--lines", type=click.IntRange(1, 50_000), default=5000, show_default=True, help="How many of its log.")
+@click.option(
+    "--lines", type=click.IntRange(1, 50_000), default=5000, show_default=True, help="Number of log lines to include."
+)
 def bundle(
     output: Path | None, data: str | None, config_file: Path | None, log: Path | None, unit: str, lines: int
 ) -> None:
-    """Collect in one file what somebody needs to know who helps: status, metrics, log, what the node does at this moment, its disk and host.
+    """Collect a node's diagnostics in one archive.
 
-    Run it on the node's host, as root or as the user who runs the node; it also works if the node has ended, or hangs. What cannot be had is left out, and named. No rows,
-    statements, passwords, keys or tokens are in it; names of tables, roles and hosts are."""
+    The archive contains the node's status, metrics, log and current stack traces, and information about its disk and
+    host. It contains no rows, statements, passwords, keys or tokens, but does contain the names of tables, roles and
+    hosts.
+
+    Run this on the node's host, as root or as the user that runs the node. It also works if the node has stopped or
+    hangs. Parts that cannot be collected are skipped and listed.
+    """
     from deploy.debug.bundle import summary, take, write
     from deploy.debug.collectors import Subject
 
@@ -79,7 +89,11 @@ def bundle(
 
 
 def _settings(file: Path | None, data: str | None) -> tuple[Config, str]:
-    """The node's, and what is wrong with them; then those by which its directory is found."""
+    """Return (configuration, error message).
+
+    If the settings are invalid, the configuration has only defaults and the data directory. Otherwise the message is
+    empty.
+    """
     from deploy.config import Config, ConfigError, load
 
     if file is None and data is None and INSTALLED.exists():

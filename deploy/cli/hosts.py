@@ -1,4 +1,4 @@
-"""`boreal hosts …` and `boreal sql`."""
+"""The `boreal hosts` and `boreal sql` commands."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from deploy.cli.cluster import Failing
+from deploy.cli.cluster import ErrorReportingGroup
 
 if TYPE_CHECKING:
     from deploy.hosts.nodes import Nodes
@@ -23,14 +23,17 @@ _package = click.option(
     "--package",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),
     metavar="FILE",
-    help="A package that was made before [default: one of the sources here].",
+    help="A prebuilt package [default: build one from the local sources].",
 )
-_yes = click.option("--yes", is_flag=True, help="Do not ask before anything changes.")
+_yes = click.option("--yes", is_flag=True, help="Apply changes without asking for confirmation.")
 
 
-@click.group(cls=Failing)
+@click.group(cls=ErrorReportingGroup)
 def hosts() -> None:
-    """Run a cluster on hosts of your own, from one inventory (docs/operating.md), over SSH."""
+    """Deploy and operate a cluster on your own hosts over SSH.
+
+    The hosts are described in one inventory file (see docs/operating.md).
+    """
 
 
 @contextmanager
@@ -49,21 +52,21 @@ def _nodes(file: Path) -> Iterator[Nodes]:
 
 @contextmanager
 def _rollout(file: Path, package: Path | None) -> Iterator[Rollout]:
-    from deploy.hosts.inventory import kept_beside
+    from deploy.hosts.inventory import state_directory
     from deploy.hosts.package import build
     from deploy.hosts.rollout import Rollout
 
-    kept = kept_beside(file)
+    kept = state_directory(file)
     with _nodes(file) as nodes:
         yield Rollout(nodes, kept, lambda: package or build(kept / "packages"), click.echo)
 
 
-def _looked(rollout: Rollout, *, upgrade: bool = False) -> bool:
-    """Ask the hosts, and tell what they are; whether nothing has to be mended first."""
+def _check_hosts(rollout: Rollout, *, upgrade: bool = False) -> bool:
+    """Inspect the hosts and print the findings. Return True if none of them blocks the deployment."""
     from deploy.text_tables import show, table
 
-    findings = rollout.look(upgrade=upgrade)
-    found = table("host", "runs", "memory", "free disk", "a write takes")
+    findings = rollout.inspect_hosts(upgrade=upgrade)
+    found = table("host", "release", "memory", "free disk", "fsync latency")
     for name, facts in rollout.facts.items():
         sizes = (f"{facts.memory_bytes / 2**30:.1f} GB", f"{facts.disk_free_bytes / 2**30:.0f} GB")
         found.add_row(name, facts.release if facts.is_active else "–", *sizes, f"{facts.synchronization_ms:g} ms")
@@ -78,14 +81,16 @@ def _looked(rollout: Rollout, *, upgrade: bool = False) -> bool:
 @_inventory
 @_package
 def hosts_check(inventory: Path, package: Path | None) -> None:
-    """Say whether the hosts can run what the inventory says, and what `deploy` would change. It changes nothing.
+    """Check the hosts and show what `deploy` would change.
 
-    Exit status 0: they can; 1: something has to be mended first, and is named.
+    This command changes nothing.
+
+    Exit status: 0 if the hosts can run the inventory; 1 if a reported problem must be fixed first.
     """
     with _rollout(inventory, package) as rollout:
-        is_fit = _looked(rollout)
+        is_fit = _check_hosts(rollout)
         if is_fit:
-            _shown(rollout, upgrade=False)
+            _show_plans(rollout, upgrade=False)
         sys.exit(0 if is_fit else 1)
 
 
@@ -94,12 +99,14 @@ def hosts_check(inventory: Path, package: Path | None) -> None:
 @_package
 @_yes
 def hosts_deploy(inventory: Path, package: Path | None, yes: bool) -> None:
-    """Bring the hosts to what the inventory says: install, configure, start, and prove that every region reads and writes.
+    """Install, configure and start the nodes in the inventory.
 
-    Run it again after every change of the inventory: what is as it should be is left alone, and of running nodes one at a time is changed. A
-    host that has a release keeps it; `upgrade` changes that.
+    Afterward, the command verifies that every region can read and write.
+
+    Run it again after every change to the inventory. Hosts that are up to date are left alone, and running nodes are
+    changed one at a time. A host keeps its installed release; use `upgrade` to change that.
     """
-    _carried_out(inventory, package, yes, upgrade=False)
+    _run_rollout(inventory, package, yes, upgrade=False)
 
 
 @hosts.command("upgrade")
@@ -107,11 +114,12 @@ def hosts_deploy(inventory: Path, package: Path | None, yes: bool) -> None:
 @_package
 @_yes
 def hosts_upgrade(inventory: Path, package: Path | None, yes: bool) -> None:
-    """Change to another release, one host after the other. One that does not become ready goes back, and the rest stays as it is.
+    """Switch to another release, one host at a time.
 
-    With the package of the release before it is the way back.
+    If a host does not become ready, it is rolled back and the remaining hosts are left unchanged. To downgrade, pass
+    the package of the previous release.
     """
-    _carried_out(inventory, package, yes, upgrade=True)
+    _run_rollout(inventory, package, yes, upgrade=True)
 
 
 @hosts.command("replace")
@@ -120,31 +128,32 @@ def hosts_upgrade(inventory: Path, package: Path | None, yes: bool) -> None:
 @_package
 @_yes
 def hosts_replace(inventory: Path, name: str, package: Path | None, yes: bool) -> None:
-    """Give the node NAME, whose host is gone, a new host: a bare one, at the address that the inventory has now.
+    """Replace the lost host of node NAME with a new one.
 
-    The others go on meanwhile. They fill the new node, which then has the vote of the one that was.
+    The new host must be empty and reachable at the address now in the inventory. The other nodes keep running. The new
+    node gets its data from them and then takes over the old node's vote.
     """
-    _carried_out(inventory, package, yes, upgrade=False, lost=name)
+    _run_rollout(inventory, package, yes, upgrade=False, lost=name)
 
 
-def _carried_out(inventory: Path, package: Path | None, yes: bool, *, upgrade: bool, lost: str = "") -> None:
+def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: bool, lost: str = "") -> None:
     with _rollout(inventory, package) as rollout:
-        if not _looked(rollout, upgrade=upgrade):
+        if not _check_hosts(rollout, upgrade=upgrade):
             raise click.ClickException("nothing has been changed")
         if lost and lost not in rollout.facts:
-            raise click.ClickException(f"the inventory has no {lost}")
-        plans = _shown(rollout, upgrade=upgrade)
+            raise click.ClickException(f"the inventory has no host named {lost}")
+        plans = _show_plans(rollout, upgrade=upgrade)
         changes = any(not plan.is_empty for plan in plans)
         if changes and not yes:
-            click.confirm("Go on?", abort=True)
+            click.confirm("Continue?", abort=True)
         if lost:
-            rollout.give_up(lost)
+            rollout.remove_lost_member(lost)
         if changes:
             rollout.carry_out(plans)
         if rollout.lacks_password:
             rollout.set_password()
         if changes:
-            rollout.prove()
+            rollout.smoke_test()
         if rollout.lacks_backup:
             click.echo("note: the inventory configures no backup; add a [backup] section (docs/backups.md)")
 
@@ -152,7 +161,11 @@ def _carried_out(inventory: Path, package: Path | None, yes: bool, *, upgrade: b
 @hosts.command("package")
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
 def hosts_package(directory: Path) -> None:
-    """Make the package of the sources here, for hosts with this machine's Python and processor, or to be installed by hand."""
+    """Build a package from the local sources.
+
+    The package runs on hosts with this machine's Python version and CPU architecture, and can also be installed by
+    hand.
+    """
     from deploy.hosts.package import build
 
     click.echo(build(directory))
@@ -160,9 +173,12 @@ def hosts_package(directory: Path) -> None:
 
 @hosts.command("status")
 @_inventory
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object, by name of the node.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object, keyed by node name.")
 def hosts_status(inventory: Path, as_json: bool) -> None:
-    """Show all nodes, and what is wrong, in sentences. Exit status 0: all of them are ready; 1: they are not."""
+    """Show the status of all nodes and describe any problems.
+
+    Exit status: 0 if all nodes are ready; 1 otherwise.
+    """
     import msgspec
 
     from deploy.hosts.nodes import IDLE, backup_state, problems
@@ -177,10 +193,10 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
             for name, status in statuses.items():
                 host = nodes.inventory.hosts[name]
                 if isinstance(status, str):
-                    found.add_row(name, host.region, host.address, "–", status if status == IDLE else "does not answer")
+                    found.add_row(name, host.region, host.address, "–", status if status == IDLE else "not responding")
                     continue
                 state = "ready" if status.ready else "not ready"
-                state += ", leads" if status.leader else ""
+                state += ", leader" if status.leader else ""
                 position = str(status.journal_position)
                 found.add_row(name, host.region, host.address, status.version, state, position, str(status.sessions))
             show(found)
@@ -193,19 +209,27 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
 
 @hosts.command("logs")
 @_inventory
-@click.option("--since", default="-1h", show_default=True, metavar="TIME", help="As journalctl takes it.")
-@click.option("--lines", type=click.IntRange(1, 100_000), default=200, show_default=True, help="The latest of them.")
+@click.option(
+    "--since", default="-1h", show_default=True, metavar="TIME", help="Start time, in the format of journalctl --since."
+)
+@click.option(
+    "--lines",
+    type=click.IntRange(1, 100_000),
+    default=200,
+    show_default=True,
+    help="Number of most recent lines to show.",
+)
 def hosts_logs(inventory: Path, since: str, lines: int) -> None:
-    """Show the logs of all nodes as one, in the order of their times."""
+    """Show the logs of all nodes, merged in time order."""
     with _nodes(inventory) as nodes:
         for line in nodes.logs(since, lines):
             click.echo(line)
 
 
-def _shown(rollout: Rollout, *, upgrade: bool) -> list[Plan]:
+def _show_plans(rollout: Rollout, *, upgrade: bool) -> list[Plan]:
     plans = rollout.plan(upgrade=upgrade)
     for plan in plans:
-        click.echo(f"{plan.name}: {'; '.join(plan.sentences) or 'is as the inventory says'}")
+        click.echo(f"{plan.name}: {'; '.join(plan.sentences) or 'up to date'}")
     return plans
 
 
@@ -218,14 +242,15 @@ def _shown(rollout: Rollout, *, upgrade: bool) -> list[Plan]:
     default="/run/boreal",
     show_default=True,
     metavar="DIR",
-    help="Where the node's Unix socket is.",
+    help="Directory of the node's Unix socket.",
 )
-@click.option("--user", default="postgres", show_default=True, metavar="ROLE", help="As whom.")
-@click.option("--database", default="postgres", show_default=True, metavar="NAME", help="In which database.")
+@click.option("--user", default="postgres", show_default=True, metavar="ROLE", help="Role to connect as.")
+@click.option("--database", default="postgres", show_default=True, metavar="NAME", help="Database to connect to.")
 def sql(statement: str | None, directory: Path, user: str, database: str) -> None:
-    """Run SQL on this host's node, for the administrator of a host without psql; from the standard input if no STATEMENT is given.
+    """Run SQL on this host's node, without needing psql.
 
-    Rows are printed one a line, with tabs between the values. Exit status 1: the message says what is wrong.
+    Reads from standard input if STATEMENT is omitted. Prints one row per line, with tab-separated values. On an error,
+    prints the message and exits with status 1.
     """
     from pg8000.exceptions import DatabaseError, InterfaceError
     from pg8000.native import Connection

@@ -1,4 +1,4 @@
-"""The command `boreal`."""
+"""The `boreal` command."""
 
 from __future__ import annotations
 
@@ -45,15 +45,22 @@ def main() -> None:
 @click.option("--pg-port", type=int, metavar="N", help="Port of the PostgreSQL listener [default: 5433].")
 @click.option("--http-port", type=int, metavar="N", help="Port of the HTTP listener [default: 8433].")
 @click.option(
-    "--config", "config_file", type=click.Path(path_type=Path), metavar="FILE", help="TOML file with settings."
+    "--config", "config_file", type=click.Path(path_type=Path), metavar="FILE", help="TOML configuration file."
 )
 def start(config_file: Path | None, **flags: Any) -> None:
-    """Start a node in the foreground; SIGTERM or Ctrl-C drains and stops it, SIGHUP lets it read certificates again.
+    """Start a node in the foreground.
 
-    Exit status 0: stopped as asked; 1: it could not start, for a reason that is named; 2: the journal cannot be trusted or
-    written; 3: the view was found damaged and will be replayed by the next start; 4: something else failed, start it again.
+    SIGTERM or Ctrl-C drains and stops the node. SIGHUP reloads certificates and access rules.
+
+    \b
+    Exit status:
+      0  stopped on request
+      1  could not start; the message gives the reason
+      2  the journal is damaged or cannot be written
+      3  the storage view is damaged; the next start rebuilds it from the journal
+      4  another failure; start the node again
     """
-    gc.disable()  # nothing that is loaded becomes garbage: a tenth of the time until ready
+    gc.disable()  # startup creates no garbage, and collecting would take a tenth of the startup time
     from deploy.node.file_limits import raise_limit
 
     raise_limit()
@@ -67,18 +74,18 @@ def start(config_file: Path | None, **flags: Any) -> None:
     if config.optimizations_off:
         logging.getLogger(__name__).warning("optimizations are off: %s", ", ".join(config.optimizations_off))
     optimizations.check_plans = config.check_plans
-    faulthandler.enable()  # a fault in C code says where it was
-    stacks.offer()
+    faulthandler.enable()  # print a traceback on a crash in C code
+    stacks.install_handler()
     _check_libraries()
     import uvloop
 
-    # Deeply nested SQL recurses in parser and binder; beyond this it is 54001.
+    # The parser and binder recurse on deeply nested SQL. Beyond this limit a statement fails with 54001.
     sys.setrecursionlimit(10_000)
     sys.exit(uvloop.run(_run(config)))
 
 
 def _check_libraries() -> None:
-    """RocksDB needs the C++ library, which a bare Debian does not have."""
+    """Check that RocksDB can be loaded. It needs libstdc++, which a minimal Debian installation lacks."""
     try:
         importlib.import_module("rocksdict")
     except ImportError as error:
@@ -86,17 +93,20 @@ def _check_libraries() -> None:
 
 
 def tune_garbage_collection() -> None:
-    """Have the collector look at little, and seldom; for a started node."""
-    # What was loaded so far lives as long as the process: the collector need not look at it, not even once. That would take a tenth of a second, in
-    # which the first client waits, for a megabyte.
+    """Enable Python's garbage collector after startup, tuned to run rarely and scan little."""
+    # Objects loaded so far live as long as the process. Scanning them even once would delay the first client by 0.1 s
+    # to free about a megabyte.
     gc.freeze()
     gc.enable()
-    # Rows in flight are tuples without cycles: looking at them often finds nothing.
+    # Rows in flight are tuples without cycles, so frequent collections would find nothing.
     gc.set_threshold(20_000, 20, 50)
 
 
 async def _run(config: configuration.Config) -> int:
-    """Run a node to its end; again, where it has to begin with another member's base. Returns the exit status."""
+    """Run a node until it stops and return the exit status.
+
+    The node is restarted in this process if it has received a base snapshot from another member.
+    """
     while True:
         status = await _run_once(config)
         if status != EXIT_AGAIN:
@@ -111,10 +121,10 @@ async def _run_once(config: configuration.Config) -> int:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    # Without a handler it would end the node, and systemd takes that for an end that was wanted.
+    # Without a handler SIGHUP would terminate the node, and systemd would treat that as a clean exit.
     loop.add_signal_handler(signal.SIGHUP, node.reload)
     starting, asked = loop.create_task(node.start()), loop.create_task(stop.wait())
-    # A member may wait for the others; whoever asks it to stop does not.
+    # Startup may wait for other members, but a stop request must not.
     await asyncio.wait({starting, asked}, return_when=asyncio.FIRST_COMPLETED)
     try:
         if not starting.done():
@@ -155,8 +165,8 @@ async def _run_once(config: configuration.Config) -> int:
 
 
 def _ready_line(config: configuration.Config, node: Node) -> str:
-    """What a started node prints."""
-    state = "Boreal is ready" if node.has_joined else "Boreal waits for a majority of its members"
+    """Return the line that a node prints once it has started."""
+    state = "Boreal is ready" if node.has_joined else "Boreal is waiting for a majority of its members"
     http = f"HTTP on {config.http_host}:{node.http_port}, data in {config.data_directory}"
     if config.is_witness:
         return f"{state}: witness {config.name}   ({http})"
@@ -164,7 +174,7 @@ def _ready_line(config: configuration.Config, node: Node) -> str:
 
 
 async def _keep_watchdog(notifier: sdnotify.SystemdNotifier) -> None:
-    """Tell systemd that the event loop turns, twice as often as it wants to hear it."""
+    """Ping the systemd watchdog from the event loop, at twice the required frequency."""
     interval_us = int(os.environ.get("WATCHDOG_USEC", "0"))
     while interval_us:
         notifier.notify("WATCHDOG=1")
@@ -177,9 +187,12 @@ async def _keep_watchdog(notifier: sdnotify.SystemdNotifier) -> None:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def verify(data_directory: str, as_json: bool) -> None:
-    """Check the journal, the storage view against its replay, and all indexes, constraints and row counts.
+    """Check a stopped node's data for corruption.
 
-    The node must not be running. Exit status 0: everything holds; 1: something does not, and is named.
+    Verifies the journal, compares the storage view with a replay of the journal, and checks all indexes, constraints
+    and row counts. The node must not be running.
+
+    Exit status: 0 if all checks pass; 1 if a check fails (the output names it).
     """
     from deploy.data.verify import verify_directory
 
@@ -201,12 +214,17 @@ def verify(data_directory: str, as_json: bool) -> None:
     default="http://127.0.0.1:8433",
     metavar="URL",
     show_default=True,
-    help="The node's HTTP listener. On another machine https://ROLE@HOST:PORT, with the password in PGPASSWORD.",
+    help="The node's HTTP listener. For a remote node, use https://ROLE@HOST:PORT and put the password in PGPASSWORD.",
 )
-@click.option("--ca", metavar="FILE", help="Who has signed its certificate, if this machine does not know.")
+@click.option(
+    "--ca", metavar="FILE", help="CA certificate for verifying the node, if this machine does not already trust its CA."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def status(url: str, ca: str | None, as_json: bool) -> None:
-    """Show how a running node is. Exit status 0: it is ready; 1: it is not, or cannot be reached."""
+    """Show the status of a running node.
+
+    Exit status: 0 if the node is ready; 1 if it is not ready or cannot be reached.
+    """
     from deploy.monitoring.status import fetch_status, render
     from deploy.text_tables import show
 
@@ -233,13 +251,15 @@ def status(url: str, ca: str | None, as_json: bool) -> None:
     default=60.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long to wait for its end.",
+    help="How long to wait for the node to stop.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
-    """Drain and stop the node that uses a data directory, like SIGTERM, and wait until it has ended.
+    """Drain and stop a running node.
 
-    Exit status 0: it has; 1: there is none, or it did not end in time.
+    Sends SIGTERM to the node that uses the data directory and waits for it to exit.
+
+    Exit status: 0 if the node has stopped; 1 if no node is running or it did not stop in time.
     """
     from deploy.data_directory import holder, wait_until_free
 
@@ -247,11 +267,11 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
     process = holder(directory)
     error = ""
     if process is None:
-        error = f"no node uses {directory}"
+        error = f"no node is running in {directory}"
     else:
         os.kill(process, signal.SIGTERM)
         if not wait_until_free(directory, seconds_max):
-            error = f"process {process} has not ended within {seconds_max:g} s"
+            error = f"process {process} did not stop within {seconds_max:g} s"
     if as_json:
         click.echo(json.dumps({"stopped": not error, "process": process, **({"error": error} if error else {})}))
     else:

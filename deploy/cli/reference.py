@@ -1,11 +1,11 @@
-"""The reference pages in docs/reference, written from the tables in the code.
+"""Generates the reference pages in docs/reference from declarations in the code.
 
-    python -m deploy.cli.reference             write them
-    python -m deploy.cli.reference --check     only say which are out of date (exit status 1)
+    python -m deploy.cli.reference             write the pages
+    python -m deploy.cli.reference --check     only list the pages that are out of date (exit status 1)
 
-Settings, commands, metrics, relations of `sys` and errors are declared once, in code. These pages are made of the declarations, and
-tests/deploy/cli/test_reference.py compares them: what is not documented does not pass. The one thing that is written here is
-PostgreSQL's name of each SQLSTATE; an SQLSTATE in the code that has no name here is an error.
+Settings, commands, metrics, `sys` relations and errors are each declared once, in code. tests/deploy/cli/test_reference.py
+compares the pages with the declarations, so anything undocumented fails the tests. The only data maintained here is
+PostgreSQL's condition name for each SQLSTATE. Using an SQLSTATE that has no name here is an error.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ CONDITIONS = {
 
 _SQLSTATE = re.compile(r"[0-9A-Z]{5}")
 _NOT_SQLSTATES = {"256MB", "INT32", "KOI8R", "KOI8U"}
-"""Strings of the code that only look like one."""
+"""String literals in the code that look like SQLSTATEs but are not."""
 
 
 def _table(heads: tuple[str, ...], rows: Sequence[tuple[str, ...]]) -> str:
@@ -186,11 +186,11 @@ def _code(text: object) -> str:
     return f"`{text}`" if str(text) else '`""`'
 
 
-# ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── settings ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def setting_meanings(settings: type = Config) -> dict[str, str]:
-    """Meaning of each setting of a node, or each switch, from the docstring of its class."""
+    """Return the description of each field of a settings class, parsed from its docstring's Attributes section."""
     text = inspect.getdoc(settings) or ""
     meanings: dict[str, str] = {}
     for names, meaning in re.findall(
@@ -202,7 +202,7 @@ def setting_meanings(settings: type = Config) -> dict[str, str]:
 
 
 def _kind(hint: object) -> str:
-    """A type for people: `integer ≥ 1`, `one of a, b`."""
+    """Describe a type hint for the documentation, for example `integer ≥ 1` or `one of a, b`."""
     origin = typing.get_origin(hint)
     if origin is typing.Annotated:
         inner, *metas = typing.get_args(hint)
@@ -225,7 +225,7 @@ def _kind(hint: object) -> str:
 
 
 def optimizations_page() -> str:
-    """docs/reference/optimizations.md"""
+    """Generate docs/reference/optimizations.md."""
     meanings = setting_meanings(optimizations.Switches)
     rows = [(_code(name), meanings[name]) for name in optimizations.NAMES]
     return f"""# Optimizations
@@ -237,7 +237,7 @@ The names that the setting `optimizations_off` accepts. See [how they are tested
 
 
 def settings_page() -> str:
-    """docs/reference/settings.md"""
+    """Generate docs/reference/settings.md."""
     meanings = setting_meanings()
     hints = typing.get_type_hints(Config, include_extras=True)
     flags = {parameter.name: parameter.opts[0] for parameter in cli.start.params}
@@ -248,40 +248,42 @@ def settings_page() -> str:
         rows.append((_code(name), _kind(hints[name]), _code(shown), flag, meanings[name]))
     return f"""# Settings
 
-## Of a node
+## Node settings
 
-From a TOML file (`boreal start --config FILE`), then environment variables (`BOREAL_` and the name in capitals; lists separated
-by commas), then flags; later ones win. An unknown name or a wrong value stops the start with an error that names it.
+Settings are read from a TOML file (`boreal start --config FILE`), then environment variables (`BOREAL_` plus the
+name in upper case; lists are comma-separated), then flags. Later sources take precedence. An unknown name or an
+invalid value prevents startup, with an error that names the setting.
 
 {_table(("setting", "value", "default", "flag", "meaning"), rows)}
 
-## Of a session
+## Session parameters
 
-`SET`, `SHOW`, `RESET`, `set_config`, start-up options, `ALTER ROLE … SET`. Boreal acts on these:
+Use `SET`, `SHOW`, `RESET`, `set_config`, startup options or `ALTER ROLE … SET`. These parameters have an effect:
 
 {_table(("parameter", "default", "values", "effect"), [_parameter(each) for each in EFFECTIVE])}
 
-These are accepted because nothing depends on them here:
+These parameters are accepted but have no effect in Boreal:
 
 {_table(("parameter", "default", "values", "why"), [_parameter(each) for each in HARMLESS])}
 
-Every other parameter of PostgreSQL 16 is shown with the value that is true here, and refused by `SET` (`0A000`, or `55P02` where
-PostgreSQL refuses, too). Other names with a dot are free for programs to use; `boreal.…` are the node's.
+For every other PostgreSQL 16 parameter, `SHOW` returns the value that describes Boreal's behavior, and `SET` fails with
+`0A000` (or with `55P02` where PostgreSQL also rejects it). Applications may define their own parameters with a dot in
+the name, except for the reserved prefix `boreal.`.
 """
 
 
 def _parameter(definition: Definition) -> tuple[str, str, str, str]:
     values = ", ".join(_code(value) for value in definition.values)
     if not values and definition.unit:
-        values = f"amount, in {definition.unit} if without unit"
+        values = f"amount (default unit: {definition.unit})"
     return _code(definition.name), _code(definition.default), values, definition.effect
 
 
-# ── commands ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── commands ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def all_commands(command: click.Command, name: str) -> Iterator[tuple[str, click.Command]]:
-    """A command, and those below it, with their whole names."""
+    """Yield (full name, command) for a command and, recursively, its subcommands."""
     yield name, command
     if isinstance(command, click.Group):
         for part, child in sorted(command.commands.items()):
@@ -289,24 +291,24 @@ def all_commands(command: click.Command, name: str) -> Iterator[tuple[str, click
 
 
 def commands_page() -> str:
-    """docs/reference/commands.md"""
-    parts = ["# Commands\n\n`boreal`, or `python -m deploy.cli`.\n"]
+    """Generate docs/reference/commands.md."""
+    parts = ["# Commands\n\nRun these as `boreal` or as `python -m deploy.cli`.\n"]
     for name, command in all_commands(cli.main, "boreal"):
         context = click.Context(command, info_name=name, terminal_width=110, max_content_width=110)
         parts.append(f"## {context.info_name}\n\n```\n{command.get_help(context)}\n```\n")
     parts.append(
-        "The scripts of loadtest/ are run from a checkout: `python -m loadtest.compare --help`, "
+        "The scripts in loadtest/ are run from a checkout: `python -m loadtest.compare --help`, "
         "`python -m loadtest.single_node --help`, `python -m loadtest.regions --help`,\n"
         "`python -m loadtest.noisy_neighbor --help`.\n"
     )
     return "\n".join(parts)
 
 
-# ── metrics ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── metrics ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def metrics_page() -> str:
-    """docs/reference/metrics.md"""
+    """Generate docs/reference/metrics.md."""
     rows = [
         (
             _code(metric.name if metric.kind == "histogram" else metric.series[0]),
@@ -318,20 +320,20 @@ def metrics_page() -> str:
     ]
     return f"""# Metrics
 
-`GET /metrics` on the HTTP listener, in Prometheus' text format. Values are read when they are asked for; what is counted begins at 0 when the
-node starts. `deploy/monitoring/metrics.py` tells how to add one.
+`GET /metrics` on the HTTP listener returns these metrics in the Prometheus text format. Values are read at scrape time,
+and counters start at 0 when the node starts. `deploy/monitoring/metrics.py` explains how to add a metric.
 
 {_table(("metric", "kind", "labels", "meaning"), rows)}
 """
 
 
-# ── sys ────────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── sys ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def sys_page() -> str:
-    """docs/reference/sys.md"""
+    """Generate docs/reference/sys.md."""
     parts = [
-        "# The schema sys\n\nWhat PostgreSQL has no relation for. Read-only, computed when it is read; everything else is in "
+        "# The schema sys\n\nInformation that has no equivalent in PostgreSQL. These relations are read-only and computed at query time. Everything else is in "
         "`pg_catalog` and `information_schema`, as in PostgreSQL 16.\n"
     ]
     for relation in sorted(registry.all_relations(), key=lambda each: each.name):
@@ -348,11 +350,11 @@ def sys_page() -> str:
     return "\n".join(parts)
 
 
-# ── errors ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── errors ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def sqlstates() -> dict[str, set[str]]:
-    """Every SQLSTATE in the code, with the packages, or modules right below a package, that name it."""
+    """Map every SQLSTATE in the code to the subpackages or top-level modules that mention it."""
     found: dict[str, set[str]] = defaultdict(set)
     for path in sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
         if path == Path(__file__):
@@ -368,7 +370,7 @@ def _is_sqlstate(text: str) -> bool:
 
 
 def error_classes() -> list[type[BorealError]]:
-    """BorealError and everything below it."""
+    """Return BorealError and all its subclasses, after importing the modules that define them."""
     for path in sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
         if "(BorealError)" in (text := path.read_text("utf-8")) or "(NodeFatal)" in text or "(CorruptData)" in text:
             importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
@@ -382,12 +384,12 @@ def _tree(root: type[BorealError]) -> Iterator[type[BorealError]]:
 
 
 def errors_page() -> str:
-    """docs/reference/errors.md"""
+    """Generate docs/reference/errors.md."""
     classes = []
     for each in error_classes():
-        effect = "a result" if each.deterministic else "stops the node"
+        effect = "returned to the caller" if each.deterministic else "stops the node"
         state = (
-            "of the error"
+            "varies"
             if "sqlstate" in inspect.signature(vars(each).get("__init__", object.__init__)).parameters
             else each.sqlstate
         )
@@ -398,18 +400,22 @@ def errors_page() -> str:
         states.append((_code(state), CONDITIONS[state], ", ".join(sorted(places))))
     return f"""# Errors
 
-Every error is a result, or it stops the node. Messages, SQLSTATEs and positions are PostgreSQL's wherever PostgreSQL has the error.
+Every error is either returned to the caller or stops the node. Where PostgreSQL has the same error, Boreal uses its
+message, SQLSTATE and error position.
 
 {_table(("class", "SQLSTATE", "effect", "meaning"), classes)}
 
 ## Retry
 
-`40001` is the answer to be retried: the transaction met another one that committed first (`OC000`; DETAIL names table and key) or
-a change of the schema (`OC001`). [Who gets it](../compatibility.md#transactions) depends on the isolation level. It comes at COMMIT, the transaction has left nothing behind, and trying again is the whole
-recovery. `40003` says that the outcome is not known, because the node stopped or lost its leader in between: DETAIL names the transaction, and
-`SELECT sys.transaction_status(txid)` on any node says what became of it ([operating.md](../operating.md)). `57P01`,
-`57P03` and `53300` come with the connection's end: connect again, later. What the process's exit statuses mean is in
-[operating.md](../operating.md).
+- `40001`: retry the transaction. It conflicted with one that committed first (`OC000`; DETAIL names the table and key)
+  or with a schema change (`OC001`). [Which transactions can get this error](../compatibility.md#transactions) depends
+  on the isolation level. It is raised at COMMIT and the transaction has no effect, so no other recovery is needed.
+- `40003`: the outcome is unknown, because the node stopped or lost its leader during the commit. DETAIL names the
+  transaction. Run `SELECT sys.transaction_status(txid)` on any node to find out whether it committed
+  ([operating.md](../operating.md)).
+- `57P01`, `57P03` and `53300`: the node cannot serve the connection now. Reconnect later.
+
+The exit statuses of the process are described in [operating.md](../operating.md).
 
 ## SQLSTATEs
 
@@ -430,7 +436,7 @@ PAGES: dict[str, Callable[[], str]] = {
 
 
 def main() -> None:
-    """Command line."""
+    """Write the reference pages or, with `--check`, report those that are out of date."""
     parser = argparse.ArgumentParser(description="write docs/reference from the code")
     parser.add_argument("--check", action="store_true", help="write nothing; exit status 1 if a page is out of date")
     arguments = parser.parse_args()

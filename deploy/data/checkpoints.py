@@ -1,8 +1,9 @@
-"""Checkpoints: copies of the tables at one moment, for somebody on this host who reads the data directory.
+"""Checkpoints: point-in-time copies of the tables for a local process that can read the data directory.
 
-    order ─▶ what was applied is written to files ─▶ these are linked in `checkpoints/` ─▶ lent until he lets go ─▶ removed
+    admin request ─▶ flush ─▶ hard-link the files into `checkpoints/` ─▶ in use until released ─▶ deleted
 
-RocksDB's files are never changed, only replaced. So a checkpoint costs nobody a moment, and no room but that of files which are replaced while it is lent.
+RocksDB replaces its files and never modifies them. A checkpoint therefore does not delay any session, and takes disk
+space only for files that are replaced while it is in use.
 """
 
 from __future__ import annotations
@@ -15,22 +16,22 @@ from pathlib import Path
 
 from journal.errors import BorealError
 from storage.base_snapshot import link_files
-from storage.view import View
+from storage.view import StorageView
 
 FOLDER = "checkpoints"
 LENT_MAX = 4
 
 
 class CheckpointRefused(BorealError):
-    """Too many are lent."""
+    """Too many checkpoints are in use."""
 
     sqlstate = "53400"
 
 
 class Checkpoints:
-    """Of a node's view. Those that a killed node has left are removed."""
+    """Creates checkpoints of a node's storage view. The constructor deletes any left by a killed node."""
 
-    def __init__(self, view: View, directory: Path) -> None:
+    def __init__(self, view: StorageView, directory: Path) -> None:
         self._view = view
         self._folder = directory.absolute() / FOLDER
         self._lent = 0
@@ -39,9 +40,14 @@ class Checkpoints:
 
     @asynccontextmanager
     async def lend(self) -> AsyncIterator[Path]:
-        """A new one, until the context ends. Raises CheckpointRefused, OSError, NodeFatal."""
+        """Create a checkpoint, yield its directory, and delete it when the context exits.
+
+        Raises:
+            CheckpointRefused: `LENT_MAX` checkpoints are already in use (SQLSTATE 53400).
+            OSError, NodeFatal: The storage view cannot be flushed or its files cannot be linked.
+        """
         if self._lent >= LENT_MAX:
-            raise CheckpointRefused(f"{LENT_MAX} checkpoints are lent already")
+            raise CheckpointRefused(f"{LENT_MAX} checkpoints are already in use; try again later")
         self._lent += 1
         self._made += 1
         path = self._folder / str(self._made)

@@ -1,11 +1,13 @@
-"""Which events the journal keeps, and how the others go.
+"""Journal retention: decides which events to keep and removes the rest.
 
-    too old, or too many ──▶ the base takes them in, proven, a few milliseconds at a time ──▶ it is durable ──▶ their segments are removed
+    events over the age or size limit ──▶ verified and applied to the base snapshot, a few milliseconds at a time
+                                      ──▶ base snapshot flushed ──▶ their segments removed
 
-What goes first is the oldest segment. It stays while somebody needs one of its events: the journal, for the transactions of the last minutes, or a
-replication slot. `Retention.held_by` names who it is.
+The oldest segment is removed first. It is kept while any of its events is still needed, by the journal for transactions
+of the last few minutes or by a replication slot. `Kept.held_by` names the holder.
 
-Whatever goes wrong with the base leaves all events where they are; it is tried again later, and `boreal status` says what it was.
+If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
+error.
 """
 
 from __future__ import annotations
@@ -23,27 +25,27 @@ from journal.feeds.catch_up import NotReady
 from journal.log.event_log import EventLog
 from journal.log.event_segments import Beginning
 from journal.runtime.compaction import Housekeeper
-from storage.base_snapshot import advance, open_base, renew
-from storage.view import View
+from storage.base_snapshot import advance, open_base, rebuild
+from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
 
 CHECK_SECONDS = 5.0
 LENT_SECONDS = 120.0
-"""After a member has got the base, it has so long to come for the events behind it."""
+"""How long events are kept for a member that has received the base snapshot, so that it can fetch the later ones."""
 RETRY_SECONDS = 60.0
 LOOP_SHARE = 0.15
-"""Of the event loop's time, while the base takes in events."""
+"""Fraction of the event loop's time that may be spent applying events to the base snapshot."""
 PAUSE_SECONDS_MAX = 0.05
-"""A step that was itself held up, perhaps by the machine, does not make the base rest for longer than this."""
+"""Upper bound on the pause after a step, in case the step itself was stalled, for example by the host."""
 
 
 class Limits(NamedTuple):
-    """What the settings ask for; 0: without a limit.
+    """The configured retention limits. 0 means no limit.
 
     Attributes:
-        age_us: older events go.
-        bytes_max: the oldest events go until the others have no more bytes.
+        age_us: Events older than this are removed.
+        bytes_max: The oldest events are removed until the rest fit in this size.
     """
 
     age_us: int = 0
@@ -51,7 +53,7 @@ class Limits(NamedTuple):
 
 
 class Need(NamedTuple):
-    """Somebody for whom events are kept, from an LSN or behind a commit timestamp (µs) on."""
+    """A holder (`who`) that needs the events from an LSN onward, or after a commit timestamp (µs)."""
 
     who: str
     lsn: int = 1 << 63
@@ -59,12 +61,12 @@ class Need(NamedTuple):
 
 
 class Kept(NamedTuple):
-    """What a node's journal holds.
+    """Summary of the events that a node's journal retains.
 
     Attributes:
-        position, commit_ts: of the oldest event (µs); 0 where there is none.
-        byte_count: of all events, as they are encoded.
-        held_by: who needs events that would go otherwise, or what keeps them from being removed.
+        position, commit_ts: Position and commit timestamp (µs) of the oldest event, or 0 if there is none.
+        byte_count: Total encoded size of the events.
+        held_by: The holder or error that prevents removing events beyond the limits, or "".
     """
 
     position: int
@@ -76,11 +78,15 @@ class Kept(NamedTuple):
 def choose(
     limits: Limits, now_us: int, begin: int, end: int, beginnings: Iterable[Beginning], needs: Iterable[Need]
 ) -> tuple[Beginning | None, str]:
-    """Where the log is to begin, None: where it does; and who needs what lies before the next place.
+    """Choose the new start of the event log.
 
     Args:
-        begin, end: the log's LSNs.
-        beginnings: where it can, the oldest place first.
+        begin, end: The log's first and last LSN.
+        beginnings: The points at which the log can start, oldest first.
+
+    Returns:
+        (new start, holder). The start is None if nothing can be removed. The holder names what prevents removing more,
+            or is "" if nothing does.
     """
     chosen = None
     needs = list(needs)
@@ -96,15 +102,15 @@ def choose(
 
 
 class Retention:
-    """Of one node.
+    """Enforces journal retention on one node.
 
     Args:
-        path: of the base; there is none on a witness, which has no view either.
-        keeper: removes events from the journal.
-        now_us: the journal's clock.
-        view: the node's.
-        view_retention_us: for how long superseded versions of rows are kept; 0: for ever.
-        slots_lsn: from where on replication slots need events; None: nowhere.
+        path: Directory of the base snapshot. A witness has neither a base snapshot nor a storage view.
+        keeper: Removes events from the journal.
+        now_us: The journal's clock.
+        view: The node's storage view, or None on a witness.
+        view_retention_us: How long superseded row versions are kept. 0 means forever.
+        slots_lsn: Callback that returns the oldest LSN needed by a replication slot, or None if none is needed.
     """
 
     def __init__(
@@ -114,7 +120,7 @@ class Retention:
         log: EventLog,
         keeper: Housekeeper,
         now_us: Callable[[], int],
-        view: View | None,
+        view: StorageView | None,
         view_retention_us: int,
         slots_lsn: Callable[[], int | None],
     ) -> None:
@@ -127,79 +133,83 @@ class Retention:
         self._view_retention_us = view_retention_us
         self._slots_lsn = slots_lsn
         self._held_by = ""
-        self._alone = asyncio.Lock()
+        self._base_lock = asyncio.Lock()
         self._lent_until = 0.0
         self._oldest = (0, 0)
 
     @property
     def kept(self) -> Kept:
-        """For operators."""
+        """Return a summary of the retained events, for status and metrics."""
         log = self._log
         position = log.first_position
         if position > log.position:
             return Kept(0, 0, 0, self._held_by)
-        if self._oldest[0] != position and not log.large_behind:  # reading would write all of it at once
+        # reading would force a pending large event to be written in one step
+        if self._oldest[0] != position and not log.large_behind:
             self._oldest = position, next(log.read(position)).commit_ts
         return Kept(*self._oldest, log.written_lsn - log.first_lsn, self._held_by)
 
     async def run(self) -> None:
-        """As long as the node lives."""
+        """Remove old events periodically until canceled. Return immediately if there are no limits."""
         while self._limits != Limits():
             await asyncio.sleep(CHECK_SECONDS)
             beginning, self._held_by = self._choose()
             if beginning is None:
                 continue
-            async with self._alone:
+            async with self._base_lock:
                 if await self._prepare(beginning):
                     await self._keeper.remove_events(beginning)
-                    logger.info("the journal begins at position %d now", beginning.position + 1)
+                    logger.info("the journal now begins at position %d", beginning.position + 1)
                     continue
             await asyncio.sleep(RETRY_SECONDS)
 
     @asynccontextmanager
     async def lend(self) -> AsyncIterator[str]:
-        """See `journal.feeds.base_transfer.BaseKeeper`."""
-        if self._alone.locked() or not self._path.exists():
-            raise NotReady("the base takes in events, or is not there")
-        async with self._alone:
+        """Lock the base snapshot and yield its directory, for transfer to another member.
+
+        See `journal.feeds.base_transfer.BaseKeeper`. Raise NotReady if the snapshot is locked or does not exist.
+        """
+        if self._base_lock.locked() or not self._path.exists():
+            raise NotReady("the base snapshot is busy or does not exist")
+        async with self._base_lock:
             try:
                 yield str(self._path)
             finally:
                 self._lent_until = time.monotonic() + LENT_SECONDS
 
     async def _prepare(self, beginning: Beginning) -> bool:
-        """Whether the events before the place can go."""
+        """Advance the base snapshot to `beginning`. Return True if the events before it can now be removed."""
         if self._view is None:
             return True
         try:
             try:
-                await self._take_in(beginning, self._view)
+                await self._advance_base(beginning, self._view)
             except CorruptData as error:
-                logger.error("%s; the base is made anew from the view", error)
-                await renew(self._path, self._view)
-                await self._take_in(beginning, self._view)
+                logger.error("%s; rebuilding the base snapshot from the storage view", error)
+                await rebuild(self._path, self._view)
+                await self._advance_base(beginning, self._view)
         except (BorealError, OSError) as error:
-            self._held_by = f"the base, which cannot take them in: {error}"
-            logger.error("no events are removed from the journal: %s", error)
+            self._held_by = f"the base snapshot, which could not be updated: {error}"
+            logger.error("could not remove old events from the journal: %s", error)
             return False
         return True
 
     def _choose(self) -> tuple[Beginning | None, str]:
         log = self._log
-        needs = [
-            Need("transactions of the last minutes (conflict_window_seconds)", commit_ts=self._keeper.removable_through)
-        ]
+        needs = [Need("recent transactions (conflict_window_seconds)", commit_ts=self._keeper.removable_through)]
         lsn = self._slots_lsn()
         if lsn is not None:
             needs.append(Need("a replication slot", lsn=lsn))
         if time.monotonic() < self._lent_until:
-            needs.append(Need("a member that has got the base", lsn=log.first_lsn))
+            needs.append(Need("a member that is catching up from the base snapshot", lsn=log.first_lsn))
         return choose(self._limits, self._now_us(), log.first_lsn, log.written_lsn, log.beginnings(), needs)
 
-    async def _take_in(self, beginning: Beginning, view: View) -> None:
-        """Have the base take in all events before the place, durably. The node's own view is durable up to there first, so that it is never
-        behind the base."""
-        await view.flush_behind()
+    async def _advance_base(self, beginning: Beginning, view: StorageView) -> None:
+        """Durably apply all events before `beginning` to the base snapshot.
+
+        The node's storage view is flushed first, so that its durable state is never behind the base snapshot.
+        """
+        await view.flush_async()
         base = open_base(self._path)
         try:
             horizon = 0
@@ -209,14 +219,14 @@ class Retention:
                 raise CorruptData(
                     f"{self._path} is at position {base.frontier.position}; the journal begins at {self._log.first_position}"
                 )
-            await _leisurely(advance(base, self._log.proven(), beginning.position, horizon))
-            await base.flush_behind()
+            await _run_paced(advance(base, self._log.proven(), beginning.position, horizon))
+            await base.flush_async()
         finally:
             base.close()
 
 
-async def _leisurely(work: Iterator[None]) -> None:
-    """Do it step by step, within a share of the loop's time."""
+async def _run_paced(work: Iterator[None]) -> None:
+    """Run `work` step by step, pausing so that it uses about `LOOP_SHARE` of the event loop's time."""
     began = time.monotonic()
     for _ in work:
         worked = time.monotonic() - began

@@ -1,11 +1,13 @@
-"""`boreal verify`: the event log is whole, the view is its replay, and the tables satisfy their constraints.
+"""`boreal verify`: checks the event log, compares the storage view with a replay, and checks table integrity.
 
-1. Every record of the event log: CRC, contiguous positions, rising timestamps, the hash chain from the first event.
-2. The Raft log's records.
-3. The events are replayed into a fresh view in a temporary directory, up to the frontier of the node's own view, and the two
-   are compared, version by version. Where old events were removed, the fresh view begins with a copy of the base, which has taken them in
-   (`storage.base_snapshot`). After a kill the view may be some events ahead of the event log, which is written behind the
-   verdicts: the Raft log has them, and the next start writes them. They are left out.
+1. Every record of the event log is checked for its CRC, contiguous positions, increasing timestamps, and an unbroken
+   hash chain from the first event.
+2. The records of the Raft log are checked.
+3. The events are replayed into a fresh storage view in a temporary directory, up to the frontier of the node's own
+   storage view, and the two are compared version by version. If old events were removed, the replay starts from a copy
+   of the base snapshot, which includes them (`storage.base_snapshot`). After a kill, the storage view may be a few events ahead
+   of the event log, which is written after the verdicts. Those events are in the Raft log and the next start writes
+   them, so they are left out of the comparison.
 4. Indexes, constraints and row counts are checked against the rows (`frontend.sql.ddl.integrity`).
 """
 
@@ -25,20 +27,21 @@ from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.runtime.host import real_environment
 from storage.base_snapshot import restore
-from storage.view import Difference, View, apply_all, compare
+from storage.view import Difference, StorageView, apply_all, compare
 
 
 @dataclass
 class Report:
-    """What was found.
+    """The result of verifying a data directory.
 
     Attributes:
-        begins: position of the first event in the journal.
-        events: position of the last one; all of them were checked.
-        base: position of the base, with which the replay began; 0: with nothing.
-        frontier: position of the view. The next start brings whichever is behind, view or event log, to where the other one is.
-        differences: where the view is not what replay gives (at most ten).
-        integrity: violations of indexes, constraints and row counts.
+        begins: Position of the first event in the journal.
+        events: Position of the last event. All events up to it were checked.
+        base: Position of the base snapshot from which the replay started, or 0 if it started empty.
+        frontier: Position of the storage view. If it differs from the event log's, the next start catches up whichever
+            is behind.
+        differences: Up to ten differences between the storage view and the replay.
+        integrity: Violations of indexes, constraints and row counts.
     """
 
     begins: int
@@ -51,11 +54,11 @@ class Report:
 
     @property
     def ok(self) -> bool:
-        """Whether everything holds."""
+        """Check whether verification found no differences and no violations."""
         return not self.differences and not self.integrity.violations
 
     def to_dict(self) -> dict[str, object]:
-        """For --json."""
+        """Return the report as printed by `--json`."""
         return {
             "ok": self.ok,
             "events": self.events - self.begins + 1,
@@ -72,10 +75,10 @@ class Report:
         }
 
     def to_text(self) -> str:
-        """For people."""
+        """Return the report as human-readable text."""
         count = self.events - self.begins + 1
         since = f" from position {self.begins} on" if self.begins > 1 else ""
-        replay = f"the base at position {self.base} and the replay" if self.base else "the replay"
+        replay = f"the base snapshot at position {self.base} and the replay" if self.base else "the replay"
         lines = [
             f"journal: {count} events{since}, hash chain intact, ends in {self.hash[:16]}…",
             f"view: at position {self.frontier}" + ("" if self.differences else f", equal to {replay} of the journal"),
@@ -100,11 +103,11 @@ def _integrity_lines(integrity: Integrity) -> Iterator[str]:
 
 
 def verify_directory(directory: Path) -> Report:
-    """Check a stopped node's data directory.
+    """Verify a stopped node's data directory.
 
     Raises:
-        CorruptData: the journal itself is damaged; the message names file and offset.
-        OSError: there is no such directory, or it cannot be read.
+        CorruptData: The journal itself is damaged. The message names the file and offset.
+        OSError: The directory does not exist or cannot be read.
     """
     if not (directory / "journal").is_dir():
         raise FileNotFoundError(f"{directory} holds no journal")
@@ -113,18 +116,19 @@ def verify_directory(directory: Path) -> Report:
 
 
 def _verify(directory: Path) -> Report:
-    # Nothing is appended here, so the newest segment must not grow; the node's own may be smaller than usual.
+    # Nothing is appended here, so do not grow the newest segment: the node may use a smaller segment size than the
+    # default.
     log = EventLog(real_environment().disk, str(directory / "journal" / "events"), segment_bytes=0)
     for _ in log.verify():
         pass
     RaftLog(
         real_environment().disk, str(directory / "journal" / "raft")
     ).abandon()  # opening reads and checks every record
-    view = View(directory / "view")
+    view = StorageView(directory / "view")
     with tempfile.TemporaryDirectory(prefix="boreal-verify-", dir=directory) as temporary:
         fresh = Path(temporary) / "view"
         restore(directory / BASE_NAME, fresh)
-        replayed = View(fresh)
+        replayed = StorageView(fresh)
         base = replayed.frontier.position
         if base < log.first_position - 1:
             raise CorruptData(

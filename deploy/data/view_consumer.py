@@ -1,10 +1,10 @@
-"""The node's view follows its journal: opened, brought up to the event log's end, kept there, and made anew if need be.
+"""Keeps the node's storage view in step with its journal: opens it, catches it up, and rebuilds it if necessary.
 
-    event log ──▶ view                 what the view lacks is replayed
-    base ──▶ view ◀── event log        a view that is damaged, or lacks events that are removed, is made of the base and what follows
+    event log ──▶ storage view                      missing events are replayed
+    base snapshot ──▶ storage view ◀── event log    rebuild, if it is damaged or needs removed events
 
-A view is never repaired, and one that was found damaged is never trusted again. Whoever finds it so leaves a mark in the data directory, and the
-next start makes the view anew.
+A storage view is never repaired, and is never trusted again once damage has been detected. The node then leaves a
+marker file in the data directory, and the next start rebuilds the storage view.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from journal.event import Event
 from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
 from journal.log.event_segments import begin_log
 from journal.runtime.replica import Replica
-from storage.base_snapshot import restore, synchronize_directory
+from storage.base_snapshot import fsync_directory, restore
 from storage.encoding.versions import DamagedView
-from storage.view import View
+from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
 
-WRITE_BEHIND_SECONDS = 0.001  # with one client the next COMMIT is on its way to the other nodes by then
+WRITE_BEHIND_SECONDS = 0.001  # with one client, the next COMMIT has been sent to the other nodes by then
 SUBSCRIBE_SECONDS_MAX = 60.0
 VIEW_NAME = "view"
 BASE_NAME = "base"
@@ -36,40 +36,43 @@ _MARK = "view.damaged"
 
 
 def mark_damaged(directory: Path) -> None:
-    """Have the next start make the view anew."""
+    """Leave a marker file that makes the next start rebuild the storage view."""
     (directory / _MARK).touch()
 
 
-def begin_with_received(disk: Disk, directory: Path) -> None:
-    """Put a base that another member has sent in its place, the event log's beginning with it, and the view made of it. Whatever the moment of a
-    crash, the next start does all that again, until the mark is gone.
+def install_received_base(disk: Disk, directory: Path) -> None:
+    """Install the base snapshot received from another member, if there is one.
+
+    The event log is restarted at the snapshot's position and the storage view is rebuilt from the snapshot. This is
+    crash-safe: every start repeats these steps until the marker file has been removed.
 
     Raises:
-        CorruptData, OSError: it cannot be read, or written.
+        CorruptData, OSError: The snapshot cannot be read or installed.
     """
     beginning = read_received(disk, str(directory))
     if beginning is None:
         return
     logger.info(
-        "the journal begins anew after position %d, with the base of another member", beginning.next_position - 1
+        "restarting the journal after position %d, using a base snapshot from another member",
+        beginning.next_position - 1,
     )
     begin_log(disk, str(directory / "journal" / "events"), beginning)
     received, base = directory / RECEIVED_FILES_NAME, directory / BASE_NAME
     if received.exists():
         shutil.rmtree(base, ignore_errors=True)
         received.rename(base)
-        synchronize_directory(directory)
+        fsync_directory(directory)
     if base.exists():
         restore(base, directory / VIEW_NAME)
     disk.remove(str(directory / RECEIVED_NAME))
-    disk.synchronize_directory(str(directory))
+    disk.fsync_directory(str(directory))
 
 
 class FollowingView:
-    """The view in a data directory, open.
+    """The open storage view of a data directory.
 
     Attributes:
-        view: another one after `follow`, perhaps.
+        view: The storage view. `follow` may replace it with a rebuilt one.
     """
 
     def __init__(self, directory: Path, cache_bytes: int) -> None:
@@ -78,42 +81,43 @@ class FollowingView:
         path = directory / VIEW_NAME
         mark = directory / _MARK
         if mark.exists():
-            logger.warning("view %s was found damaged; it is deleted and made anew from the journal", path)
+            logger.warning("storage view %s is marked as damaged; rebuilding it from the journal", path)
             restore(directory / BASE_NAME, path)
             mark.unlink()
         try:
             self.view = self._open()
         except CorruptData as error:
-            logger.error("%s; it is deleted and made anew from the journal", error)
+            logger.error("%s; rebuilding the storage view from the journal", error)
             restore(directory / BASE_NAME, path)
             self.view = self._open()
 
-    def _open(self) -> View:
+    def _open(self) -> StorageView:
         loop = asyncio.get_running_loop()
 
         def later(work: Callable[[], None]) -> None:
             loop.call_later(WRITE_BEHIND_SECONDS, work)
 
-        return View(self._directory / VIEW_NAME, cache_bytes=self._cache_bytes, later=later)
+        return StorageView(self._directory / VIEW_NAME, cache_bytes=self._cache_bytes, later=later)
 
     def close(self) -> None:
-        """Flush and close."""
+        """Flush and close the storage view."""
         self.view.close()
 
     async def follow(self, replica: Replica, *, is_member: bool) -> int:
-        """Bring the view up to the event log's end and keep it there; how many events that took.
+        """Replay missing events into the storage view, subscribe it to new ones, and return the number replayed.
 
-        A view may be ahead of the log after a crash: it writes itself to disk when it likes, the log is behind the verdicts.
-        A single node replays its Raft log before it gets here, so there it means that the log has lost something, and the view is
-        made anew. A member learns from the others what is committed, and the log catches up with the view.
+        After a crash the storage view may be ahead of the event log, because it flushes on its own schedule and the log
+        is written after the verdicts. A single node has already replayed its Raft log at this point, so there this
+        means that the log has lost events, and the storage view is rebuilt. A cluster member learns from the others
+        what is committed, and its log catches up with the storage view.
 
         Raises:
-            CorruptData: events are missing that neither base nor journal has.
+            CorruptData: Some events are in neither the base snapshot nor the journal.
         """
         position, log_position = self.view.frontier.position, replica.frontier.position
         if position > log_position and is_member:
-            logger.warning("the view is at position %d, ahead of the journal's %d", position, log_position)
-            await _subscribe(replica, Overtaken(self.view), log_position)
+            logger.warning("the storage view is at position %d, ahead of the journal's %d", position, log_position)
+            await _subscribe(replica, ViewAheadOfLog(self.view), log_position)
             return 0
         if not replica.events.first_position - 1 <= position <= log_position:
             self._renew(replica.events.first_position, log_position)
@@ -122,9 +126,9 @@ class FollowingView:
         return self.view.frontier.position - before
 
     def _renew(self, first: int, last: int) -> None:
-        """Make a view to which the journal's events from `first` to `last` can be added."""
+        """Rebuild the storage view from the base snapshot, so that events `first` to `last` can be applied to it."""
         logger.error(
-            "the view is at position %d, and the journal has %d to %d; it is deleted and made anew",
+            "the storage view is at position %d, but the journal has positions %d to %d; rebuilding the storage view",
             self.view.frontier.position,
             first,
             last,
@@ -140,32 +144,40 @@ class FollowingView:
             )
 
 
-async def _subscribe(replica: Replica, view: View | Overtaken, after: int) -> None:
-    """Not in the middle of a large event, which a member that catches up may be publishing."""
+async def _subscribe(replica: Replica, view: StorageView | ViewAheadOfLog, after: int) -> None:
+    """Subscribe the storage view to the events after position `after`.
+
+    A member that is catching up may be partway through publishing a large event, so wait for that to finish first.
+    """
     deadline = time.monotonic() + SUBSCRIBE_SECONDS_MAX
     while replica.machine.is_publishing:
         if time.monotonic() > deadline:
-            raise BorealError(f"the journal publishes one event for more than {SUBSCRIBE_SECONDS_MAX:g} s")
+            raise BorealError(
+                f"the journal has been publishing a single event for more than {SUBSCRIBE_SECONDS_MAX:g} s"
+            )
         await asyncio.sleep(0.005)
     replica.subscribe(view.apply, after, view)
 
 
-class Overtaken:
-    """A view that is ahead of the event log: it waits for the log to arrive where it is, and looks whether that is the same
-    place. If the event there is another one, the view belongs to another history, and is made anew by the next start."""
+class ViewAheadOfLog:
+    """Wraps a storage view that is ahead of the event log, and skips events until the log has caught up.
 
-    def __init__(self, view: View) -> None:
+    If the log's event at the storage view's position has a different commit timestamp, the storage view belongs to
+    another history. DamagedView is then raised, and the next start rebuilds it.
+    """
+
+    def __init__(self, view: StorageView) -> None:
         self._view = view
         self._position, self._commit_ts, _ = view.frontier
         self.stage, self.unstage, self.move = view.stage, view.unstage, view.move
 
     @property
     def is_behind(self) -> bool:
-        """See `View.is_behind`."""
+        """Return `StorageView.is_behind` of the wrapped storage view."""
         return self._view.is_behind
 
     def apply(self, events: Sequence[Event]) -> None:
-        """See `View.apply`."""
+        """Apply events as in `StorageView.apply`, skipping batches that the storage view already contains."""
         if events[0].position <= self._position:
             for event in events:
                 if event.position == self._position and event.commit_ts != self._commit_ts:
@@ -178,7 +190,7 @@ class Overtaken:
         self._view.apply(events)
 
     def publish(self, event: Event) -> None:
-        """See `View.publish`."""
+        """Publish an event as in `StorageView.publish`, first checking it if the storage view already contains it."""
         if event.position <= self._position:
             self.apply([event])
         self._view.publish(event)

@@ -1,1 +1,1 @@
-"""`boreal debug bundle`: what somebody needs to know who helps from afar."""
+"""`boreal debug bundle`: collects the diagnostics needed to troubleshoot a node remotely."""

@@ -1,6 +1,7 @@
-"""What is in a bundle: one function for each file, of the node's directory, its process, or the host.
+"""The collectors of a debug bundle: one function per file, about the data directory, the process or the host.
 
-Each may fail or hang, which `bundle` has in hand, and says why. None reads rows, keys, passwords or tokens.
+A collector may fail or hang; `deploy.debug.bundle` handles that and records the reason. No collector reads rows, keys,
+passwords or tokens.
 """
 
 from __future__ import annotations
@@ -19,11 +20,11 @@ from typing import NamedTuple
 import msgspec
 
 from deploy import VERSION
-from deploy.admin.api import ask_picture
+from deploy.admin.api import fetch_node_state
 from deploy.backup.status_file import read_record
 from deploy.config import Config
 from deploy.data_directory import holder
-from deploy.debug.log_redaction import without_users
+from deploy.debug.log_redaction import redact
 from deploy.debug.node_state import shown_settings
 from deploy.debug.stacks import take
 from journal.errors import BorealError
@@ -32,24 +33,24 @@ from journal.runtime.host import KernelClockError
 COMMAND_SECONDS_MAX = 6.0
 FILES_MAX = 200_000
 LOG_LINE_BYTES = 400
-"""On average, and generously: how much of a file's end is read for so many lines."""
+"""Generous estimate of the average line length, used to decide how much of a log file's tail to read."""
 _SYNCHRONIZATIONS = 20
 
 
 class Unavailable(BorealError):
-    """A part cannot be had; the message says why."""
+    """A part of the debug bundle cannot be collected. The message gives the reason."""
 
     sqlstate = "55000"
 
 
 class Subject(NamedTuple):
-    """Of what a bundle is made.
+    """The node for which a bundle is collected.
 
     Attributes:
-        config: the node's settings, as its files say.
-        unit: its systemd unit, should it not run.
-        log: a file with its log; None: where it writes to, or the journal.
-        lines: how many of them.
+        config: The node's settings, as read from its configuration file.
+        unit: The node's systemd unit, used if the node is not running.
+        log: The node's log file. None means the file that the node logs to, or else the systemd journal.
+        lines: Number of log lines to include.
     """
 
     config: Config
@@ -59,20 +60,20 @@ class Subject(NamedTuple):
 
     @property
     def directory(self) -> Path:
-        """Its data directory."""
+        """Return the node's data directory."""
         return Path(self.config.data_directory)
 
     @property
     def process(self) -> int:
-        """Raises Unavailable where there is none."""
+        """Return the node's process ID. Raise Unavailable if the node is not running."""
         process = holder(self.directory)
         if process is None:
-            raise Unavailable(f"no node uses {self.directory}")
+            raise Unavailable(f"no node is running in {self.directory}")
         return process
 
 
 def versions(subject: Subject) -> str:
-    """Of Boreal, Python, the system, and all libraries."""
+    """Return the versions of Boreal, Python, the operating system and all installed libraries."""
     lines = [
         f"boreal {VERSION}, from {Path(__file__).parent.parent}",
         f"{platform.python_implementation()} {platform.python_version()}",
@@ -83,27 +84,30 @@ def versions(subject: Subject) -> str:
 
 
 def settings(subject: Subject) -> str:
-    """As the files and this environment say; a node that was started before they were changed has others (`settings-in-force.json`)."""
+    """Return the settings from the configuration file and this environment, as JSON.
+
+    A node started before they were changed runs with different ones (`settings-in-force.json`).
+    """
     return msgspec.json.format(msgspec.json.encode(shown_settings(subject.config))).decode()
 
 
 def picture(subject: Subject) -> str:
-    """What the node says of itself: a `Picture`."""
-    return ask_picture(subject.directory).decode()
+    """Return the running node's diagnostic state, a `Picture`, as JSON."""
+    return fetch_node_state(subject.directory).decode()
 
 
 def stacks(subject: Subject) -> str:
-    """Where its threads are."""
+    """Return stack traces of the node's threads."""
     return take(subject.process)
 
 
 def process(subject: Subject) -> str:
-    """What the kernel knows of it."""
+    """Return the kernel's information about the node's process and threads, from /proc."""
     number = subject.process
     lines = []
     for name in ("cmdline", "status", "limits", "io", "schedstat", "cgroup", "smaps_rollup"):
         lines += [f"──── {name}", _read(f"/proc/{number}/{name}").replace("\0", " ")]
-    lines.append("──── threads: name, state, what they wait for in the kernel")
+    lines.append("──── threads: ID, name, state, kernel wait channel")
     for task in sorted(Path(f"/proc/{number}/task").iterdir()):
         state = _read(f"{task}/stat").rpartition(")")[2].split()[:1]
         lines.append(" ".join([task.name, _read(f"{task}/comm").strip(), *state, _read(f"{task}/wchan")]))
@@ -111,7 +115,7 @@ def process(subject: Subject) -> str:
 
 
 def log(subject: Subject) -> str:
-    """The end of the node's log."""
+    """Return the redacted tail of the node's log."""
     file = subject.log
     if file is None and (number := holder(subject.directory)) is not None:
         written = Path(os.readlink(f"/proc/{number}/fd/2"))
@@ -121,13 +125,13 @@ def log(subject: Subject) -> str:
     with file.open("rb") as opened:
         opened.seek(max(0, file.stat().st_size - subject.lines * LOG_LINE_BYTES))
         if opened.tell():
-            opened.readline()  # a part of one
+            opened.readline()  # skip the partial first line
         lines = deque(opened.read().decode(errors="replace").splitlines(), subject.lines)
-    return "\n".join([f"──── the end of {file}", *without_users(lines)])
+    return "\n".join([f"──── last lines of {file}", *redact(lines)])
 
 
 class _Entry(msgspec.Struct):
-    """One of `journalctl -o json`; a message that is no text is a list of bytes."""
+    """One entry of `journalctl -o json`. A message that is not valid text is a list of bytes."""
 
     message: str | list[int] | None = msgspec.field(name="MESSAGE", default=None)
     at: str = msgspec.field(name="__REALTIME_TIMESTAMP", default="0")
@@ -143,17 +147,17 @@ def _journal(subject: Subject) -> Iterator[str]:
     said = _run("journalctl", "--unit", unit, "--lines", str(subject.lines), "--output", "json", "--quiet")
     entries = [msgspec.json.decode(line, type=_Entry) for line in said.splitlines()]
     if not entries:
-        raise Unavailable(f"the journal has nothing of {unit}; --log FILE names a file")
+        raise Unavailable(f"the systemd journal has no entries for {unit}; use --log FILE to read a log file")
     texts = [entry.message if isinstance(entry.message, str) else "" for entry in entries]
-    own = without_users(text for text, entry in zip(texts, entries, strict=True) if entry.source != "systemd")
+    own = redact(text for text, entry in zip(texts, entries, strict=True) if entry.source != "systemd")
     for entry, text in zip(entries, texts, strict=True):
         at = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(int(entry.at) // 1_000_000))
         yield f"{at} <{entry.priority}> {f'systemd: {text}' if entry.source == 'systemd' else next(own)}"
 
 
 def files(subject: Subject) -> str:
-    """How large the data directory's parts are, and when somebody last wrote there."""
-    subject.directory.stat()  # it is there
+    """Return the size, file count and last modification time of each directory in the data directory."""
+    subject.directory.stat()  # raises if the directory does not exist
     sizes: dict[str, list[float]] = defaultdict(lambda: [0, 0, 0.0])
     count = 0
     for folder, _, names in os.walk(subject.directory, onerror=_fail):
@@ -164,7 +168,7 @@ def files(subject: Subject) -> str:
             try:
                 status = os.lstat(os.path.join(folder, name))
             except FileNotFoundError:
-                continue  # removed meanwhile
+                continue  # removed in the meantime
             found = sizes[os.path.relpath(folder, subject.directory)]
             found[0] += status.st_blocks * 512
             found[1] += 1
@@ -173,15 +177,16 @@ def files(subject: Subject) -> str:
     for name, (size, number, written) in sorted(sizes.items()):
         lines.append(f"{size:16.0f} {number:7.0f}  {time.strftime('%Y-%m-%d %H:%M:%S', time.gmtime(written))}  {name}")
     backup = read_record(subject.directory)
-    lines.append(f"last backup: {backup if backup is not None else 'none is known'}")
+    lines.append(f"last backup: {backup if backup is not None else 'none recorded'}")
     return "\n".join(lines)
 
 
 def disk(subject: Subject) -> str:
-    """How much room there is, what disk it is, and how long it takes to make 4 kB durable."""
+    """Return the data disk's free space, its mount, and the measured fsync latencies of 4 kB writes."""
     usage = shutil.disk_usage(subject.directory)
-    lines = [f"{usage.free} of {usage.total} bytes free", _mount(subject.directory), "──── synchronizations, ms"]
-    file = os.open(subject.directory, os.O_TMPFILE | os.O_WRONLY, 0o600)  # it has no name, and is gone with us
+    lines = [f"{usage.free} of {usage.total} bytes free", _mount(subject.directory), "──── fsync latency, ms"]
+    # unnamed, so it disappears when this process exits
+    file = os.open(subject.directory, os.O_TMPFILE | os.O_WRONLY, 0o600)
     try:
         for _ in range(_SYNCHRONIZATIONS):
             began = time.perf_counter()
@@ -194,7 +199,7 @@ def disk(subject: Subject) -> str:
 
 
 def _mount(directory: Path) -> str:
-    """The line of /proc/self/mountinfo for the file system that it is on."""
+    """Return the /proc/self/mountinfo line of the file system that contains `directory`."""
     device = os.stat(directory).st_dev
     number = f"{os.major(device)}:{os.minor(device)}"
     mounts = _read("/proc/self/mountinfo").splitlines()
@@ -202,20 +207,20 @@ def _mount(directory: Path) -> str:
 
 
 def host(subject: Subject) -> str:
-    """Load, memory, and who waits for what."""
+    """Return the host's load, memory, pressure stall and disk statistics."""
     names = ("uptime", "loadavg", "pressure/cpu", "pressure/io", "pressure/memory", "meminfo", "diskstats")
     return "\n".join(f"──── /proc/{name}\n{_read(f'/proc/{name}')}" for name in names)
 
 
 def kernel(subject: Subject) -> str:
-    """What it has warned of: failing disks, processes that it has ended for want of memory."""
+    """Return recent kernel warnings, such as disk failures and OOM kills."""
     return _run("journalctl", "--dmesg", "--priority", "warning", "--lines", "200", "--quiet", "--no-pager")
 
 
 def clock(subject: Subject) -> str:
-    """How good it is, as the kernel and chrony say."""
+    """Return the current time and the clock's accuracy according to the kernel and chrony."""
     error = KernelClockError().error_us()
-    said = "the kernel does not know how good the clock is" if error is None else f"the clock is good to {error} µs"
+    said = "the kernel reports no clock error bound" if error is None else f"the clock error is at most {error} µs"
     chrony = _run("chronyc", "-n", "tracking") if shutil.which("chronyc") else "chronyc is not installed"
     return f"{time.strftime('%Y-%m-%d %H:%M:%S', time.gmtime())} UTC\n{said}\n{chrony}"
 
@@ -233,7 +238,7 @@ PARTS: dict[str, Callable[[Subject], str]] = {
     "kernel.txt": kernel,
     "clock.txt": clock,
 }
-"""In the order in which they are taken."""
+"""The collectors by file name, in the order in which they run."""
 
 
 def _read(path: str) -> str:
@@ -256,5 +261,5 @@ def _run(*command: str) -> str:
 
 
 def _fail(error: OSError) -> None:
-    if not isinstance(error, FileNotFoundError):  # a directory may be removed meanwhile
+    if not isinstance(error, FileNotFoundError):  # a directory may be removed during the walk
         raise error

@@ -1,10 +1,10 @@
-"""A node's log without what belongs to its users: the text of statements, values in quotes, and what exceptions say beside their kind.
+"""Redacts user data from a node's log: statement text, quoted values and exception messages.
 
-    … INFO frontend.session.protocol.statement_timer: … duration: 812.100 ms  statement: SELECT … 'Mona'      ──▶   … statement: (61 characters)
-    Traceback … File "….py" … KeyError: 'Mona'                                             ──▶   … KeyError: (6 characters)
+    … INFO frontend.session.protocol.statement_timer: … statement: SELECT … 'Mona'   ──▶   … statement: (61 characters)
+    Traceback … File "….py" … KeyError: 'Mona'                    ──▶   … KeyError: (6 characters)
 
-What is kept is what is known: the first line of each record, tracebacks through files of Python, and what Python writes when it dies. Whatever else there is
-becomes its length. So a text that nobody has thought of is left out, and not passed on.
+Only recognized content is kept: the first line of each record, traceback frames in Python files, and Python's fatal
+error output. Everything else is replaced by its length, so unanticipated text is dropped rather than leaked.
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ from typing import Any
 import msgspec
 
 _STATEMENT = re.compile(r"(  statement: |, statement )(.*)", re.DOTALL)
-"""Texts of clients come last in a record (`frontend.session.protocol.statement_timer`, `frontend.access.audit`)."""
+"""Client-supplied text comes last in a log record (`frontend.session.protocol.statement_timer`, `frontend.access.audit`)."""
 _VALUES = re.compile(r"""(?<!\w)'([^'/][^']*)'(?!\w)|"([^"]*'[^"]*)"|\b([0-9a-f]{24,})\b""")
-"""As Python shows them, and stored keys. Names are in double quotes, and paths begin with a slash."""
+"""Matches Python string reprs and hex storage keys, but not double-quoted names or paths starting with a slash."""
 _LEVELS = frozenset({"DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"})
-_ROOMS = ("boreal", "deploy.", "frontend.", "journal.", "storage.", "asyncio", "aiohttp.", "__main__")
+_LOGGER_PREFIXES = ("boreal", "deploy.", "frontend.", "journal.", "storage.", "asyncio", "aiohttp.", "__main__")
 _TRACEBACK = "Traceback (most recent call last):"
 _BETWEEN = (
     _TRACEBACK,
     "During handling of the above exception, another exception occurred:",
     "The above exception was the direct cause of the following exception:",
 )
-_DYING = ("Fatal Python error: ", "Current thread 0x", "Thread 0x", "Extension modules: ")
+_FATAL_ERROR_PREFIXES = ("Fatal Python error: ", "Current thread 0x", "Thread 0x", "Extension modules: ")
 
 
-def without_users(lines: Iterable[str]) -> Iterator[str]:
-    """The lines of a log, of either format, without what is the users'."""
+def redact(lines: Iterable[str]) -> Iterator[str]:
+    """Yield the lines of a text or JSON log with user data redacted."""
     is_source = is_exception = (
-        False  # whether the next line is one of a file of Python; whether one comes that begins with the exception's kind
+        False  # whether the next line is Python source; whether a line with the exception type is expected
     )
     for line in lines:
         if line.startswith("{") and (record := _json(line)) is not None:
@@ -46,7 +46,7 @@ def without_users(lines: Iterable[str]) -> Iterator[str]:
             continue
         elif is_source and line.startswith("    "):
             yield line
-        elif line in _BETWEEN or line.startswith(_DYING) or not line.strip(" ^~"):
+        elif line in _BETWEEN or line.startswith(_FATAL_ERROR_PREFIXES) or not line.strip(" ^~"):
             yield line
             continue
         elif is_exception and not line.startswith(" "):
@@ -59,12 +59,16 @@ def without_users(lines: Iterable[str]) -> Iterator[str]:
 
 
 def _head(line: str) -> str:
-    """What a record begins with, up to its message: time, level and logger; in the journal, which has the others itself, the logger."""
+    """Return the prefix of a log record before its message, or "" if the line does not start a record.
+
+    The prefix is the time, level and logger name. In the systemd journal, which stores time and level separately, it is
+    only the logger name.
+    """
     words = line.split(" ", 4)
     if len(words) == 5 and words[2] in _LEVELS and words[3].endswith(":"):
         return " ".join(words[:4]) + " "
     name, colon, _ = line.partition(": ")
-    return name + colon if colon and name.startswith(_ROOMS) and " " not in name else ""
+    return name + colon if colon and name.startswith(_LOGGER_PREFIXES) and " " not in name else ""
 
 
 def _message(text: str) -> str:
@@ -87,5 +91,5 @@ def _json(line: str) -> str | None:
     kept: dict[str, str] = {name: str(found[name]) for name in ("time", "level", "logger") if name in found}
     kept["message"] = _message(str(found.get("message", "")))
     if "exception" in found:
-        kept["exception"] = "\n".join(without_users(str(found["exception"]).splitlines()))
+        kept["exception"] = "\n".join(redact(str(found["exception"]).splitlines()))
     return msgspec.json.encode(kept).decode()

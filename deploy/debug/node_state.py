@@ -1,4 +1,4 @@
-"""What a running node says of itself for a bundle: all that only the process knows."""
+"""The diagnostic state that a running node contributes to a debug bundle: information only its process has."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ FRAMES_MAX = 20
 
 
 class Picture(msgspec.Struct):
-    """Of one moment.
+    """A running node's diagnostic state at one point in time.
 
     Attributes:
-        settings: those that it runs with.
-        metrics: as `GET /metrics` has them.
-        tasks: what waits in its event loop, and where.
+        settings: The settings in effect.
+        metrics: The same text as `GET /metrics`.
+        tasks: Stack traces of the tasks in the event loop.
     """
 
     status: NodeStatus
@@ -32,9 +32,10 @@ class Picture(msgspec.Struct):
     tasks: str
 
 
-def take_picture(status: NodeStatus, config: Config, metrics: Collector) -> Picture:
-    """Of a node, in its event loop."""
-    from prometheus_client import CollectorRegistry, generate_latest  # who reads a picture needs none of this
+def capture_node_state(status: NodeStatus, config: Config, metrics: Collector) -> Picture:
+    """Capture the node's diagnostic state. Must be called in the node's event loop."""
+    # not needed by processes that only decode a `Picture`
+    from prometheus_client import CollectorRegistry, generate_latest
 
     registry = CollectorRegistry()
     registry.register(metrics)
@@ -42,13 +43,13 @@ def take_picture(status: NodeStatus, config: Config, metrics: Collector) -> Pict
 
 
 def shown_settings(config: Config) -> dict[str, Any]:
-    """All settings. They name the files in which secrets are, and hold none."""
+    """Return all settings as a dict. They hold only the paths of secrets, so nothing needs redacting."""
     found: dict[str, Any] = msgspec.to_builtins(config)
     return found
 
 
 def _tasks() -> Iterator[str]:
-    """Functions and lines, no values."""
+    """Yield the stack of each asyncio task, with function names and line numbers but no values."""
     for task in asyncio.all_tasks():
         yield f"{task.get_name()}: {getattr(task.get_coro(), '__qualname__', '')}"
         for frame in task.get_stack(limit=FRAMES_MAX):

@@ -1,9 +1,10 @@
-"""Where each thread of a running node is, also where the node does not answer any more.
+"""Captures stack traces of all threads of a running node, even one that no longer responds.
 
-    node: `offer`            a file in memory, and a signal upon which Python writes all stacks there, without any Python code being run
-    bundle: `take(process)`  finds that file among the process's, sends the signal, reads
+    node:   `install_handler`   creates a memfd and a signal handler that dumps all stacks to it
+    bundle: `take(process)`     finds the memfd among the process's descriptors, sends the signal, and reads it
 
-Functions and lines, no values. Only a process that has such a file gets the signal: another one would end by it.
+The handler (faulthandler) runs no Python code. Traces contain function names and line numbers but no values. The signal
+is sent only to a process that has the memfd, because it would terminate any other process.
 """
 
 from __future__ import annotations
@@ -17,49 +18,51 @@ from pathlib import Path
 
 SIGNAL = signal.SIGUSR2
 NAME = "boreal-stacks"
-LOOKS = 3
-"""One shows where a thread is, several whether it stays there."""
+SAMPLE_COUNT = 3
+"""Number of samples. One shows where a thread is; several show whether it is stuck there."""
 _PAUSE_SECONDS = 0.1
 _SECONDS_MAX = 2.0
-"""What a process may need to hear the signal, where many others work."""
+"""How long a process may take to handle the signal on a busy host."""
 
 
 class NoStacks(Exception):
-    """The process does not show them; the message says why."""
+    """The process's stack traces cannot be captured. The message gives the reason."""
 
 
-def offer() -> None:
-    """Have this process show its stacks from now on. Where there are no files in memory, or a sandbox forbids them, it does not."""
+def install_handler() -> None:
+    """Make this process dump its stacks on `SIGNAL`. Do nothing if memfd is unavailable or forbidden."""
     try:
         file = os.memfd_create(NAME)
     except (AttributeError, OSError):
         return
-    fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)  # behind what is there, also after somebody has emptied it
+    fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)  # always write at the end, even after a reader truncates the file
     faulthandler.register(SIGNAL, file=file, all_threads=True)
 
 
 def take(process: int) -> str:
-    """The stacks of a process, several times.
+    """Return several samples of a process's stack traces.
 
     Raises:
-        NoStacks: it has none to show.
-        OSError: it has ended, or is another user's.
+        NoStacks: The process has no stack dump handler or does not respond to the signal.
+        OSError: The process has exited or belongs to another user.
     """
     files = Path(f"/proc/{process}/fd")
     found = next((file for file in files.iterdir() if _target(file).startswith(f"/memfd:{NAME}")), None)
     if found is None:
-        raise NoStacks(f"process {process} shows no stacks")
+        raise NoStacks(f"process {process} has no stack dump handler")
     with found.open("r+b", buffering=0) as file:
         texts = []
-        for number in range(1, LOOKS + 1):
+        for number in range(1, SAMPLE_COUNT + 1):
             file.truncate(0)
             os.kill(process, SIGNAL)
             deadline = time.monotonic() + _SECONDS_MAX
             while not os.fstat(file.fileno()).st_size:
                 if time.monotonic() > deadline:
-                    raise NoStacks(f"process {process} does not take signals: it is stopped, or waits in the kernel")
+                    raise NoStacks(
+                        f"process {process} does not respond to signals: it is stopped or blocked in the kernel"
+                    )
                 time.sleep(_PAUSE_SECONDS)
-            time.sleep(_PAUSE_SECONDS)  # until it has written all
+            time.sleep(_PAUSE_SECONDS)  # let the process finish writing
             file.seek(0)
             texts.append(f"──── {number} ────\n{file.read().decode(errors='replace')}")
     return "\n".join(texts)
@@ -69,4 +72,4 @@ def _target(link: Path) -> str:
     try:
         return os.readlink(link)
     except FileNotFoundError:
-        return ""  # closed meanwhile
+        return ""  # closed in the meantime

@@ -1,1 +1,1 @@
-"""`boreal hosts`: a cluster on machines of one's own, from one inventory, over SSH."""
+"""`boreal hosts`: deploys a cluster to the operator's own machines over SSH, from one inventory file."""

@@ -1,6 +1,6 @@
-"""What has to be so on a host before anything is installed there, and what a person should know.
+"""Preflight checks: the requirements that a host must meet before installation, and warnings for the operator.
 
-The facts come from `deploy.hosts.probe`; here they are judged, without asking anybody.
+`deploy.hosts.probe` gathers the facts. This module only evaluates them and contacts no host.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ MEMORY_BYTES_MIN = 1 << 30
 DISK_BYTES_MIN = 2 << 30
 SYNCHRONIZATION_MS_MAX = 20.0
 CLOCK_SECONDS_MAX = 60.0
-"""Members whose clocks differ by minutes cannot say what became of each other's transactions."""
+"""Members whose clocks differ by minutes cannot determine the outcome of each other's transactions."""
 CLOCK_SECONDS_GOOD = 0.5
 
 
 class Facts(msgspec.Struct, frozen=True):
-    """A host, as it describes itself; see `deploy.hosts.probe.look`.
+    """Facts about a host, gathered by `deploy.hosts.probe.gather_facts`.
 
     Attributes:
-        interpreters: the versions of Python in /usr/bin, such as 3.11.
-        synchronization_ms: how long its disk takes to keep a few bytes.
-        time: of its clock.
-        is_active: Boreal runs, or starts with its first client.
-        release: the package that it runs, or would run; "": none.
-        releases: all packages that are there.
-        files: texts by path, "" for what is not there.
-        taken: why the node could not listen, by address.
-        backup_is_active: the backup unit runs, and has caught up once.
+        interpreters: Python versions in /usr/bin, such as 3.11.
+        synchronization_ms: Median fsync latency for a small write.
+        time: The host's clock, in seconds since the Unix epoch.
+        is_active: Whether Boreal is running or is waiting for socket activation.
+        release: Name of the active package, or "" if there is none.
+        releases: Names of all installed packages.
+        files: File contents by path, with "" for a missing file.
+        taken: For each listen address, the error from binding it, or "" if it is free.
+        backup_is_active: Whether the backup unit is running and has caught up at least once.
     """
 
     python: str
@@ -60,30 +60,34 @@ class Facts(msgspec.Struct, frozen=True):
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One sentence about a host. What `stops` has to be mended first."""
+    """A problem found on a host. If `stops` is set, it must be fixed before deploying; otherwise it is a warning."""
 
     text: str
     stops: bool = True
 
 
 def judge(node: Config, facts: Facts, package: Package | None, clock_ahead_seconds: float) -> list[Finding]:
-    """What is wrong with a host.
+    """Return the errors and warnings for a host.
 
     Args:
-        node: what is to run there.
-        package: what is to be installed; None: nothing is.
-        clock_ahead_seconds: of the host's clock before the operator's.
+        node: Configuration of the node that is to run there.
+        package: Package to install, or None if nothing is installed.
+        clock_ahead_seconds: How far the host's clock is ahead of the operator's.
     """
     found = [*(_programs(facts, package) if package else ()), *_names(node, facts)]
-    found += [Finding(f"nobody can listen on {address}: {reason}") for address, reason in facts.taken.items() if reason]
+    found += [Finding(f"cannot listen on {address}: {reason}") for address, reason in facts.taken.items() if reason]
     if facts.disk_free_bytes < DISK_BYTES_MIN:
         found.append(Finding(f"only {facts.disk_free_bytes >> 20} MB are free in {node.data_directory}"))
     if facts.memory_bytes < MEMORY_BYTES_MIN and not node.is_witness:
-        found.append(Finding(f"{facts.memory_bytes >> 20} MB of memory are little for a node with data", stops=False))
+        found.append(
+            Finding(
+                f"only {facts.memory_bytes >> 20} MB of memory, which is low for a node that stores data", stops=False
+            )
+        )
     if facts.synchronization_ms > SYNCHRONIZATION_MS_MAX:
         found.append(
             Finding(
-                f"the disk takes {facts.synchronization_ms:g} ms for a write, and every COMMIT waits for it",
+                f"fsync takes {facts.synchronization_ms:g} ms on this disk, and every COMMIT waits for it",
                 stops=False,
             )
         )
@@ -91,24 +95,26 @@ def judge(node: Config, facts: Facts, package: Package | None, clock_ahead_secon
         found.append(Finding(f"the clock is {clock_ahead_seconds:+.0f} s off this machine's; run chrony on both"))
     elif abs(clock_ahead_seconds) > CLOCK_SECONDS_GOOD or not facts.clock_is_synchronized:
         off = f" (it is {clock_ahead_seconds:+.1f} s off this machine's)" if clock_ahead_seconds else ""
-        found.append(Finding(f"nothing sets the clock{off}: run chrony", stops=False))
+        found.append(Finding(f"the clock is not synchronized{off}: run chrony", stops=False))
     return found
 
 
 def _programs(facts: Facts, package: Package) -> list[Finding]:
     found = []
     if not facts.has_systemd:
-        found.append(Finding("systemd does not run here"))
+        found.append(Finding("systemd is not running on this host"))
     if package.python not in facts.interpreters:
         has = ", ".join(facts.interpreters) or facts.python
         found.append(
-            Finding(f"the package {package.name} is for Python {package.python} in /usr/bin, and here is {has}")
+            Finding(f"the package {package.name} is for Python {package.python} in /usr/bin, but this host has {has}")
         )
     if package.machine != facts.machine:
         found.append(Finding(f"the package {package.name} is for {package.machine}, not for {facts.machine}"))
     if _version(facts.libc) < _version(package.libc):
         found.append(
-            Finding(f"the package {package.name} needs glibc {package.libc}, and here is {facts.libc or 'another'}")
+            Finding(
+                f"the package {package.name} needs glibc {package.libc}, but this host has {facts.libc or 'a different C library'}"
+            )
         )
     if not facts.has_cpp_library:
         found.append(Finding("the C++ library is missing; on Debian and Ubuntu: apt-get install libstdc++6"))
@@ -116,12 +122,16 @@ def _programs(facts: Facts, package: Package) -> list[Finding]:
 
 
 def _names(node: Config, facts: Facts) -> list[Finding]:
-    """Whether somebody else has what this node is to be."""
+    """Check that the host's `boreal` user, data and configuration do not belong to something else."""
     if facts.home_of_user and facts.home_of_user != node.data_directory:
-        return [Finding(f"there is another user boreal, whose home is {facts.home_of_user}")]
+        return [Finding(f"a user named boreal already exists with a different home directory, {facts.home_of_user}")]
     present = facts.files.get(CONFIGURATION, "")
     if not present:
-        return [Finding(f"{node.data_directory} has data of a node without a configuration")] if facts.has_data else []
+        return (
+            [Finding(f"{node.data_directory} contains node data, but the host has no configuration file")]
+            if facts.has_data
+            else []
+        )
     try:
         settings = tomllib.loads(present)
     except tomllib.TOMLDecodeError as error:
@@ -129,7 +139,7 @@ def _names(node: Config, facts: Facts) -> list[Finding]:
     found = []
     for key, wanted in (("cluster", node.cluster), ("node_name", node.name), ("node_id", node.node_id)):
         if key in settings and settings[key] != wanted:
-            found.append(Finding(f"a node runs here whose {key} is {settings[key]}, not {wanted}"))
+            found.append(Finding(f"this host already has a node whose {key} is {settings[key]}, not {wanted}"))
     return found
 
 

@@ -1,7 +1,7 @@
-"""Certificates of the hosts, from two authorities whose keys stay with the operator.
+"""Host certificates, issued by two CAs whose keys stay on the operator's machine.
 
-members/ca.key    whoever has a certificate of this one can open a peer port
-clients/ca.key    by its certificates clients know the node; they open nothing
+members/ca.key    its certificates grant access to the peer ports
+clients/ca.key    its certificates only identify a node to clients and grant no access
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from deploy.certificates import CA_CERTIFICATE, make_authority, make_node
 
 KINDS = ("members", "clients")
 RENEW_DAYS = 60
-"""A certificate that ends sooner is made anew."""
+"""A certificate that expires within this many days is reissued."""
 
 
 def authority(kept: Path, kind: str) -> Path:
-    """The directory of an authority, `members` or `clients`, made if it is missing."""
+    """Return the directory of the `members` or `clients` CA, creating the CA if it is missing."""
     directory = kept / kind
     if not (directory / CA_CERTIFICATE).exists():
         make_authority(directory, name=f"Boreal {kept.name}: {kind}")
@@ -29,7 +29,7 @@ def authority(kept: Path, kind: str) -> Path:
 
 
 def is_good(certificate: str, authority_certificate: str, name: str, address: str) -> bool:
-    """Whether the authority says of this certificate that it belongs to the node at its address, and will for a while."""
+    """Check whether the CA issued the certificate for this name and address, and it is not due for renewal."""
     if not certificate:
         return False
     found = x509.load_pem_x509_certificate(certificate.encode())
@@ -44,7 +44,10 @@ def is_good(certificate: str, authority_certificate: str, name: str, address: st
 
 
 def make(directory: Path, name: str, address: str) -> dict[str, str]:
-    """A new certificate with its key and its authority's certificate, by file name. No copy stays here."""
+    """Issue a node certificate and return the contents of node.key, node.pem and ca.pem by file name.
+
+    No copy is kept on the operator's machine.
+    """
     with tempfile.TemporaryDirectory() as temporary:
         made = Path(temporary)
         make_node(name, [address], directory, made)

@@ -1,8 +1,8 @@
-"""The inventory: which hosts there are, and what each node's configuration follows from.
+"""The inventory: the list of hosts, from which each node's configuration is generated.
 
     cluster = "shop"
 
-    [settings]                   # of every node: docs/reference/settings.md
+    [settings]                   # for every node; see docs/reference/settings.md
     retention_hours = 48
 
     [backup]
@@ -23,12 +23,13 @@
     region = "north"
     gateway = true
 
-Everything that has to agree between the nodes (names, numbers, addresses, certificates) is made here and not written twice. The
-order of the hosts gives the nodes their numbers, so a further host comes last. Members are numbered from 1 up, gateways from the last number down:
-neither has to make room for the other.
+Everything that must agree between nodes (names, IDs, addresses, certificates) is derived from this file and written
+only once. The order of the hosts determines the node IDs, so a new host must be added last. Members are numbered upward
+from 1 and gateways downward from the highest ID, so adding one kind never renumbers the other.
 
-Beside the inventory, in a directory of its name without `.toml`, is what the operator keeps: the keys of both authorities, packages, the
-first password. Settings that name files of who may come in (`ACCESS_FILES`) name the operator's own, beside the inventory, too: each host gets a copy.
+The operator's state (the keys of both CAs, packages and the initial password) is in a directory next to the inventory,
+named like it without `.toml`. Relative paths in authentication settings (`ACCESS_FILES`) also refer to the operator's
+files next to the inventory, and each host gets a copy.
 """
 
 from __future__ import annotations
@@ -55,13 +56,13 @@ from journal.configuration import MEMBERS_MAX
 SETTINGS_DIRECTORY = "/etc/boreal"
 CONFIGURATION = f"{SETTINGS_DIRECTORY}/boreal.toml"
 BACKUP_FILE = f"{SETTINGS_DIRECTORY}/backup.env"
-"""The environment of the backup units."""
+"""Environment file of the backup units."""
 DATA_DIRECTORY = "/var/lib/boreal"
 SOCKET_DIRECTORY = "/run/boreal"
 PEER_PORT = 7433
 GATEWAY_NUMBER_MAX = 1023
 IDLE_EXIT_SECONDS = 300
-"""After which a gateway ends that nobody uses, unless its settings say otherwise."""
+"""Default idle time after which a gateway stops, unless its settings override it."""
 SOCKET_UNIT = "/etc/systemd/system/boreal.socket.d/address.conf"
 ACCESS_DIRECTORY = f"{SETTINGS_DIRECTORY}/access"
 ACCESS_FILES = {
@@ -70,27 +71,28 @@ ACCESS_FILES = {
     "token_keys_file": f"{ACCESS_DIRECTORY}/tokens.pem",
     "tls_client_ca_file": f"{ACCESS_DIRECTORY}/clients.pem",
 }
-"""Where a host has its copies. An absolute path in a setting is the host's own file, which is left to whoever has put it there."""
+"""Paths of the copies on a host. An absolute path in a setting names a file on the host, which is not managed here."""
 
-_DECIDED = frozenset(
+_DERIVED_SETTINGS = frozenset(
     (
         *("cluster", "data_directory", "faults_file", "joining", "members", "node_id", "node_name", "region", "roles"),
         *("peer_ca_file", "peer_certificate_file", "peer_host", "peer_key_file", "peer_tls", "pg_socket_directory"),
     )
 )
-"""Settings that follow from the inventory, so nobody may say otherwise."""
+"""Settings that are derived from the inventory and cannot be overridden."""
 
 
 class HostSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One host.
+    """One host of the inventory.
 
     Attributes:
-        address: where the other members and the clients reach it: an IP address, or a name that resolves everywhere.
-        region: label of its node.
-        witness: it votes and keeps the journal, and has no data and no clients.
-        gateway: it has data and clients, and no vote. It starts with its first client, and ends when nobody is left (`idle_exit_seconds`).
-        ssh: by what name `ssh` reaches it, as in ~/.ssh/config; "": by its address.
-        settings: of its node alone.
+        address: Address used by clients and other members: an IP address, or a name that resolves everywhere.
+        region: Region label of the node.
+        witness: Whether the node only votes and stores the journal, with no tables and no clients.
+        gateway: Whether the node stores data and serves clients without voting. It starts on the first connection and
+            stops when idle (`idle_exit_seconds`).
+        ssh: Destination for `ssh`, such as a name in ~/.ssh/config. Empty means `address`.
+        settings: Settings for this node only.
     """
 
     address: Annotated[str, Meta(min_length=1)]
@@ -102,14 +104,16 @@ class HostSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BackupSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The continuous backup, which every voting member with data writes (docs/backups.md).
+    """The continuous backup, which every voting member that stores data writes (docs/backups.md).
 
     Attributes:
-        target: a bucket, such as s3://backups/shop.
-        encrypt_to: public keys of age or SSH. Required, so that no backup is unencrypted by omission; []: unencrypted.
-        credentials_file: file beside the inventory with lines such as AWS_ACCESS_KEY_ID=…; "": the hosts' own roles.
-        every_seconds: how often new events are written.
-        keep_days: how far back a restore must be able to go; older objects are removed daily. 0: nothing is removed.
+        target: A bucket URL, such as s3://backups/shop.
+        encrypt_to: age or SSH public keys. Required, so that no backup is unencrypted by accident; [] disables
+            encryption.
+        credentials_file: File next to the inventory with lines such as AWS_ACCESS_KEY_ID=…. Empty means that the hosts
+            use their own instance roles.
+        every_seconds: Interval at which new events are written.
+        keep_days: Number of days that must remain restorable. Older objects are deleted daily. 0 keeps everything.
     """
 
     target: Annotated[str, Meta(pattern=r"^[a-z0-9]+://\S+\Z")]
@@ -119,18 +123,18 @@ class BackupSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     keep_days: Annotated[int, Meta(ge=0, le=36_500)] = 0
 
     def environment(self, directory: Path) -> str:
-        """Build the text of `BACKUP_FILE`, which systemd and a shell can both read.
+        """Build the contents of `BACKUP_FILE`, in a syntax that both systemd and a shell can read.
 
         Args:
-            directory: the inventory's.
+            directory: Directory of the inventory file.
 
         Raises:
-            ConfigError: a key or the credentials file is malformed, or the file cannot be read.
+            ConfigError: A key is malformed, or the credentials file is malformed or unreadable.
         """
         options = ["--every", f"{self.every_seconds:g}"]
         for number, key in enumerate(self.encrypt_to, 1):
-            if not is_public_key(key):  # not shown: it may be the secret key
-                raise ConfigError(f"backup.encrypt_to: entry {number} is no public key of age (age1…) or SSH")
+            if not is_public_key(key):  # do not print the value: it may be the secret key
+                raise ConfigError(f"backup.encrypt_to: entry {number} is not an age (age1…) or SSH public key")
             options += ["--encrypt-to", " ".join(key.split()[:2])]
         values = self._credentials(directory) | {
             "BACKUP_TARGET": self.target,
@@ -158,10 +162,10 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """All hosts of a cluster.
 
     Attributes:
-        cluster: the name that its members share.
-        hosts: by the names of their nodes, in the order of their numbers.
-        settings: of every node.
-        backup: None: there is none.
+        cluster: The cluster name.
+        hosts: The hosts by node name, in the order that determines their node IDs.
+        settings: Settings for every node.
+        backup: The backup configuration, or None for no backup.
     """
 
     cluster: Annotated[str, Meta(min_length=1)]
@@ -171,16 +175,16 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def backup_hosts(self) -> list[str]:
-        """Those that write the backup. Several do, so that it continues when one of them fails."""
+        """Return the hosts that write the backup. Several do, so that it continues if one fails."""
         return [name for name in self.members if self.backup is not None and not self.hosts[name].witness]
 
     @property
     def members(self) -> list[str]:
-        """Those with a vote."""
+        """Return the names of the voting members."""
         return [name for name, host in self.hosts.items() if not host.gateway]
 
     def configuration(self, name: str) -> str:
-        """The text of a node's configuration file."""
+        """Return the contents of a node's configuration file."""
         host = self.hosts[name]
         values: dict[str, object] = {
             "cluster": self.cluster,
@@ -222,24 +226,27 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return GATEWAY_NUMBER_MAX - [each for each, host in self.hosts.items() if host.gateway].index(name)
 
     def _settings(self, name: str) -> dict[str, Any]:
-        """What the inventory says of a node. A witness lets nobody in, so what all nodes have for that is not for it."""
+        """Return the common settings merged with the node's own.
+
+        A witness accepts no clients, so it does not inherit the common authentication files.
+        """
         host = self.hosts[name]
         common = {key: value for key, value in self.settings.items() if not (host.witness and key in ACCESS_FILES)}
         return common | host.settings
 
     def own_files(self, name: str) -> dict[str, str]:
-        """Files beside the inventory of which a node gets copies, by the setting that names them."""
+        """Return the files next to the inventory that are copied to a node, keyed by setting name."""
         named = {key: value for key, value in self._settings(name).items() if key in ACCESS_FILES and value}
         return {key: str(value) for key, value in named.items() if not Path(str(value)).is_absolute()}
 
     def files(self, name: str, directory: Path) -> dict[str, str]:
-        """What a host has besides certificates, by path.
+        """Return the contents, by path, of all files that a host needs other than certificates.
 
         Args:
-            directory: the inventory's.
+            directory: Directory of the inventory file.
 
         Raises:
-            ConfigError: a file cannot be read.
+            ConfigError: A file cannot be read.
         """
         files = {CONFIGURATION: self.configuration(name)}
         for key, own in self.own_files(name).items():
@@ -254,7 +261,7 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return files
 
     def node(self, name: str) -> Config:
-        """A node's configuration, as the node will read it. Raises ConfigError."""
+        """Return a node's configuration as the node will parse it. Raise ConfigError if it is invalid."""
         with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
             file.write(self.configuration(name))
             file.flush()
@@ -264,34 +271,34 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ConfigError(f"{name}: {str(error).removeprefix(f'configuration file {file.name}: ')}") from error
 
     def peer_port(self, name: str) -> int:
-        """Where a node listens for the others."""
+        """Return the port at which a node listens for other members."""
         return int(self._settings(name).get("peer_port", PEER_PORT))
 
 
 def read(file: Path) -> Inventory:
-    """An inventory that holds together: every node's configuration can be made of it.
+    """Read an inventory and check that it yields a valid configuration for every node.
 
     Raises:
-        ConfigError: it cannot be read, or something in it does not fit; the message names it.
+        ConfigError: The inventory is unreadable or invalid. The message names the problem.
     """
     try:
         inventory = msgspec.convert(tomllib.loads(file.read_text("utf-8")), Inventory)
-    except (OSError, ValueError) as error:  # not readable, not UTF-8, not TOML, not an inventory
+    except (OSError, ValueError) as error:  # unreadable, not UTF-8, not TOML, or not an inventory
         raise ConfigError(f"inventory {file}: {error}") from error
     for where, settings in [("settings", inventory.settings)] + [
         (f"hosts.{name}.settings", host.settings) for name, host in inventory.hosts.items()
     ]:
         for key in settings:
-            if key in _DECIDED:
-                raise ConfigError(f"inventory {file}: {where}: {key} follows from the inventory")
+            if key in _DERIVED_SETTINGS:
+                raise ConfigError(f"inventory {file}: {where}: {key} is derived from the inventory and cannot be set")
     try:
         if not inventory.members:
-            raise ConfigError("hosts: there are only gateways, nobody has a vote")
+            raise ConfigError("hosts: all hosts are gateways; at least one must be a voting member")
         if inventory.backup is not None:
             inventory.backup.environment(file.parent)
         for name, host in inventory.hosts.items():
             if host.witness and host.gateway:
-                raise ConfigError(f"{name}: a witness has no clients, so it is no gateway")
+                raise ConfigError(f"{name}: a host cannot be both a witness and a gateway")
             _check_access(name, inventory.node(name), inventory.own_files(name), file.parent)
     except ConfigError as error:
         raise ConfigError(f"inventory {file}: {error}") from error
@@ -299,13 +306,18 @@ def read(file: Path) -> Inventory:
 
 
 def _check_access(name: str, node: Config, own_files: Mapping[str, str], directory: Path) -> None:
-    """The operator's own files, read as the node will read its copies; and `boreal hosts` itself must not be shut out. Raises ConfigError."""
+    """Validate the operator's authentication files the way the node will load its copies.
+
+    Raise ConfigError if they are invalid or would lock out `boreal hosts` itself.
+    """
     if "hba_file" not in own_files:
         return
     own = {key: str(directory / value) for key, value in own_files.items()}
     theirs = {key: "" for key in ACCESS_FILES if key not in own and getattr(node, key)}
     if theirs:
-        raise ConfigError(f"{name}: hba_file is beside the inventory, so {' and '.join(theirs)} must be, too")
+        raise ConfigError(
+            f"{name}: hba_file is relative to the inventory, so {' and '.join(theirs)} must be relative too"
+        )
     access = load_access(msgspec.structs.replace(node, **own))
     if "tls_client_ca_file" in own:
         try:
@@ -316,12 +328,15 @@ def _check_access(name: str, node: Config, own_files: Mapping[str, str], directo
     rule = next((rule for rule in access.rules if rule.matches(caller, lambda role, other: role == other)), None)
     if rule is None or rule.method not in ("peer", "trust") or rule.options:
         raise ConfigError(
-            f"hba_file {own['hba_file']}: `boreal hosts` comes in as postgres by the Unix socket; begin with: local all postgres peer"
+            f"hba_file {own['hba_file']}: `boreal hosts` must be able to log in as postgres over the Unix socket; make this the first rule: local all postgres peer"
         )
 
 
 def _socket(node: Config) -> str:
-    """Where systemd listens for a gateway. It cannot resolve names: there it listens on all addresses."""
+    """Return the systemd drop-in that sets a gateway's listen address.
+
+    systemd cannot resolve host names, so for a name it listens on all addresses.
+    """
     try:
         address = ipaddress.ip_address(node.pg_host)
     except ValueError:
@@ -331,11 +346,11 @@ def _socket(node: Config) -> str:
     return f"# Written by `boreal hosts`.\n[Socket]\nListenStream=\nListenStream={stream}\n"
 
 
-def kept_beside(file: Path) -> Path:
-    """Where the operator's keys and packages are."""
+def state_directory(file: Path) -> Path:
+    """Return the directory next to the inventory file that holds the operator's keys and packages."""
     return file.with_suffix("") if file.suffix else file.with_name(f"{file.name}.d")
 
 
 def _toml(value: object) -> str:
-    """JSON's strings, numbers, truth values and lists of them are TOML's, too."""
+    """Encode a value as TOML. JSON strings, numbers, booleans and lists of them are also valid TOML."""
     return msgspec.json.encode(value).decode()

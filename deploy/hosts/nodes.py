@@ -1,4 +1,4 @@
-"""The nodes of an inventory while they run: how they are, what they log, SQL and orders for them."""
+"""Access to the running nodes of an inventory: status, logs, SQL and admin requests."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ from deploy.monitoring.status import ClusterStatus, NodeStatus
 Answer = TypeVar("Answer")
 
 IDLE = "idle: starts with its first client"
-"""What there is to say of a gateway that nobody uses."""
+"""Status text of a gateway that has stopped because it was idle."""
 
 
 NO_BACKUP = "There is no backup. Add a [backup] section to the inventory (docs/backups.md), and deploy."
 
 LEADER_SECONDS_MAX = 20.0
-"""For so long there may be no leader before that is an error. An election takes a second or two, and longer on hosts that are busy."""
+"""How long to wait for a leader before failing. An election takes a second or two, and longer on busy hosts."""
 
 
 class Nodes:
-    """All of them.
+    """All nodes of an inventory, reached over SSH.
 
     Args:
-        sockets: directory for the connections.
+        sockets: Directory for the SSH control sockets.
 
     Attributes:
-        configurations, remotes: by name.
+        configurations, remotes: Each node's configuration and SSH connection, by node name.
     """
 
     def __init__(self, inventory: Inventory, sockets: Path) -> None:
@@ -44,35 +44,38 @@ class Nodes:
 
     @property
     def full(self) -> list[str]:
-        """Those with data and clients."""
+        """Return the names of the nodes that store data and serve clients (all but the witnesses)."""
         return [name for name, node in self.configurations.items() if not node.is_witness]
 
     def each(self, work: Callable[[Remote], Answer], names: Iterable[str] | None = None) -> dict[str, Answer]:
-        """Do something on all hosts at the same time, or on some. The first error is raised when all have ended."""
+        """Run `work` concurrently on all hosts, or on the named ones, and return the results by name.
+
+        The first error is raised after all hosts have finished.
+        """
         chosen = [self.remotes[name] for name in (self.remotes if names is None else names)]
         with ThreadPoolExecutor(max(1, len(chosen))) as pool:
             futures = {remote.name: pool.submit(work, remote) for remote in chosen}
         return {name: future.result() for name, future in futures.items()}
 
     def close(self) -> None:
-        """End the connections."""
+        """Close the SSH connections."""
         self.each(Remote.close)
 
     def url(self, name: str) -> str:
-        """Where a node says how it is, as seen from its host."""
+        """Return the URL of a node's HTTP listener, as seen from its own host."""
         node = self.configurations[name]
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(node.http_host, node.http_host)
         return f"http://{f'[{host}]' if ':' in host else host}:{node.http_port}"
 
     def is_gateway(self, name: str) -> bool:
-        """Whether it has no vote, and starts with its first client."""
+        """Check whether the node is a gateway: non-voting and started by its first client."""
         return self.inventory.hosts[name].gateway
 
     def status(self, name: str) -> NodeStatus:
-        """How a node is. Raises RemoteError if it does not answer."""
+        """Return a node's status. Raise RemoteError if it does not respond."""
         idles = f"systemctl --quiet is-active boreal.socket && ! systemctl --quiet is-active boreal && echo {shlex.quote(IDLE)}"
         ask = f"boreal status --json --url {self.url(name)} || true"
-        is_installed = 'command -v boreal > /dev/null || { echo "Boreal is not installed there" >&2; exit 1; }\n'
+        is_installed = 'command -v boreal > /dev/null || { echo "Boreal is not installed on this host" >&2; exit 1; }\n'
         answer = self.remotes[name].run(is_installed + (f"{idles} || {ask}" if self.is_gateway(name) else ask))
         try:
             return msgspec.json.decode(answer, type=NodeStatus)
@@ -80,7 +83,7 @@ class Nodes:
             raise RemoteError(f"{name}: {_failure_text(answer)}") from error
 
     def statuses(self) -> dict[str, NodeStatus | str]:
-        """How all of them are, or why it is not known; or `IDLE`."""
+        """Return, by name, each node's status, or else `IDLE` or the reason why the status is unavailable."""
 
         def ask(remote: Remote) -> NodeStatus | str:
             try:
@@ -91,7 +94,11 @@ class Nodes:
         return self.each(ask)
 
     def cluster(self) -> ClusterStatus:
-        """What the leader knows, or who knows one. Raises RemoteError if there is no leader."""
+        """Return the cluster status from the leader, or else from a node that knows the leader.
+
+        Raises:
+            RemoteError: There is no leader within `LEADER_SECONDS_MAX`.
+        """
         deadline = time.monotonic() + LEADER_SECONDS_MAX
         while True:
             found = [status for status in self.statuses().values() if isinstance(status, NodeStatus)]
@@ -100,17 +107,17 @@ class Nodes:
                 if status.cluster is not None and status.cluster.has_majority and status.cluster.leader:
                     return status.cluster
             if time.monotonic() > deadline:
-                raise RemoteError("no node has a majority; `boreal hosts status` says more")
+                raise RemoteError("no node has a majority; run `boreal hosts status` for details")
             time.sleep(0.5)
 
-    def order(self, *words: str) -> None:
-        """`boreal member …`, where the leader is. Raises RemoteError if it is refused."""
+    def run_member_command(self, *words: str) -> None:
+        """Run `boreal member` with these arguments on the leader's host. Raise RemoteError if it fails."""
         leader = self.cluster().leader
-        assert leader is not None  # see `cluster`
+        assert leader is not None  # guaranteed by `cluster`
         self.remotes[leader].run(shlex.join(("boreal", "member", *words, "--data", DATA_DIRECTORY)))
 
     def sql(self, name: str, statement: str) -> str:
-        """Run SQL as the administrator; its rows. Raises RemoteError."""
+        """Run SQL on a node as the administrator and return the rows as text. Raise RemoteError on failure."""
         remote = self.remotes[name]
         if self.is_gateway(name):
             try:
@@ -118,11 +125,11 @@ class Nodes:
             except RemoteError:
                 if remote.run("systemctl is-active boreal || true").strip() != "inactive":
                     raise
-            remote.run("systemctl start boreal")  # it had been unused for so long that it ended at this very moment
+            remote.run("systemctl start boreal")  # the gateway reached its idle timeout and stopped just now
         return remote.run("boreal sql", statement.encode()).strip()
 
     def logs(self, since: str, lines: int) -> list[str]:
-        """The latest lines of all logs, in the order of their times."""
+        """Return the most recent lines of all nodes' logs, merged in time order."""
         command = f"journalctl --unit=boreal --unit=boreal-backup --unit=boreal-backup-expire --no-pager --quiet --output=short-iso-precise --since={shlex.quote(since)} --lines={lines}"
 
         def ask(remote: Remote) -> list[str]:
@@ -138,7 +145,7 @@ class Nodes:
 
 
 def _failure_text(answer: str) -> str:
-    """Explain an answer of `boreal status --json` that is no status."""
+    """Return an error message for output of `boreal status --json` that is not a valid status."""
     try:
         return f"the node is not running, or its HTTP port is closed: {msgspec.json.decode(answer)['error']}"
     except (msgspec.MsgspecError, KeyError, TypeError):
@@ -146,7 +153,10 @@ def _failure_text(answer: str) -> str:
 
 
 def backup_state(inventory: Inventory, statuses: Mapping[str, NodeStatus | str]) -> list[str]:
-    """Say when the last backup was, or that there is none. The nodes report an overdue one themselves."""
+    """Return messages that give the time of the last backup, or say that there is none.
+
+    The nodes report an overdue backup themselves.
+    """
     times = {name: status.backup_at for name, status in statuses.items() if isinstance(status, NodeStatus)}
     sentences = [
         f"{name}: There is no backup from this host yet. See `boreal hosts logs`."
@@ -159,11 +169,14 @@ def backup_state(inventory: Inventory, statuses: Mapping[str, NodeStatus | str])
 
 
 def problems(statuses: Mapping[str, NodeStatus | str]) -> list[str]:
-    """What is wrong with the nodes, as they say themselves, or why it is not known. What several say is there once."""
+    """Return the problems that the nodes report, and a message for each node that does not respond.
+
+    A problem reported by several nodes appears once, with all their names.
+    """
     found: dict[str, list[str]] = {}
     for name, status in statuses.items():
         if isinstance(status, str):
-            said = [] if status == IDLE else [f"does not answer: {status}"]
+            said = [] if status == IDLE else [f"not responding: {status}"]
         else:
             said = status.problems
         for sentence in said:

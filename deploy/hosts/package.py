@@ -1,17 +1,18 @@
-"""A package: Boreal with everything that it needs but Python itself, as one archive to be unpacked on any host.
+"""Release packages: one archive with Boreal and all its dependencies except Python, to unpack on any host.
 
     boreal-0.1.0-1a2b3c4d.tar.gz
-      package.json                            what it is
-      lib/python3.11/site-packages/…          Boreal and what it needs
+      package.json                            metadata
+      lib/python3.11/site-packages/…          Boreal and its dependencies
       systemd → …/deploy/systemd              the units
-      bin/python3 → /usr/bin/python3.11       of the host
+      bin/python3 → /usr/bin/python3.11       the host's interpreter
       bin/boreal                              the command
-      bin/activate                            makes this release the one that runs
+      bin/activate                            makes this the active release
 
-It is made once, where the operator is, by pip. On a host nothing is resolved, downloaded or compiled: the archive is unpacked into a
-directory of its own below /opt/boreal/releases, and the link /opt/boreal/current says which of them runs. So going back is a link, too.
+A package is built once, with pip, on the operator's machine. Nothing is resolved, downloaded or compiled on a host: the
+archive is unpacked into its own directory under /opt/boreal/releases, and the symlink /opt/boreal/current selects the
+active release. A rollback only changes that symlink.
 
-The name has a digest of the sources and of the versions of all that they need, so what is the same has the same name.
+The name includes a digest of the sources and of all dependency versions, so identical contents get the same name.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ exec "$(dirname "$(readlink -f "$0")")/python3" -I -m deploy.cli "$@"
 """
 
 _ACTIVATE = """#!/bin/sh
-# Makes this release the one that runs from now on: the link, the command, the units, the user. It starts and restarts nothing.
+# Activates this release: sets up the symlink, the command, the units and the user. Does not start or restart anything.
 set -e
 release=$(dirname "$(dirname "$(readlink -f "$0")")")
 ln -sfn "$release" /opt/boreal/next
@@ -75,19 +76,19 @@ systemctl daemon-reload
 
 
 class PackageError(BorealError):
-    """No package can be made or read; the message says why."""
+    """A package cannot be built or read. The message gives the reason."""
 
     sqlstate = "F0000"
 
 
 class Package(msgspec.Struct, frozen=True):
-    """What an archive holds.
+    """Metadata of a package archive.
 
     Attributes:
         name: VERSION-DIGEST.
-        python: the version of Python in the host's /usr/bin that it is for, such as 3.11.
-        machine: such as x86_64.
-        libc: the oldest glibc that all of it runs with.
+        python: Python version required in the host's /usr/bin, such as 3.11.
+        machine: CPU architecture, such as x86_64.
+        libc: Oldest glibc version that supports everything in the package.
     """
 
     name: str
@@ -98,13 +99,13 @@ class Package(msgspec.Struct, frozen=True):
 
 
 def build(directory: Path, source: Path = SOURCE) -> Path:
-    """The archive of the sources that run here, made unless it is there.
+    """Build a package from `source` into `directory`, unless it already exists, and return its path.
 
     Raises:
-        PackageError: this is no source tree, or pip fails; the message has what it said.
+        PackageError: `source` is not a source tree, or pip failed. The message includes pip's output.
     """
     if not (source / "pyproject.toml").exists():
-        raise PackageError(f"{source} has no sources of Boreal; give a package that was made elsewhere")
+        raise PackageError(f"{source} is not a Boreal source tree; use --package with a package built elsewhere")
     requirements = _requirements()
     name = f"{VERSION}-{_digest(source, requirements)}"
     archive = directory / f"boreal-{name}.tar.gz"
@@ -127,7 +128,7 @@ def build(directory: Path, source: Path = SOURCE) -> Path:
         (tree / ABOUT).write_bytes(msgspec.json.encode(about))
         partial = Path(temporary) / archive.name
         with tarfile.open(partial, "w:gz", compresslevel=1) as tar:
-            for part in (ABOUT, "pyvenv.cfg", "systemd", "bin"):  # `describe` finds the first one at once
+            for part in (ABOUT, "pyvenv.cfg", "systemd", "bin"):  # `describe` expects the metadata first
                 tar.add(tree / part, f"{name}/{part}", filter=_of_root)
             for installed in (libraries, own):
                 tar.add(installed, f"{name}/{_PACKAGES}", filter=_of_root)
@@ -136,7 +137,7 @@ def build(directory: Path, source: Path = SOURCE) -> Path:
 
 
 def _libraries(directory: Path, requirements: list[str]) -> Path:
-    """All that Boreal needs, installed in a directory that later packages use again."""
+    """Install Boreal's dependencies into a directory that later builds reuse, and return that directory."""
     digest = hashlib.sha256("\n".join((platform.machine(), _PYTHON, *requirements)).encode()).hexdigest()[:8]
     made = directory / f"libraries-{digest}"
     if not made.exists():
@@ -148,7 +149,10 @@ def _libraries(directory: Path, requirements: list[str]) -> Path:
 
 
 def _install(directory: Path, *what: str) -> None:
-    """By pip, and compiled: it names its files as they are on the host, and is never compared with them again."""
+    """Install with pip into `directory` and compile to bytecode.
+
+    The bytecode records the paths that the files will have on the host, and is never checked against the sources again.
+    """
     _run(
         "-m",
         "pip",
@@ -165,7 +169,7 @@ def _install(directory: Path, *what: str) -> None:
 
 
 def describe(archive: Path) -> Package:
-    """What an archive holds. Raises PackageError."""
+    """Read the metadata of a package archive. Raise PackageError if it is unreadable or not a package."""
     try:
         with tarfile.open(archive) as tar:
             first = tar.next()
@@ -174,13 +178,14 @@ def describe(archive: Path) -> Package:
                 return msgspec.json.decode(file.read(), type=Package)
     except (OSError, tarfile.TarError, msgspec.MsgspecError) as error:
         raise PackageError(f"package {archive}: {error}") from error
-    raise PackageError(f"{archive} is no package that `boreal hosts package` has made")
+    raise PackageError(f"{archive} is not a package built by `boreal hosts package`")
 
 
 def _requirements() -> list[str]:
-    """List what Boreal and its extra `backup` need, pinned to the versions installed here: the hosts get what was tried.
+    """List the dependencies of Boreal and its `backup` extra, pinned to the locally installed versions.
 
-    The extra need not be installed here. pip then picks its versions; it needs nothing that Boreal does not need.
+    Pinning gives the hosts the versions that were tested. The extra need not be installed locally. In that case pip
+    picks its versions; it has no dependencies beyond Boreal's own.
     """
     found: dict[str, str] = {}
     looking = [("boreal", "backup")]
@@ -226,7 +231,10 @@ def _run(*arguments: str) -> None:
 
 
 def _libc(libraries: Path) -> str:
-    """The oldest glibc that suits every wheel, by the tags of each (PEP 600); what was compiled here needs the one that is here."""
+    """Return the oldest glibc version that supports every wheel, according to its tags (PEP 600).
+
+    A wheel that was compiled locally requires this machine's glibc version.
+    """
     needed = [(2, 17)]
     for file in libraries.glob("*.dist-info/WHEEL"):
         tags = [line.removeprefix("Tag: ") for line in file.read_text("utf-8").splitlines() if line.startswith("Tag: ")]
@@ -242,7 +250,7 @@ def _glibc_of(platform_tag: str) -> tuple[int, int]:
     if kind == "linux":
         major, minor = platform.libc_ver()[1].split(".")[:2]
         return int(major), int(minor)
-    return 2, 17  # any; manylinux2014 and older
+    return 2, 17  # "any", or manylinux2014 and older
 
 
 def _of_root(member: tarfile.TarInfo) -> tarfile.TarInfo:

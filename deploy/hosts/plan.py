@@ -1,6 +1,6 @@
-"""What has to change on a host, found by comparing what it has with what the inventory says. Nothing is asked or done here.
+"""Computes the changes that a host needs by comparing its state with the inventory, without any I/O.
 
-Whoever reads the plan knows all that will happen: each change is a sentence.
+The plan describes every change in a sentence, so the operator can review everything that will happen.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ import msgspec
 from deploy.hosts.checks import Facts
 from deploy.hosts.inventory import BACKUP_FILE, CONFIGURATION, SETTINGS_DIRECTORY, SOCKET_UNIT
 
-NOT_KEPT_BY_NODES = frozenset(("members",))
-"""Settings that a running node does not need to read again: the journal knows who belongs."""
+SETTINGS_WITHOUT_RESTART = frozenset(("members",))
+"""Settings whose change needs no restart. A running node takes the membership from the journal."""
 
 
 class Effect(IntEnum):
-    """What the node has to do about a change; the larger includes the smaller."""
+    """The action that a change requires of the node. A larger value includes the smaller ones."""
 
     NONE = 0
     RELOAD = 1
@@ -29,13 +29,14 @@ class Effect(IntEnum):
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """The way of one host to what the inventory says.
+    """The changes that bring one host to the state in the inventory.
 
     Attributes:
-        release: what is to run; `unpacks`: it is not there yet.
-        files: texts to write, by path.
-        sentences: every change, for people.
-        backup: what happens to the backup unit once all nodes are ready.
+        release: The release to run.
+        unpacks: Whether that release must be unpacked on the host first.
+        files: File contents to write, by path.
+        sentences: A human-readable description of every change.
+        backup: What to do with the backup unit once all nodes are ready.
     """
 
     name: str
@@ -49,19 +50,19 @@ class Plan(msgspec.Struct, frozen=True):
 
     @property
     def is_empty(self) -> bool:
-        """Whether the host is as it should be."""
+        """Check whether the host needs no changes."""
         return not self.sentences
 
 
 def make(
     name: str, facts: Facts, release: str, texts: Mapping[str, str], credentials: Mapping[str, Mapping[str, str]]
 ) -> Plan:
-    """The plan for one host.
+    """Build the plan for one host.
 
     Args:
-        release: name of the package that is to run.
-        texts: the node's files, by path: its configuration, and what this names.
-        credentials: new files of those authorities (`members`, `clients`) whose certificate has to be made anew.
+        release: Name of the package to run.
+        texts: Desired file contents by path: the node's configuration and the files it refers to.
+        credentials: New files for each CA (`members`, `clients`) whose certificate must be reissued.
     """
     sentences, files, effect = [], {}, Effect.NONE
     unpacks, activates = release not in facts.releases, release != facts.release
@@ -73,7 +74,7 @@ def make(
         files[CONFIGURATION] = configuration
         changed = _changed(tomllib.loads(present), tomllib.loads(configuration))
         sentences.append(f"write {CONFIGURATION}" + (f": {', '.join(changed)}" if present and changed else ""))
-        if not present or any(each.split(" ")[0] not in NOT_KEPT_BY_NODES for each in changed):
+        if not present or any(each.split(" ")[0] not in SETTINGS_WITHOUT_RESTART for each in changed):
             effect = Effect.RESTART
     for path, text in texts.items():
         if path != CONFIGURATION and facts.files.get(path, "") != text:
@@ -83,13 +84,13 @@ def make(
                 effect = max(effect, Effect.RESTART if path == SOCKET_UNIT else Effect.RELOAD)
     for kind, made in credentials.items():
         files |= {f"{SETTINGS_DIRECTORY}/{kind}/{file}": text for file, text in made.items()}
-        sentences.append(f"make a certificate for {kind}")
+        sentences.append(f"issue a certificate for {kind}")
         effect = max(effect, Effect.RELOAD)
     if not facts.is_active:
         effect = Effect.START
     if effect:
         sentences.append(
-            {Effect.RELOAD: "have the node read it", Effect.RESTART: "restart the node"}.get(effect, "start the node")
+            {Effect.RELOAD: "reload the node", Effect.RESTART: "restart the node"}.get(effect, "start the node")
         )
     backup: Literal["", "start", "stop"] = ""
     if BACKUP_FILE in texts and (BACKUP_FILE in files or activates or not facts.backup_is_active):
@@ -102,12 +103,12 @@ def make(
 
 
 def _changed(before: dict[str, Any], after: dict[str, Any]) -> list[str]:
-    """The settings that differ, each with its new value first."""
+    """Describe each setting that differs. Each description starts with the setting's name."""
     found = []
     for key in [*after, *(key for key in before if key not in after)]:
         if before.get(key) == after.get(key):
             continue
-        if key in NOT_KEPT_BY_NODES:
+        if key in SETTINGS_WITHOUT_RESTART:
             found.append(f"{key} differ")
         elif key not in after:
             found.append(f"{key} no longer {before[key]!r}")

@@ -1,9 +1,9 @@
-"""What a host says of itself. This file is sent to the host and runs there with its own Python, so it imports nothing of Boreal's.
+"""Gathers facts about a host. This file is sent to the host and run by its Python, so it imports nothing from Boreal.
 
-    python3 probe.py ORDER       ORDER and the answer are JSON
+    python3 probe.py REQUEST       REQUEST and the output are JSON
 
-`look` describes the host; `meet` listens where the node will, and says which of the others it reached meanwhile: what is in between,
-such as a firewall, shows before anything is installed.
+`gather_facts` describes the host. `check_connectivity` listens on the node's future peer port and tries to connect to
+the other hosts, which reveals obstacles such as firewalls before anything is installed.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ import threading
 import time
 from typing import Any
 
-MEET_SECONDS = 4.0
+CONNECTIVITY_CHECK_SECONDS = 4.0
 SYNCHRONIZATIONS = 15
 
 
-def look(order: dict[str, Any]) -> dict[str, Any]:
-    """Everything that `deploy.hosts.checks` asks for."""
+def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
+    """Return the facts that `deploy.hosts.checks` evaluates."""
     data = existing = order["data_directory"]
     while not os.path.isdir(existing):
         existing = os.path.dirname(existing)
@@ -60,9 +60,9 @@ def look(order: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def meet(order: dict[str, Any]) -> dict[str, str]:
-    """Which of the others do not answer, and why."""
-    deadline = time.monotonic() + MEET_SECONDS
+def check_connectivity(order: dict[str, Any]) -> dict[str, str]:
+    """Connect to the other hosts' peer ports and return the error for each unreachable host, by name."""
+    deadline = time.monotonic() + CONNECTIVITY_CHECK_SECONDS
     listener = None
     if order["own"]:
         listener = socket.create_server(tuple(order["own"]))
@@ -79,7 +79,7 @@ def meet(order: dict[str, Any]) -> dict[str, str]:
                 if time.monotonic() > deadline:
                     break
                 time.sleep(0.1)
-    if listener is not None:  # the others may come later
+    if listener is not None:  # keep listening: the other hosts may connect later
         time.sleep(max(0.0, deadline - time.monotonic()))
     return unreached
 
@@ -114,7 +114,7 @@ def _loads(library: str) -> bool:
 
 
 def _synchronization_ms(directory: str) -> float:
-    """How long the disk takes to keep 4 kB, in the median."""
+    """Return the median fsync latency of a 4 kB write."""
     taken = []
     with tempfile.TemporaryFile(dir=directory) as file:
         for _ in range(SYNCHRONIZATIONS):
@@ -146,7 +146,7 @@ def _text(path: str) -> str:
 
 
 def _taken(host: str, port: int) -> str:
-    """Why nobody can listen there; "" if one can."""
+    """Return the error from listening on this address, or "" if it is available."""
     try:
         socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
     except OSError as error:
@@ -156,4 +156,4 @@ def _taken(host: str, port: int) -> str:
 
 if __name__ == "__main__":
     asked = json.loads(sys.argv[1])
-    print(json.dumps(look(asked) if "listens" in asked else meet(asked)))
+    print(json.dumps(gather_facts(asked) if "listens" in asked else check_connectivity(asked)))

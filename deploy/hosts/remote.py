@@ -1,6 +1,7 @@
-"""One host, reached by the operator's own `ssh`: whatever works there works here, jump hosts, agents, hardware keys and ~/.ssh/config included.
+"""Runs commands on a host through the operator's own `ssh`.
 
-A command runs as root, through sudo if need be. Its standard input may carry files, so that nothing is left in between.
+Jump hosts, agents, hardware keys and ~/.ssh/config therefore work as usual. Commands run as root, through sudo if
+necessary. Files are sent on standard input, so no intermediate copies are left behind.
 """
 
 from __future__ import annotations
@@ -22,18 +23,18 @@ _PROBE = Path(__file__).with_name("probe.py")
 
 
 class RemoteError(BorealError):
-    """A host cannot be reached, or a command failed there; the message has the host's name and what was said."""
+    """A host is unreachable, or a command failed on it. The message has the host's name and the error output."""
 
     sqlstate = "F0000"
 
 
 class Remote:
-    """A host.
+    """SSH access to one host.
 
     Args:
-        name: of its node.
-        destination: for `ssh`.
-        sockets: directory in which connections are kept for the next command.
+        name: Name of the host's node.
+        destination: Destination argument for `ssh`.
+        sockets: Directory for the control sockets that keep connections open between commands.
     """
 
     def __init__(self, name: str, destination: str, sockets: Path) -> None:
@@ -50,7 +51,11 @@ class Remote:
         self._destination = destination
 
     def run(self, script: str, given: bytes = b"") -> str:
-        """Run a shell script as root; its output. Raises RemoteError."""
+        """Run a shell script as root, with `given` as standard input, and return its standard output.
+
+        Raises:
+            RemoteError: The host is unreachable, or the script failed or timed out.
+        """
         quoted = shlex.quote(f"set -e\n{script}")
         as_root = f'if [ "$(id -u)" = 0 ]; then exec sh -c {quoted}; else exec sudo -n sh -c {quoted}; fi'
         try:
@@ -69,11 +74,11 @@ class Remote:
         return done.stdout.decode(errors="replace")
 
     def probe(self, order: Mapping[str, Any]) -> bytes:
-        """What `deploy.hosts.probe` answers there. Raises RemoteError."""
+        """Run `deploy.hosts.probe` on the host and return its JSON output. Raise RemoteError on failure."""
         return self.run(f"exec python3 - {shlex.quote(json.dumps(order))}", _PROBE.read_bytes()).encode()
 
     def write(self, files: Mapping[str, str], owner: str) -> None:
-        """Write files that only root may change, and only the group `owner` may read besides. Raises RemoteError."""
+        """Write files owned by root and the group `owner`, with mode 0640. Raise RemoteError on failure."""
         archive = io.BytesIO()
         with tarfile.open(fileobj=archive, mode="w") as tar:
             for path, text in files.items():
@@ -83,5 +88,5 @@ class Remote:
         self.run("umask 077; exec tar -x -p -C /", archive.getvalue())
 
     def close(self) -> None:
-        """End the connection that is kept."""
+        """Close the persistent SSH connection."""
         subprocess.run([*self._ssh, "-O", "exit", self._destination], capture_output=True, check=False)

@@ -1,11 +1,11 @@
-"""How hosts come to what the inventory says: looked at all at once, changed one after the other.
+"""Brings hosts to the state in the inventory. Hosts are inspected concurrently and changed one at a time.
 
-look ─▶ judge ─▶ plan ─▶ unpack the package, on all hosts; nothing that runs notices
-                           ├─▶ no host has data: start all
-                           ├─▶ a cluster runs:   one host at a time, the leader last: change, wait until it is ready;
-                           │                     if it is not, it goes back to what it had, and nothing else is touched
-                           └─▶ a host is new to the cluster: add it, fill it from the others, give it a vote unless it is a gateway
-                         ─▶ the first password; write in every region, and read that in the others
+inspect ─▶ check ─▶ plan ─▶ unpack the package on all hosts, without affecting running nodes
+                              ├─▶ no host has data:   start all nodes
+                              ├─▶ cluster is running: change one host at a time, the leader last, and wait until it
+                              │                       is ready; if it is not, roll it back and stop the rollout
+                              └─▶ host is new:        add it, let it catch up, and promote it unless it is a gateway
+                         ─▶ set the initial password; write in every region and read that in the others
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from journal.errors import BorealError
 
 READY_SECONDS_MAX = 300
 RESTARTS_MAX = 2
-"""A node that has been started anew more often than this is not going to be ready."""
+"""A node that has restarted more often than this is not expected to become ready."""
 PROMOTE_SECONDS_MAX = 600.0
 BACKUP_SECONDS_MAX = 90
 """How long to watch a starting backup. An unreachable bucket fails sooner; a large first backup continues unwatched."""
@@ -47,13 +47,13 @@ PASSWORD = "postgres.password"
 GROUP = "boreal"
 _PROOF = "boreal_hosts_proof"
 _TEXTS = (CONFIGURATION, *ACCESS_FILES.values(), SOCKET_UNIT, BACKUP_FILE)
-"""What a host may have besides certificates."""
+"""Paths of the managed files on a host, other than certificates."""
 _BACKUP_UNITS = "boreal-backup.service boreal-backup-expire.timer"
 _JOINING = "/run/systemd/system/boreal.service.d/joining.conf"
 
 
 class RolloutError(BorealError):
-    """The hosts are not as the inventory says, and this is as far as it went; the message says why."""
+    """The rollout stopped before all hosts matched the inventory. The message gives the reason."""
 
     sqlstate = "F0000"
 
@@ -62,12 +62,12 @@ class Rollout:
     """One run of `boreal hosts`.
 
     Args:
-        kept: the operator's directory, with the authorities' keys.
-        archive: gives the package that is to be installed, if a host needs one.
-        say: tells the operator.
+        kept: The operator's state directory, which holds the CA keys.
+        archive: Callback that returns the package to install. It is called only if a host needs one.
+        say: Callback that prints a message for the operator.
 
     Attributes:
-        facts: by name, once `look` has asked.
+        facts: Facts about each host by name, filled in by `inspect_hosts`.
     """
 
     def __init__(self, nodes: Nodes, kept: Path, archive: Callable[[], Path], say: Callable[[str], None]) -> None:
@@ -78,10 +78,13 @@ class Rollout:
         self._package: Package | None = None
         self._say = say
 
-    # ── before anything changes ────────────────────────────────────────────────────────────────────────────────────
+    # ── inspection and planning ────────────────────────────────────────────────────────────────────────────────────
 
-    def look(self, *, upgrade: bool) -> dict[str, list[Finding]]:
-        """What each host says of itself, and what is wrong with it; also whether the members reach each other."""
+    def inspect_hosts(self, *, upgrade: bool) -> dict[str, list[Finding]]:
+        """Gather facts from all hosts and return the findings by host name.
+
+        Unless all nodes are already active, also check that the hosts can reach each other.
+        """
         configurations = self._nodes.configurations
 
         def ask(remote: Remote) -> tuple[Facts, float]:
@@ -98,7 +101,7 @@ class Rollout:
             }
             began = time.time()
             facts = msgspec.json.decode(remote.probe(order), type=Facts)
-            # It looked at its clock at some moment in between.
+            # The host read its clock at some point between `began` and now.
             return facts, min(0.0, facts.time - began) or max(0.0, facts.time - time.time())
 
         answers = self._nodes.each(ask)
@@ -112,12 +115,14 @@ class Rollout:
             if not self.facts[name].has_ca_certificates:
                 findings[name].append(Finding("the backup needs CA certificates: apt-get install ca-certificates"))
         if not all(facts.is_active for facts in self.facts.values()):
-            for name, unreached in self._meet().items():
-                findings[name] += [self._wall(name, other, reason) for other, reason in unreached.items()]
+            for name, unreached in self._check_connectivity().items():
+                findings[name] += [
+                    self._unreachable_finding(name, other, reason) for other, reason in unreached.items()
+                ]
         return findings
 
-    def _meet(self) -> dict[str, dict[str, str]]:
-        """Which hosts do not reach the peer ports of which others, and why."""
+    def _check_connectivity(self) -> dict[str, dict[str, str]]:
+        """Return {host: {unreachable host: error}} for connections to the peer ports."""
         addresses = {name: node.peer_address for name, node in self._nodes.configurations.items()}
 
         def ask(remote: Remote) -> dict[str, str]:
@@ -129,16 +134,16 @@ class Rollout:
 
         return self._nodes.each(ask)
 
-    def _wall(self, name: str, other: str, reason: str) -> Finding:
+    def _unreachable_finding(self, name: str, other: str, reason: str) -> Finding:
         inventory = self._nodes.inventory
         port, source = inventory.peer_port(other), inventory.hosts[name].address
         return Finding(
-            f"{other} is not reached on port {port}: {reason}. If {other} has a firewall: "
+            f"cannot reach {other} on port {port}: {reason}. If {other} has a firewall: "
             f"ufw allow proto tcp from {source} to any port {port}"
         )
 
     def plan(self, *, upgrade: bool) -> list[Plan]:
-        """What has to change. A host that has a release keeps it unless `upgrade`."""
+        """Return the plan for each host. A host keeps its installed release unless `upgrade` is set."""
         inventory, plans = self._nodes.inventory, []
         for name, facts in self.facts.items():
             release = self._package.name if self._package and (upgrade or not facts.release) else facts.release
@@ -154,11 +159,11 @@ class Rollout:
     # ── changes ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def carry_out(self, plans: list[Plan]) -> None:
-        """Do what the plans say.
+        """Apply the plans.
 
         Raises:
-            RolloutError: a host did not become ready; it has gone back, and those after it are as they were.
-            RemoteError: a command failed.
+            RolloutError: A host did not become ready. It was rolled back, and the remaining hosts are unchanged.
+            RemoteError: A command failed.
         """
         backups = [plan for plan in plans if plan.backup]
         is_new = not any(facts.has_data for facts in self.facts.values())
@@ -171,12 +176,12 @@ class Rollout:
             self._nodes.each(lambda remote: self._unpack(remote, release, archive), unpacking)
             self._say(f"installed {release} on {', '.join(unpacking)} in {time.monotonic() - began:.1f} s")
         if is_new:
-            self._found([plan for plan in plans if not self._nodes.is_gateway(plan.name)])
+            self._bootstrap([plan for plan in plans if not self._nodes.is_gateway(plan.name)])
             plans = [plan for plan in plans if self._nodes.is_gateway(plan.name)]
         leader = self._nodes.cluster().leader
         for plan in sorted(
             plans, key=lambda plan: plan.name == leader
-        ):  # any other order moves the leadership more often
+        ):  # the leader goes last: any other order causes more leadership changes
             if plan.is_empty:
                 continue
             began = time.monotonic()
@@ -188,25 +193,25 @@ class Rollout:
         for plan in backups:
             self._change_backup(plan)
 
-    def give_up(self, name: str) -> None:
-        """Take a member out whose host is gone. Raises RolloutError if it is not."""
+    def remove_lost_member(self, name: str) -> None:
+        """Remove a member whose host was lost. Raise RolloutError if the host still has its data."""
         if self.facts[name].has_data:
-            raise RolloutError(f"{name} has its data; only a host without any can take the place of one that is gone")
+            raise RolloutError(f"{name} still has its data; only an empty host can replace a lost one")
         if any(member.name == name for member in self._nodes.cluster().members):
-            self._nodes.order("remove", name)
-            self._say(f"the {name} that was is no member any more")
+            self._nodes.run_member_command("remove", name)
+            self._say(f"the old {name} was removed from the cluster")
 
     def _refuse_lost(self) -> None:
-        """A voter without its data must not come back under its old vote."""
+        """Raise RolloutError if a member has lost its data: it must not rejoin with its old vote."""
         members = {member.name for member in self._nodes.cluster().members}
         for name, facts in self.facts.items():
             if name in members and not facts.has_data:
                 raise RolloutError(
-                    f"{name} is a member, and its data are gone: `boreal hosts replace INVENTORY {name}`"
+                    f"{name} is a member but has lost its data: run `boreal hosts replace INVENTORY {name}`"
                 )
 
     def _unpack(self, remote: Remote, name: str, archive: bytes) -> None:
-        """Beside what is there. That the command runs at all is tried at once."""
+        """Unpack a release next to the existing ones, and check that its `boreal` command runs."""
         partial = f"{RELEASES}/.partial"
         remote.run(
             f"rm -rf {partial}; mkdir -p {partial}; tar -xz -C {partial}\n"
@@ -215,8 +220,8 @@ class Rollout:
             archive,
         )
 
-    def _found(self, plans: list[Plan]) -> None:
-        """The first start: no member is ready before a majority runs."""
+    def _bootstrap(self, plans: list[Plan]) -> None:
+        """Bootstrap a new cluster. All members start together, because none is ready until a quorum is running."""
         began = time.monotonic()
         by_name = {plan.name: plan for plan in plans}
         self._nodes.each(lambda remote: self._apply(by_name[remote.name]))
@@ -229,36 +234,36 @@ class Rollout:
         try:
             self._apply(plan)
             if plan.effect is Effect.RELOAD:
-                remote.run("systemctl start boreal; systemctl reload boreal")  # a gateway may have ended
+                remote.run("systemctl start boreal; systemctl reload boreal")  # an idle gateway may have stopped
             elif plan.effect:
                 self._start(plan)
             self._wait(remote)
         except RemoteError as error:
             if not facts.release:
                 raise
-            self._say(f"{error}\n{plan.name} goes back to {facts.release}")
+            self._say(f"{error}\nrolling {plan.name} back to {facts.release}")
             texts = {path: facts.files[path] for path in _TEXTS if path in plan.files and facts.files[path]}
             remote.write(texts, GROUP)
             remote.run(f"{RELEASES}/{facts.release}/bin/activate; systemctl reset-failed boreal")
             self._start(plan)
             self._wait(remote)
-            raise RolloutError(f"{plan.name} is as it was, and so are the hosts after it") from error
-        if plan.activates:  # the release before stays, to go back to
+            raise RolloutError(f"{plan.name} was rolled back, and the remaining hosts were not changed") from error
+        if plan.activates:  # keep the previous release for rollback
             kept = f"{plan.release}|{facts.release}"
             remote.run(f'cd {RELEASES}; for each in *; do case "$each" in {kept}) ;; *) rm -rf "$each" ;; esac; done')
 
     def _join(self, plan: Plan) -> None:
-        """A host that is new to the cluster gets everything from the others, and then a vote."""
+        """Add a new host to the cluster, wait until it has caught up, and promote it unless it is a gateway."""
         remote, node = self._nodes.remotes[plan.name], self._nodes.configurations[plan.name]
         host, port = node.peer_address
         witness = ["--witness"] if node.is_witness else []
-        self._nodes.order("add", plan.name, "--host", host, "--port", str(port), *witness)
+        self._nodes.run_member_command("add", plan.name, "--host", host, "--port", str(port), *witness)
         self._apply(plan)
         if self._nodes.is_gateway(plan.name):
             self._start(plan)
             self._wait(remote)
             return
-        # Only for the first start: the directory remembers it.
+        # `joining` is needed only for the first start; the data directory records it afterward.
         drop_in = (
             f"mkdir -p {Path(_JOINING).parent}; printf '[Service]\\nEnvironment=BOREAL_JOINING=true\\n' > {_JOINING}"
         )
@@ -269,15 +274,15 @@ class Rollout:
         deadline = time.monotonic() + PROMOTE_SECONDS_MAX
         while True:
             try:
-                self._nodes.order("promote", plan.name)
+                self._nodes.run_member_command("promote", plan.name)
                 return
             except RemoteError as error:
                 if time.monotonic() > deadline:
-                    raise RolloutError(f"{plan.name} has no vote yet: {error}") from error
+                    raise RolloutError(f"{plan.name} could not be promoted to a voter: {error}") from error
                 time.sleep(1.0)
 
     def _change_backup(self, plan: Plan) -> None:
-        """Start or stop the backup units. Raises RemoteError, with the end of its log, if the backup does not work."""
+        """Start or stop the backup units. Raise RemoteError, with the tail of the log, if the backup fails."""
         remote = self._nodes.remotes[plan.name]
         if plan.backup == "stop":
             remote.run(
@@ -295,17 +300,17 @@ class Rollout:
             "    sleep 0.5\n"
             '    case "$(systemctl show --property=SubState --value boreal-backup)" in\n'
             '        running) echo "is up to date"; exit 0 ;;\n'
-            '        auto-restart* | failed) echo "the backup fails; the end of its log:" >&2\n'
+            '        auto-restart* | failed) echo "the backup is failing; last lines of its log:" >&2\n'
             "            journalctl --unit=boreal-backup --identifier=boreal --lines=3 --no-pager --output=cat >&2\n"
             "            exit 1 ;;\n"
             "    esac\n"
             "done\n"
-            'echo "is still catching up; boreal hosts status shows when it has"'
+            'echo "is still catching up; check its progress with boreal hosts status"'
         )
         self._say(f"the backup of {plan.name} {outcome.strip()}")
 
     def _start(self, plan: Plan) -> None:
-        """Anew, if the node runs. Whether that goes well is seen by `_wait`, which tells what the node said."""
+        """Start or restart the node. A failure to start is reported by `_wait`, with the node's log."""
         if not self._nodes.is_gateway(plan.name):
             script = "systemctl enable --quiet boreal; systemctl restart boreal || true"
         elif SOCKET_UNIT in plan.files or plan.effect is Effect.START:
@@ -313,7 +318,7 @@ class Rollout:
                 "systemctl daemon-reload; systemctl stop boreal.socket boreal.service\n"
                 "systemctl enable --quiet --now boreal.socket; systemctl start boreal || true"
             )
-        else:  # clients who come meanwhile wait in the socket
+        else:  # clients that connect during the restart wait in the socket's backlog
             script = "systemctl restart boreal || true"
         self._nodes.remotes[plan.name].run(script)
 
@@ -326,8 +331,8 @@ class Rollout:
             remote.write(plan.files, GROUP)
 
     def _wait(self, remote: Remote) -> None:
-        """Until the node serves. Raises RemoteError, with the end of its log, if it will not."""
-        # A gateway may be ready, and end because nobody uses it, before it is asked.
+        """Wait until the node is ready. Raise RemoteError, with the tail of its log, if it fails or times out."""
+        # A gateway may become ready and then stop for lack of clients before its status is checked.
         wakes = '    [ "$(systemctl is-active boreal)" != inactive ] || systemctl start boreal || true\n'
         remote.run(
             f"for _ in $(seq {2 * READY_SECONDS_MAX}); do\n"
@@ -337,26 +342,29 @@ class Rollout:
             f'    [ "$(systemctl show --property=NRestarts --value boreal)" -gt {RESTARTS_MAX} ] && break\n'
             "    sleep 0.5\n"
             "done\n"
-            'echo "the node is not ready; the end of its log:" >&2\n'
+            'echo "the node is not ready; last lines of its log:" >&2\n'
             "journalctl --unit=boreal --identifier=boreal --lines=6 --no-pager --output=cat >&2; exit 1"
         )
 
-    # ── when all are ready ─────────────────────────────────────────────────────────────────────────────────────────
+    # ── after all nodes are ready ──────────────────────────────────────────────────────────────────────────────────
 
     @property
     def lacks_backup(self) -> bool:
-        """Whether the inventory configures no backup."""
+        """Check whether the inventory has no backup section."""
         return self._nodes.inventory.backup is None
 
     @property
     def lacks_password(self) -> bool:
-        """Whether the first administrator has none from here yet."""
+        """Check whether the state directory has no password file for the `postgres` role yet."""
         return not (self._kept / PASSWORD).exists()
 
     def set_password(self) -> None:
-        """The first administrator's, unless somebody else has given him one. It is in no command line, and kept where the operator's keys are."""
+        """Set a random password for the `postgres` role, unless it was already given one in another way.
+
+        The password never appears on a command line. It is saved in the operator's state directory.
+        """
         file, first = self._kept / PASSWORD, self._nodes.full[0]
-        drawn = file.with_suffix(".new")  # there if an earlier attempt did not come to its end
+        drawn = file.with_suffix(".new")  # exists if an earlier attempt was interrupted
         if not drawn.exists() and self._nodes.sql(
             first, "SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'"
         ):
@@ -370,11 +378,11 @@ class Rollout:
         node, host = self._nodes.configurations[first], self._nodes.inventory.hosts[first]
         target = f"host={host.address} port={node.pg_port} user=postgres dbname=postgres"
         target += f" sslmode=verify-full sslrootcert={self._kept / 'clients' / 'ca.pem'}"
-        self._say(f"the password of postgres is in {file}, so you are in:")
+        self._say(f"the password of postgres is in {file}; connect with:")
         self._say(f"    PGPASSWORD=$(cat {shlex.quote(str(file))}) psql {shlex.quote(target)}")
 
-    def prove(self) -> None:
-        """What is written in one region is read in each of the others at once."""
+    def smoke_test(self) -> None:
+        """Check that a write on each node is immediately visible on all others. Raise RolloutError if not."""
         nodes, full = self._nodes, self._nodes.full
         nodes.sql(full[0], f"CREATE TABLE {_PROOF} (node text PRIMARY KEY)")
         try:
@@ -388,10 +396,10 @@ class Rollout:
                 for reader, found in read.items():
                     if found != written:
                         raise RolloutError(
-                            f"{reader} reads {found!r} and not {written!r}, which {writer} has written last"
+                            f"{reader} read {found!r} instead of {written!r} after the write on {writer}"
                         )
                 places = {name: f"{nodes.inventory.hosts[name].region} ({name})" for name in full}
                 others = ", ".join(place for name, place in places.items() if name != writer)
-                self._say(f"written in {places[writer]}, read in {others or 'the same'}")
+                self._say(f"written in {places[writer]}, read in {others or 'the same region'}")
         finally:
             nodes.sql(full[0], f"DROP TABLE {_PROOF}")

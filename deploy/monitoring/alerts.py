@@ -1,6 +1,7 @@
-"""Alerting rules for Prometheus, of which `python -m deploy.cli.reference` makes deploy/monitoring/alerts.yml.
+"""Prometheus alerting rules, from which `python -m deploy.cli.reference` generates deploy/monitoring/alerts.yml.
 
-They watch what `diagnostics.py` says of one node, with the same limits, and what only a look at several nodes or at some minutes tells.
+The rules cover the conditions that `deploy.monitoring.diagnostics` reports for a single node, with the same thresholds, and
+conditions that show only across several nodes or over several minutes.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ LAG_SECONDS_MAX = 5.0
 
 
 class Alert(NamedTuple):
-    """One rule.
+    """One alerting rule.
 
     Attributes:
-        expression: PromQL.
-        lasting: how long it has to hold.
-        summary: may name labels of the sample.
+        expression: The condition, in PromQL.
+        lasting: How long the condition must hold before the alert fires (the rule's `for` field).
+        summary: Template of the alert text. It may refer to the sample's labels.
     """
 
     name: str
@@ -37,99 +38,102 @@ ALERTS = (
         "boreal_ready == 0",
         "1m",
         "critical",
-        "{{ $labels.instance }} does not serve: ask it with boreal status",
+        "{{ $labels.instance }} is not ready to serve clients. Run `boreal status` on it for the reason.",
     ),
     Alert(
         "BorealDiskSlow",
         f"boreal_disk_synchronization_seconds > {DISK_MS_MAX / 1000:g}",
         "1m",
         "warning",
-        "The disk of {{ $labels.instance }} holds up each COMMIT",
+        "High fsync latency on {{ $labels.instance }} is delaying commits. Check its disk.",
     ),
     Alert(
         "BorealCommitsSlow",
         f"histogram_quantile(0.99, sum by (instance, le) (rate(boreal_commit_seconds_bucket[5m]))) > {COMMIT_SECONDS_MAX:g}",
         "5m",
         "warning",
-        "One COMMIT in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}: look at disks, members and the loop",
+        "p99 commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check fsync latency, the other members and event loop lag.",
     ),
     Alert(
         "BorealLoopBusy",
         f"histogram_quantile(0.99, sum by (instance, le) (rate(boreal_loop_wait_seconds_bucket[5m]))) > {LOOP_SECONDS_MAX:g}",
         "5m",
         "warning",
-        "One in a hundred clients waits {{ $value | humanizeDuration }} until {{ $labels.instance }} has time for him",
+        "p99 event loop lag on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check for CPU saturation and long statements.",
     ),
     Alert(
         "BorealReplicationLags",
         f"histogram_quantile(0.5, sum by (instance, le) (rate(boreal_replication_lag_seconds_bucket[5m]))) > {LAG_SECONDS_MAX:g}",
         "5m",
         "warning",
-        "{{ $labels.instance }} has transactions {{ $value | humanizeDuration }} after they were committed",
+        "Median replication lag on {{ $labels.instance }} is {{ $value | humanizeDuration }}.",
     ),
     Alert(
         "BorealMemberUnreachable",
         "boreal_member_connected == 0",
         "1m",
         "critical",
-        "{{ $labels.instance }} cannot reach {{ $labels.member }}",
+        "{{ $labels.instance }} cannot reach member {{ $labels.member }}. Check that host and the network.",
     ),
     Alert(
         "BorealMemberLags",
         f"boreal_member_entries_behind > {ENTRIES_BEHIND_MAX}",
         "2m",
         "warning",
-        "{{ $labels.member }} is {{ $value }} entries of the journal behind",
+        "{{ $labels.member }} is {{ $value }} journal entries behind the leader.",
     ),
     Alert(
         "BorealClockWrong",
         "boreal_clock_distrusted == 1",
         "1m",
         "warning",
-        "The clock of {{ $labels.instance }} is wrong: look at its time synchronization",
+        "Clock skew on {{ $labels.instance }} exceeds its error bound. Check its time synchronization.",
     ),
     Alert(
         "BorealCertificateEnds",
         f"boreal_certificate_expires_timestamp_seconds - time() < {CERTIFICATE_DAYS_MIN * DAY_SECONDS}",
         "1h",
         "warning",
-        "The certificate in {{ $labels.setting }} of {{ $labels.instance }} ends soon",
+        "The certificate in {{ $labels.setting }} on {{ $labels.instance }} expires soon. Renew it and reload the node.",
     ),
     Alert(
         "BorealBackupOverdue",
         "boreal_backup_overdue == 1",
         "5m",
         "warning",
-        "No backup of {{ $labels.instance }} has been taken for too long: see whether boreal backup still runs",
+        "The backup of {{ $labels.instance }} is overdue. Check that `boreal backup` is still running.",
     ),
     Alert(
         "BorealJournalHeld",
         "boreal_journal_held == 1",
         "1h",
         "warning",
-        "The journal of {{ $labels.instance }} grows, since somebody needs old events: boreal status says who",
+        "The journal on {{ $labels.instance }} is growing because old events cannot be removed. Run `boreal status` for the reason.",
     ),
     Alert(
         "BorealOldSnapshot",
         "boreal_oldest_snapshot_age_seconds > 3600",
         "5m",
         "warning",
-        "A transaction on {{ $labels.instance }} is open for more than an hour: pg_stat_activity says whose",
+        "A transaction on {{ $labels.instance }} has been open for more than an hour. Find its session in pg_stat_activity.",
     ),
     Alert(
         "BorealLockWaits",
         "boreal_lock_waiting > 20",
         "2m",
         "warning",
-        "{{ $value }} sessions of {{ $labels.instance }} wait for locks: pg_blocking_pids says for whom",
+        "{{ $value }} sessions on {{ $labels.instance }} are waiting for locks. Find the blocking sessions with pg_blocking_pids().",
     ),
 )
 
 
 def rules_file() -> str:
-    """For `rule_files` of Prometheus. A string of JSON is one of YAML."""
+    """Return the rules as a YAML file for Prometheus's `rule_files`.
+
+    Strings are quoted as JSON, which is also valid YAML.
+    """
     lines = [
-        "# Made by `python -m deploy.cli.reference` from deploy/monitoring/alerts.py.",
+        "# Generated by `python -m deploy.cli.reference` from deploy/monitoring/alerts.py.",
         "groups:",
         "  - name: boreal",
         "    rules:",

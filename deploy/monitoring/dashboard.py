@@ -1,6 +1,7 @@
-"""A dashboard for Grafana, of which `python -m deploy.cli.reference` makes deploy/monitoring/dashboard.json.
+"""The Grafana dashboard, from which `python -m deploy.cli.reference` generates deploy/monitoring/dashboard.json.
 
-Each panel says what to look at when it is not as usual. What is wrong in any case `alerts.py` knows.
+Each panel's description says what to check when its values are unusual. Conditions that are always a problem are in
+`deploy.monitoring.alerts`.
 """
 
 from __future__ import annotations
@@ -9,18 +10,18 @@ import json
 from typing import Any, Literal, NamedTuple
 
 WIDTH = 24
-"""Columns of Grafana's grid."""
+"""Number of columns in Grafana's grid."""
 HEIGHT = 7
 DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
 CHOSEN = '{instance=~"$instance"}'
 
 
 class Panel(NamedTuple):
-    """One panel: a line for each instance, and each query.
+    """One dashboard panel, with a series for each instance and query.
 
     Attributes:
-        unit: Grafana's name of it.
-        queries: legend and PromQL.
+        unit: Grafana's name for the unit.
+        queries: (legend, PromQL expression) pairs.
     """
 
     title: str
@@ -39,13 +40,13 @@ def _rate(name: str) -> str:
 
 
 def _durations(histogram: str) -> tuple[tuple[str, str], ...]:
-    """The median, and what one in a hundred exceeds."""
+    """Return the queries for the median and the 99th percentile of a histogram."""
     return tuple(
         (
             f"{{{{instance}}}} {legend}",
             f"histogram_quantile({share}, sum by (instance, le) ({_rate(histogram + '_bucket')}))",
         )
-        for legend, share in (("median", 0.5), ("99 %", 0.99))
+        for legend, share in (("median", 0.5), ("p99", 0.99))
     )
 
 
@@ -53,26 +54,26 @@ _INSTANCE = "{{instance}}"
 
 ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
     (
-        "Is it well?",
+        "Health",
         (
             Panel(
                 "Ready",
                 "bool_yes_no",
-                "Whether each node serves, and what is written can be committed. `boreal status` says why one does not.",
+                "Whether each node is serving clients and can commit writes. If one is not, run `boreal status` for the reason.",
                 ((_INSTANCE, _now("boreal_ready")),),
                 "stat",
             ),
             Panel(
                 "Last backup",
                 "dateTimeFromNow",
-                "When a backup last had everything; nodes of which none is taken are not here.",
+                "When the backup was last up to date. Nodes that are not backed up are not shown.",
                 ((_INSTANCE, f"1000 * {_now('boreal_backup_timestamp_seconds')}"),),
                 "stat",
             ),
             Panel(
-                "Certificates end",
+                "Certificate expiry",
                 "dateTimeFromNow",
-                "The first of each node. Renew it, and reload the node.",
+                "The earliest certificate expiry on each node. Renew the certificate before then and reload the node.",
                 (
                     (
                         _INSTANCE,
@@ -89,13 +90,13 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             Panel(
                 "Transactions",
                 "ops",
-                "Of each node's clients, those that only read included.",
+                "Transactions per second on each node, including read-only transactions.",
                 (("{{instance}} {{outcome}}", _rate("boreal_transactions_total")),),
             ),
             Panel(
                 "Sessions",
                 "short",
-                "Those in a transaction for long are in pg_stat_activity.",
+                "Connected sessions. Use pg_stat_activity to find long-running transactions.",
                 (
                     (_INSTANCE, _now("boreal_sessions")),
                     ("{{instance}} in a transaction", _now("boreal_transactions_open")),
@@ -105,30 +106,30 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             Panel(
                 "Errors",
                 "ops",
-                "What clients were told, by SQLSTATE. 40001: transactions to be tried again; sys.conflicts says for which keys.",
+                "Errors sent to clients, by SQLSTATE. 40001 is a serialization failure that the client must retry; sys.conflicts shows the conflicting keys.",
                 (("{{instance}} {{sqlstate}}", f"sum by (instance, sqlstate) ({_rate('boreal_errors_total')}) > 0"),),
             ),
         ),
     ),
     (
-        "How long it takes",
+        "Latency",
         (
             Panel(
                 "COMMIT",
                 "s",
-                "It waits for the disks of a majority, and for the way there. Where it takes longer than both, the loop is busy.",
+                "A COMMIT waits for an fsync on a quorum of members and for the network round trip. If it takes longer than both together, check event loop lag.",
                 _durations("boreal_commit_seconds"),
             ),
             Panel(
                 "Disk",
                 "s",
-                "To make the log durable, which each COMMIT waits for. Good disks take less than a millisecond.",
+                "fsync latency of the Raft log, which every COMMIT waits for. Good disks take less than a millisecond.",
                 _durations("boreal_log_synchronization_seconds"),
             ),
             Panel(
-                "Waiting in the loop",
+                "Event loop lag",
                 "s",
-                "Until a node has time for who comes. More than some milliseconds: it has more to do than one core can. Run a further node, or look for long statements.",
+                "How long a request waits for the node's event loop. More than a few milliseconds means that the node has more work than one core can handle. Add a node, or look for long statements.",
                 _durations("boreal_loop_wait_seconds"),
             ),
         ),
@@ -139,19 +140,19 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             Panel(
                 "Replication lag",
                 "s",
-                "How old transactions are when a member has applied them. A wrong clock shows here, too.",
+                "Time from a transaction's commit until a member applies it. Clock skew also shows up here.",
                 _durations("boreal_replication_lag_seconds"),
             ),
             Panel(
                 "Entries behind",
                 "short",
-                "What members lack of the leader's log; only the leader tells.",
+                "How many log entries each member is behind the leader. Only the leader reports this.",
                 (("{{member}}", f"max by (member) ({_now('boreal_member_entries_behind')})"),),
             ),
             Panel(
                 "Unreachable members",
                 "short",
-                "How many each node cannot send to.",
+                "Number of members that each node cannot send to.",
                 (
                     (
                         _INSTANCE,
@@ -162,19 +163,19 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
         ),
     ),
     (
-        "What it takes",
+        "Resources",
         (
             Panel(
-                "Processor",
+                "CPU",
                 "percentunit",
-                "Of one core. Beyond 1 are copies of the node, which run long statements, and the tables' files, which are put in order.",
+                "CPU usage of the node's main process, relative to one core. Background threads, such as RocksDB compaction, can take it above 100%. Forked workers are not included.",
                 ((_INSTANCE, _rate("process_cpu_seconds_total")),),
             ),
-            Panel("Memory", "bytes", "Resident.", ((_INSTANCE, _now("process_resident_memory_bytes")),)),
+            Panel("Memory", "bytes", "Resident memory.", ((_INSTANCE, _now("process_resident_memory_bytes")),)),
             Panel(
                 "Files",
                 "bytes",
-                "The journal grows with what is written, the tables with what they hold and what `retention_hours` keeps.",
+                "Disk usage. The journal grows with the volume of writes. The tables grow with their live data and the old row versions kept for `retention_hours`.",
                 (
                     ("{{instance}} journal", _now("boreal_journal_event_bytes")),
                     ("{{instance}} tables", _now("boreal_view_file_bytes")),
@@ -216,7 +217,7 @@ def _panel(panel: Panel, number: int, x: int, y: int, width: int) -> dict[str, A
 
 
 def dashboard() -> dict[str, Any]:
-    """As Grafana's own export has it."""
+    """Return the dashboard in the format of Grafana's JSON export."""
     panels: list[dict[str, Any]] = []
     y = 0
     for title, row in ROWS:
@@ -257,5 +258,5 @@ def dashboard() -> dict[str, Any]:
 
 
 def dashboard_file() -> str:
-    """To be imported, or provisioned."""
+    """Return the dashboard as JSON text for import or provisioning."""
     return json.dumps(dashboard(), indent=1, ensure_ascii=False) + "\n"

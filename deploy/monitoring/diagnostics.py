@@ -1,6 +1,6 @@
-"""What is wrong with a node, in sentences: who reads `boreal status` has not to know what its numbers should be.
+"""Diagnoses a node's problems in plain sentences, so that `boreal status` can be read without knowing normal values.
 
-Each says what is, and what to do or what it means. `alerts.py` has the same as rules for Prometheus.
+Each message states the problem and what it means or what to do. `deploy.monitoring.alerts` has the equivalent Prometheus rules.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from deploy.monitoring.status import ClusterStatus, MemberStatus, NodeStatus
 
 DISK_MS_MAX = 25
-"""A synchronization that takes longer is felt by each COMMIT; good disks take less than one."""
+"""fsync latency above this is noticeable in every COMMIT. Good disks take less than 1 ms."""
 ENTRIES_BEHIND_MAX = 5000
 CLOCK_OFFSET_MS_MAX = 100
 CERTIFICATE_DAYS_MIN = 30
@@ -25,14 +25,14 @@ DAY_SECONDS = 86_400
 def problems_of(
     status: NodeStatus, certificates: Mapping[str, float], backup: BackupRecord | None = None
 ) -> Iterator[str]:
-    """What an operator should look at, the worst first.
+    """Yield a message for each problem that needs an operator's attention, the most severe first.
 
     Args:
-        certificates: when those that settings name end, seconds since the Unix epoch.
-        backup: the last one that was taken of this node.
+        certificates: Expiry times by setting name, in seconds since the Unix epoch.
+        backup: Status of this node's last backup, if there is one.
     """
     if status.waiting_for:
-        yield f"This node is not ready. It waits for {status.waiting_for}."
+        yield f"This node is not ready. It is waiting for {status.waiting_for}."
     if status.disk_ms > DISK_MS_MAX:
         yield _of_disk("", status.disk_ms, status.name, status.cluster)
     if status.cluster is not None:
@@ -41,24 +41,24 @@ def problems_of(
             if member.name != status.name and member.connected:
                 yield from _of_member(member, status.cluster)
         if status.cluster.clock_distrusted:
-            yield "This host's clock is wrong by more than it admits, as the other members' clocks say. Look at its time synchronization (chronyc tracking)."
+            yield "This host's clock differs from the other members' clocks by more than its error bound. Check its time synchronization (chronyc tracking)."
     if backup is not None and backup.is_overdue(time.time()):
         yield (
-            f"The last backup, to {backup.target}, is {_age(time.time() - backup.at)} old. See whether `boreal backup` still runs. If it is taken elsewhere now, remove backup.json from the data directory."
+            f"The last backup, to {backup.target}, is {_age(time.time() - backup.at)} old. Check that `boreal backup` is still running. If backups now run on another node, remove backup.json from the data directory."
         )
     for setting, ends_at in certificates.items():
         days = (ends_at - time.time()) / DAY_SECONDS
         if days <= 0:
-            yield f"The certificate in {setting} has ended {-days:.0f} days ago. Renew it, and reload the node."
+            yield f"The certificate in {setting} expired {-days:.0f} days ago. Renew it and reload the node."
         elif days < CERTIFICATE_DAYS_MIN:
-            yield f"The certificate in {setting} ends in {days:.0f} days. Renew it, and reload the node."
+            yield f"The certificate in {setting} expires in {days:.0f} days. Renew it and reload the node."
     if status.refused_per_minute > REFUSED_PER_MINUTE_MAX:
         yield (
-            f"{status.refused_per_minute} transactions were refused here in the last minute, because others had changed the same rows of {status.refused_for} first. "
-            "sys.conflicts says which rows, and who has won."
+            f"{status.refused_per_minute} transactions on this node failed in the last minute because of write conflicts on {status.refused_for}. "
+            "Query sys.conflicts for the rows and the winning transactions."
         )
     if status.journal_held_by:
-        yield f"The journal keeps events that are due to go, and grows: {status.journal_held_by} needs them."
+        yield f"The journal is growing because old events cannot be removed. They are held by {status.journal_held_by}."
 
 
 def _age(seconds: float) -> str:
@@ -70,33 +70,33 @@ def _age(seconds: float) -> str:
 
 def _of_disk(whose: str, disk_ms: float, name: str, cluster: ClusterStatus | None) -> str:
     if cluster is None:
-        harmed = "Every COMMIT waits for one."
+        harmed = "Every COMMIT waits for an fsync."
     elif cluster.leader == name:
-        harmed = f"Every COMMIT of the cluster waits for one, because {name} leads."
+        harmed = f"This delays every COMMIT in the cluster, because {name} is the leader."
     elif any(member.name == name and member.witness for member in cluster.members):
-        harmed = "Nobody waits for them while the full members are well."
+        harmed = "This delays no COMMIT while the full members are healthy."
     else:
-        harmed = f"Clients of {name} wait for them, and those of other nodes do not."
-    return f"The disk{whose} is slow: its last writes took {disk_ms:.0f} ms each. {harmed} Look for what else uses it, or whether it fails."
+        harmed = f"This delays only the clients of {name}."
+    return f"The disk{whose} is slow: recent fsyncs took {disk_ms:.0f} ms each. {harmed} Check for competing I/O or a failing disk."
 
 
 def _of_connections(cluster: ClusterStatus, own_name: str) -> Iterator[str]:
-    """Whom this node cannot reach, and what that means."""
-    # A member without a vote may be a gateway that nobody uses, and has ended.
+    """Yield messages about unreachable voting members and the consequences for the quorum."""
+    # Ignore non-voting members: they may be gateways that stopped because they were idle.
     others = [member for member in cluster.members if member.name != own_name and member.voter]
     lost = [member for member in others if not member.connected]
     if len(lost) == len(others) > 1:
         yield (
-            f"This node reaches none of the others ({', '.join(member.name for member in others)}). Look at its cable and its network. "
-            "Nobody can write here; where the others reach each other, they go on without it."
+            f"This node cannot reach any other voting member ({', '.join(member.name for member in others)}). Check its network connection. "
+            "It cannot accept writes. If the others can reach each other, they continue without it."
         )
         return
     for member in lost:
-        yield f"{member.name} ({member.host}:{member.port}) cannot be reached from here. Look at that host and its network."
+        yield f"{member.name} ({member.host}:{member.port}) cannot be reached from this node. Check that host and its network."
     voters = [member for member in cluster.members if member.voter]
     reached = [member for member in voters if member.name == own_name or member.connected]
     if cluster.has_majority and len(voters) // 2 + 1 == len(reached) < len(voters):
-        yield "The cluster goes on, and cannot lose another member: with one less, nobody can write."
+        yield f"{len(reached)} of {len(voters)} voting members are up. One more failure will lose quorum and stop writes."
 
 
 def _of_member(member: MemberStatus, cluster: ClusterStatus) -> Iterator[str]:
@@ -104,7 +104,7 @@ def _of_member(member: MemberStatus, cluster: ClusterStatus) -> Iterator[str]:
         yield _of_disk(f" of {member.name}", member.disk_ms, member.name, cluster)
     is_away = not (member.connected or member.voter)  # see `_of_connections`
     if not is_away and member.entries_behind is not None and member.entries_behind > ENTRIES_BEHIND_MAX:
-        yield f"{member.name} lags: it has {member.entries_behind:,} entries of the journal less than the leader. Look at its disk and at the network between."
+        yield f"{member.name} is {member.entries_behind:,} journal entries behind the leader. Check its disk and its network link to the leader."
     if member.clock_offset_us is not None and abs(member.clock_offset_us) > CLOCK_OFFSET_MS_MAX * 1000:
         side = "ahead of" if member.clock_offset_us > 0 else "behind"
-        yield f"The clock of {member.name} is {abs(member.clock_offset_us) / 1000:.0f} ms {side} this host's. Look at the time synchronization of both."
+        yield f"The clock of {member.name} is {abs(member.clock_offset_us) / 1000:.0f} ms {side} this host's. Check time synchronization on both hosts."

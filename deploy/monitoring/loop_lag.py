@@ -1,7 +1,8 @@
-"""How long whoever comes has to wait until the event loop looks at him: the loop is asked four times a second, and comes as late to us as to anybody.
+"""Measures event loop lag with a timer that fires four times a second and is delayed like any client request.
 
-A loop that is kept for a second would be asked once, where it should have been four times; so the questions that it has missed are counted with what is left of the
-second. Otherwise the worst moments would be the rarest.
+A loop that is blocked for a second would yield one sample instead of four, so the worst stalls would be
+underrepresented (coordinated omission). The missed samples are therefore also recorded, each with the part of the stall
+that remained when it was due.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ INTERVAL_SECONDS = 0.25
 
 
 class LoopWaiting:
-    """Of the running loop, from `start` to `stop`.
+    """Samples the lag of the running event loop between `start` and `stop`.
 
     Attributes:
-        waits: a millisecond more or less, since the loop's timers are no finer.
+        waits: Histogram of the lag in seconds, accurate to about a millisecond (the resolution of the loop's timers).
     """
 
     def __init__(self) -> None:
@@ -27,16 +28,16 @@ class LoopWaiting:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Begin to ask."""
+        """Schedule the next sample."""
         self._due = time.monotonic() + INTERVAL_SECONDS
-        self._timer = asyncio.get_running_loop().call_later(INTERVAL_SECONDS, self._asked)
+        self._timer = asyncio.get_running_loop().call_later(INTERVAL_SECONDS, self._sample)
 
     def stop(self) -> None:
-        """Ask no more."""
+        """Stop sampling."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _asked(self) -> None:
+    def _sample(self) -> None:
         late = max(0.0, time.monotonic() - self._due)
         while late >= 0:
             self.waits.observe(late)

@@ -1,14 +1,18 @@
-"""The node's metrics: `GET /metrics`, and the table that docs/reference/metrics.md is made of.
+"""The node's metrics, served at `GET /metrics` and documented in the generated docs/reference/metrics.md.
 
-**To add one**, write a `Metric` into `METRICS`, and run `python -m deploy.cli.reference`. Nothing else lists them.
+**To add a metric**, add a `Metric` to `METRICS` and run `python -m deploy.cli.reference`. There is no other list.
 
-- What the node knows anyway is read when somebody asks: `value` gets the `Node`, from which everything can be reached.
-- What happens is counted where it happens, in a plain attribute: `self.made += 1`, or, with a label, a `collections.Counter`:
-  `errors_sent[sqlstate] += 1`. `value` reads it. What sessions do is counted in the `Gateway` that they share; that a change has committed is known in
-  `TransactionBlock._decided`. Such a count lasts as long as the process, as Prometheus expects.
-- How long something takes goes into a `journal.histogram.Histogram` where it happens: `self.commits.observe(seconds)`. `value` gives that.
-- With `labels`, `value` gives a mapping from the labels' values to numbers: {"40001": 3}, or {("north", "n1"): 3} for several labels. Their
-  values must be few (never a key, a text or an address): each one is a time series.
+- State that the node already has is read at scrape time: `value` receives the `Node`, from which everything is
+  reachable.
+- Occurrences are counted where they happen, in a plain attribute (`self.made += 1`) or, with a label, in a
+  `collections.Counter` (`errors_sent[sqlstate] += 1`), which `value` reads. Session activity is counted in the shared
+  `Gateway`; `TransactionBlock._decided` is where a change is known to have committed. Counters live as long as the
+  process, as Prometheus expects.
+- Durations are recorded where they happen, in a `journal.histogram.Histogram` (`self.commits.observe(seconds)`), which
+  `value` returns.
+- With `labels`, `value` returns a mapping from label values to numbers: {"40001": 3}, or {("north", "n1"): 3} for
+  several labels. Each label value is a time series, so keep the cardinality low (never use a key, free text or an
+  address).
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from deploy.backup.status_file import BackupRecord, read_record
-from deploy.certificates import certificates_end
+from deploy.certificates import certificate_expiry_times
 from frontend.session.state.client import clients_of
 from frontend.wire.codec.messages import errors_sent
 from journal.histogram import Histogram
@@ -40,7 +44,7 @@ Labelled = Mapping[str, float] | Mapping[tuple[str, ...], float]
 
 
 class Node(Protocol):
-    """A node's parts, of which metrics tell."""
+    """The parts of a node that metrics read."""
 
     config: Config
     replica: Replica
@@ -50,17 +54,18 @@ class Node(Protocol):
 
     @property
     def is_ready(self) -> bool:
-        """Whether it serves."""
+        """Check whether the node is ready to serve clients."""
 
 
 class Metric(NamedTuple):
-    """One metric.
+    """Definition of one metric.
 
     Attributes:
-        name: a counter gets `_total` at its end by itself, a histogram `_bucket`, `_sum` and `_count`.
-        help: a sentence, for people.
-        value: its value now, or one for each value of its labels; None: not here (a witness has no sessions).
-        labels: their names.
+        name: The base name. `_total` is appended for a counter, and `_bucket`, `_sum` and `_count` for a histogram.
+        help: Description for operators.
+        value: Callback that returns the current value, or a mapping by label values. It returns None if the metric does
+            not apply to the node (a witness has no sessions, for example).
+        labels: The label names.
     """
 
     name: str
@@ -71,13 +76,13 @@ class Metric(NamedTuple):
 
     @property
     def series(self) -> tuple[str, ...]:
-        """The names under which Prometheus has it."""
+        """Return the names of the metric's time series in Prometheus."""
         endings = {"gauge": ("",), "counter": ("_total",), "histogram": ("_bucket", "_sum", "_count")}
         return tuple(self.name + ending for ending in endings[self.kind])
 
 
 def resident_bytes() -> int:
-    """Resident memory of this process; where there is no /proc, its highest value so far."""
+    """Return the resident memory of this process, or its peak value if /proc is unavailable."""
     try:
         return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
     except OSError:
@@ -85,12 +90,12 @@ def resident_bytes() -> int:
 
 
 def transactions_open(gateway: Gateway) -> int:
-    """Sessions inside a transaction block."""
+    """Count the sessions that are inside a transaction block."""
     return sum(session.block.status != "I" for session in gateway.sessions)
 
 
 def lock_waiting(gateway: Gateway) -> int:
-    """Sessions that wait for a lock."""
+    """Count the sessions that are waiting for a lock."""
     return sum(bool(client.lock_wait.kind) for client in clients_of(gateway))
 
 
@@ -102,13 +107,13 @@ def _outcomes(gateway: Gateway) -> dict[str, float]:
     }
 
 
-def _processor_seconds(node: Node) -> float:
+def _cpu_seconds(node: Node) -> float:
     used = resource.getrusage(resource.RUSAGE_SELF)
     return used.ru_utime + used.ru_stime
 
 
 def _backup(value: Callable[[BackupRecord], float]) -> Callable[[Node], float | None]:
-    """Of the last backup that was taken of this node."""
+    """Build a metric callback that reads the last backup's status, and returns None if there is none."""
 
     def read(node: Node) -> float | None:
         record = read_record(Path(node.config.data_directory))
@@ -118,22 +123,22 @@ def _backup(value: Callable[[BackupRecord], float]) -> Callable[[Node], float | 
 
 
 def _served(value: Callable[[Gateway], float]) -> Callable[[Node], float | None]:
-    """Of a node that serves clients; a witness has no gateway."""
+    """Build a metric callback that reads the gateway, and returns None on a witness."""
     return lambda node: None if node.gateway is None else value(node.gateway)
 
 
 def _kept(value: Callable[[Kept], float]) -> Callable[[Node], float | None]:
-    """Of the events that the journal keeps."""
+    """Build a metric callback that reads the journal's retention state."""
     return lambda node: None if node.retention is None else value(node.retention.kept)
 
 
 def _stored(name: str) -> Callable[[Node], float | None]:
-    """A property of RocksDB."""
+    """Build a metric callback that reads a RocksDB property of the storage view."""
     return _served(lambda gateway: gateway.view.rocksdb_property(name))
 
 
 def _members(value: Callable[[MemberReport], float | None]) -> Callable[[Node], Labelled]:
-    """Of each member of a cluster, as this node sees it."""
+    """Build a metric callback that returns one value per cluster member, as seen from this node."""
 
     def values(node: Node) -> Labelled:
         members = node.replica.report().members if node.config.members else ()
@@ -147,225 +152,230 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "boreal_ready",
         "gauge",
-        "1 while the node serves, and what is written can be committed.",
+        "1 if the node is serving clients and can commit writes, otherwise 0.",
         lambda node: node.is_ready,
     ),
     Metric(
         "boreal_disk_synchronization_seconds",
         "gauge",
-        "How long the disk takes at present to make the log durable, on average; each COMMIT waits for it.",
+        "Recent average fsync latency of the Raft log. Every COMMIT waits for an fsync.",
         lambda node: node.replica.driver.disk_seconds,
     ),
     Metric(
         "boreal_log_synchronization_seconds",
         "histogram",
-        "How long the disk took to make the log durable, each time. One synchronization serves all COMMITs that wait for it.",
+        "Latency of each fsync of the Raft log. One fsync serves all COMMITs that are waiting for it.",
         lambda node: node.replica.driver.synchronizations,
     ),
     Metric(
         "boreal_commit_seconds",
         "histogram",
-        "How long COMMITs that wrote something waited for the journal: for disks, other members, and their turn.",
+        "Commit latency of write transactions: time spent waiting for the journal, including fsync, replication and queuing.",
         lambda node: None if node.gateway is None else node.gateway.commits,
     ),
     Metric(
         "boreal_replication_lag_seconds",
         "histogram",
-        "How old the newest transaction was when this member had applied it, by this host's clock; once for all that are applied together. None of a single node.",
+        "Time from a transaction's commit until this member applied it, by this host's clock. Sampled once per applied batch, for its newest transaction. Not reported by a single node.",
         lambda node: node.replica.reads.lag if node.config.members else None,
     ),
     Metric(
         "boreal_loop_wait_seconds",
         "histogram",
-        "How long whoever came had to wait until the node's event loop had time for him, give or take a millisecond; measured four times a second.",
+        "Event loop lag: how long a request waits before the node can start on it. Sampled four times a second, accurate to about a millisecond.",
         lambda node: node.loop_waiting.waits,
     ),
     Metric(
         "boreal_certificate_expires_timestamp_seconds",
         "gauge",
-        "When the certificate that a setting names ends, seconds since the Unix epoch.",
-        lambda node: certificates_end(node.config),
+        "Expiry time of the certificate in each setting, in seconds since the Unix epoch.",
+        lambda node: certificate_expiry_times(node.config),
         labels=("setting",),
     ),
     Metric(
         "boreal_backup_timestamp_seconds",
         "gauge",
-        "When a backup of this node last had everything that the journal had, seconds since the Unix epoch; none if there never was one.",
+        "When this node's backup was last up to date with the journal, in seconds since the Unix epoch. Not reported if the node has never been backed up.",
         _backup(lambda record: record.at),
     ),
     Metric(
         "boreal_backup_overdue",
         "gauge",
-        "1 if the next backup should have been there for a while: 10 minutes with `--follow`, otherwise a day and some hours after the last one.",
+        "1 if the backup is overdue: about 10 minutes late with `--follow`, otherwise about 26.5 hours after the last backup.",
         _backup(lambda record: record.is_overdue(time.time())),
     ),
-    Metric("boreal_sessions", "gauge", "Client sessions connected.", _served(lambda gateway: len(gateway.sessions))),
+    Metric("boreal_sessions", "gauge", "Connected client sessions.", _served(lambda gateway: len(gateway.sessions))),
     Metric("boreal_transactions_open", "gauge", "Sessions inside a transaction block.", _served(transactions_open)),
     Metric(
         "boreal_transactions",
         "counter",
-        "Transactions of this node's clients, those that only read included: `committed` and `rolled back`.",
+        "Client transactions on this node, including read-only ones, by outcome: `committed` or `rolled back`.",
         lambda node: None if node.gateway is None else _outcomes(node.gateway),
         labels=("outcome",),
     ),
     Metric(
         "boreal_followers",
         "gauge",
-        "Who follows the journal at this node: streams over HTTP and replication connections.",
+        "Change stream (CDC) consumers on this node: HTTP streams and replication connections.",
         _served(lambda gateway: len(gateway.stream.followers) if gateway.stream is not None else 0),
     ),
     Metric(
         "boreal_errors",
         "counter",
-        "Errors that clients were told. `40001`: transactions to be tried again.",
+        "Errors sent to clients, by SQLSTATE. `40001` is a serialization failure, which the client should retry.",
         lambda node: errors_sent,
         labels=("sqlstate",),
     ),
-    Metric("boreal_lock_waiting", "gauge", "Sessions that wait for another one's lock.", _served(lock_waiting)),
+    Metric("boreal_lock_waiting", "gauge", "Sessions currently waiting for a lock.", _served(lock_waiting)),
     Metric(
         "boreal_lock_waits",
         "counter",
-        "How often a session has waited for another one: for a row, a definition or an advisory lock.",
-        _served(lambda gateway: gateway.claims.waits_count),
+        "Number of times a session has waited for a row lock, a DDL lock or an advisory lock.",
+        _served(lambda gateway: gateway.row_locks.waits_count),
     ),
     Metric(
         "boreal_deadlocks",
         "counter",
-        "Circles of sessions that waited for each other; one statement of each ended with `40P01`.",
-        _served(lambda gateway: gateway.claims.deadlocks.total()),
+        "Deadlocks detected. In each, one statement failed with `40P01`.",
+        _served(lambda gateway: gateway.row_locks.deadlocks.total()),
     ),
     Metric(
         "boreal_view_position",
         "counter",
-        "Position of the last event that the view has applied: committed transactions since the database was made.",
+        "Position of the last event applied to the storage view, which is the number of write transactions committed since the database was created.",
         _served(lambda gateway: gateway.view.frontier.position),
     ),
     Metric(
         "boreal_view_commit_timestamp_seconds",
         "gauge",
-        "Commit timestamp of that event, seconds since the Unix epoch.",
+        "Commit timestamp of the last event applied to the storage view, in seconds since the Unix epoch.",
         _served(lambda gateway: gateway.view.frontier.commit_ts / 1e6),
     ),
     Metric(
         "boreal_journal_begins_position",
         "gauge",
-        "Position of the oldest event that the journal keeps; 0: there is none.",
+        "Position of the oldest event retained in the journal, or 0 if there is none.",
         _kept(lambda kept: kept.position),
     ),
     Metric(
         "boreal_journal_begins_timestamp_seconds",
         "gauge",
-        "Commit timestamp of that event, seconds since the Unix epoch.",
+        "Commit timestamp of the oldest event retained in the journal, in seconds since the Unix epoch.",
         _kept(lambda kept: kept.commit_ts / 1e6),
     ),
     Metric(
         "boreal_journal_event_bytes",
         "gauge",
-        "Bytes of all events that the journal keeps.",
+        "Total size of the events retained in the journal.",
         _kept(lambda kept: kept.byte_count),
     ),
     Metric(
         "boreal_journal_held",
         "gauge",
-        "1 while events are kept only because somebody needs them, whom `boreal status` names.",
+        "1 if events beyond the retention limits cannot be removed yet. `boreal status` shows the reason.",
         _kept(lambda kept: bool(kept.held_by)),
     ),
     Metric(
         "boreal_oldest_snapshot_age_seconds",
         "gauge",
-        "How far the oldest open snapshot is behind the newest one; superseded rows newer than that are kept.",
+        "How far the oldest open snapshot is behind the newest one. Row versions superseded since then cannot be garbage-collected.",
         _served(lambda gateway: (gateway.view.snapshot - gateway.oldest_snapshot()) / 1e6),
     ),
     Metric(
         "boreal_cached_plans",
         "gauge",
-        "Plans in the shared caches.",
+        "Plans in the shared plan caches.",
         _served(lambda gateway: len(gateway.plans.entries) + len(gateway.prepared_plans.entries)),
     ),
     Metric(
         "boreal_view_memtable_bytes",
         "gauge",
-        "Memory of the view that is not yet in files.",
+        "Size of the storage view's RocksDB memtables (data not yet flushed to files).",
         _stored("rocksdb.cur-size-all-mem-tables"),
     ),
-    Metric("boreal_view_file_bytes", "gauge", "Size of the view's files.", _stored("rocksdb.live-sst-files-size")),
+    Metric(
+        "boreal_view_file_bytes",
+        "gauge",
+        "Size of the storage view's live SST files.",
+        _stored("rocksdb.live-sst-files-size"),
+    ),
     Metric(
         "boreal_view_keys_estimated",
         "gauge",
-        "Stored versions of keys in the view, as RocksDB estimates them.",
+        "RocksDB's estimate of the number of key versions in the storage view.",
         _stored("rocksdb.estimate-num-keys"),
     ),
     Metric(
         "boreal_reads_by_clock",
         "gauge",
-        "1 while the clock serves strong reads (read path `clock`); 0: they ask the leader, or need not.",
+        "1 if strong reads use the `clock` read path; 0 if they ask the leader or need no confirmation.",
         _served(lambda gateway: gateway.reads.path == "clock"),
     ),
     Metric(
         "boreal_clock_trusted",
         "gauge",
-        "1 while this host's clock is within its error bound as far as the other members' clocks tell.",
+        "1 if comparison with the other members' clocks shows that this host's clock is within its error bound.",
         _served(lambda gateway: gateway.reads.clock_trusted),
     ),
     Metric(
         "boreal_clock_distrusted",
         "gauge",
-        "1 while the other members' clocks say that this host's is wrong by more than its error bound.",
+        "1 if comparison with the other members' clocks shows that this host's clock skew exceeds its error bound.",
         lambda node: node.replica.reads.clock_watch.distrusted,
     ),
     Metric(
         "boreal_member_connected",
         "gauge",
-        "1 while this node can send to the member; none of a single node, nor of a gateway that has ended because nobody uses it.",
+        "1 if this node can send to the member. Not reported by a single node, or for a disconnected non-voting member such as an idle gateway.",
         _members(lambda report: report.connected or (0 if report.member.voter else None)),
         labels=("member",),
     ),
     Metric(
         "boreal_member_entries_behind",
         "gauge",
-        "Entries of the journal that the member is not known to have; only the leader tells.",
+        "Journal entries that the member has not yet acknowledged. Only the leader reports this.",
         _members(lambda report: report.entries_behind if report.connected or report.member.voter else None),
         labels=("member",),
     ),
     Metric(
         "boreal_longest_slice_seconds",
         "gauge",
-        "The longest that one callback of the event loop has kept all others waiting within the last one or two minutes, in "
-        "processor time, 8 ms more or less.",
+        "Longest time that a single callback blocked the event loop in the last one to two minutes, measured in "
+        "CPU time and accurate to about 8 ms.",
         _served(lambda gateway: gateway.watchdog.longest_slice_seconds if gateway.watchdog is not None else 0),
     ),
     Metric(
         "boreal_copies",
         "gauge",
-        "Copies of the node at this moment: each runs a long or heavy statement.",
-        _served(lambda gateway: len(gateway.copies.running)),
+        "Forked workers currently running. Each runs one long or expensive statement.",
+        _served(lambda gateway: len(gateway.workers.running)),
     ),
     Metric(
         "boreal_copies_made",
         "counter",
-        "Long or heavy statements that went on in a copy of the node.",
-        _served(lambda gateway: gateway.copies.made),
+        "Long or expensive statements that were offloaded to a forked worker.",
+        _served(lambda gateway: gateway.workers.made),
     ),
     Metric(
         "boreal_copies_hung",
         "counter",
-        "Copies that were ended because they did not go on.",
-        _served(lambda gateway: gateway.copies.hung),
+        "Forked workers that were killed because they stopped making progress.",
+        _served(lambda gateway: gateway.workers.hung),
     ),
     Metric("process_resident_memory_bytes", "gauge", "Resident memory.", lambda node: resident_bytes()),
-    Metric("process_cpu_seconds", "counter", "Processor time, user and system.", _processor_seconds),
+    Metric("process_cpu_seconds", "counter", "Total user and system CPU time.", _cpu_seconds),
 )
-"""Every metric, in the order in which they are printed."""
+"""All metrics, in output order."""
 
 
 class NodeMetrics(Collector):
-    """Reads them for prometheus_client."""
+    """prometheus_client collector for `METRICS`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
 
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily]:
-        """See Collector."""
+        """Yield the current value of every metric that applies to the node."""
         for name, kind, text, read, labels in METRICS:
             value = read(self._node)
             if value is None:

@@ -1,7 +1,8 @@
-"""What `GET /status` answers and `boreal status` prints: one structure, as JSON or as tables for people.
+"""The node status that `GET /status` returns and `boreal status` prints, as JSON or as tables.
 
-A node knows itself; of the other members it knows whether it can reach them, and, while it leads, how far they are. So lag and
-age of heartbeats come from the leader: ask that one. Nodes import this to answer; what only prints is loaded where it prints.
+A node reports its own state and whether it can reach the other members. Only the leader knows their progress, so query
+the leader for lag and heartbeat age. Nodes import this module to serve the status, so dependencies needed only for
+printing are imported lazily.
 """
 
 from __future__ import annotations
@@ -19,14 +20,15 @@ if TYPE_CHECKING:
 
 
 class MemberStatus(msgspec.Struct, kw_only=True):
-    """One member, as the answering node sees it.
+    """One member, as seen by the reporting node.
 
     Attributes:
-        role: `leader`, `follower`, `witness`, or `learner` (no vote).
-        connected: whether the answering node can send to it.
-        entries_behind, heard_ms_ago: only the leader knows them.
-        clock_offset_us: how far its clock is ahead of the answering node's, give or take clock_offset_error_us; None: not known.
-        disk_ms: how long its disk takes at present to make the log durable; None: not known.
+        role: `leader`, `follower`, `witness`, or `learner` (non-voting).
+        connected: Whether the reporting node can send to the member.
+        entries_behind, heard_ms_ago: The member's lag and the age of its last message. Only the leader knows them.
+        clock_offset_us: How far the member's clock is ahead of the reporting node's, within ± `clock_offset_error_us`.
+            None if unknown.
+        disk_ms: The member's recent fsync latency. None if unknown.
     """
 
     name: str
@@ -44,10 +46,11 @@ class MemberStatus(msgspec.Struct, kw_only=True):
 
 
 class ClusterStatus(msgspec.Struct, kw_only=True):
-    """The journal's side of one member; see `journal.runtime.report.ReplicaReport`.
+    """The journal's state on one member. See `journal.runtime.report.ReplicaReport`.
 
     Attributes:
-        clock_distrusted: it was compared with the others' and found wrong; one that was not compared is neither this nor trusted.
+        clock_distrusted: Whether comparison with the other members showed this node's clock to be wrong. A clock that
+            has not been compared is neither trusted nor distrusted.
     """
 
     cluster: str
@@ -69,17 +72,18 @@ class ClusterStatus(msgspec.Struct, kw_only=True):
 
 
 class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """One node. `cluster` is there if it has other members.
+    """The status of one node. `cluster` is None for a single node.
 
     Attributes:
-        journal_begins, journal_begins_at: position and time of the oldest event that is kept; 0: there is none.
-        journal_bytes: of all events that are kept.
-        journal_held_by: for whom events are kept that would be removed otherwise.
-        waiting_for: what the node is not ready for.
-        disk_ms: how long the disk takes at present to make the log durable.
-        refused_per_minute: transactions that were refused in the last minute because others had changed the same first, of `refused_for`, the table with most of them.
-        backup_at: when a backup of this node last had everything.
-        problems: what an operator should look at, in sentences.
+        journal_begins, journal_begins_at: Position and time of the oldest retained event. 0 and "" if there is none.
+        journal_bytes: Total size of the retained events.
+        journal_held_by: What prevents removing events that are beyond the retention limits.
+        waiting_for: What the node is waiting for before it can be ready.
+        disk_ms: Recent fsync latency of the Raft log.
+        refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
+        refused_for: The table with the most conflicts.
+        backup_at: When this node's backup was last up to date.
+        problems: Messages about conditions that need an operator's attention.
     """
 
     ready: bool
@@ -112,7 +116,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
 def cluster_status(
     report: ReplicaReport, *, cluster: str, now_us: int, has_majority: bool, read_path: str | None
 ) -> ClusterStatus:
-    """From the journal's report."""
+    """Build the cluster status from the replica's report."""
     members = [
         MemberStatus(
             name=each.member.name,
@@ -150,20 +154,20 @@ def cluster_status(
 
 
 def utc_text(commit_ts: int) -> str:
-    """A commit timestamp (µs since the Unix epoch) for people; "" for none."""
+    """Format a commit timestamp (µs since the Unix epoch) as UTC text. Return "" for 0."""
     return f"{datetime.fromtimestamp(commit_ts / 1e6, UTC):%Y-%m-%d %H:%M:%S} UTC" if commit_ts else ""
 
 
 def fetch_status(url: str, *, ca_file: str | None = None, seconds_max: float = 15.0) -> NodeStatus:
-    """Ask a running node.
+    """Fetch the status of a running node over HTTP.
 
     Args:
-        url: may name a role, `https://mona@10.0.1.1:8433`, whose password is in it or in PGPASSWORD.
-        ca_file: who has signed the node's certificate; None: somebody whom this machine trusts.
+        url: May include a role, as in `https://mona@10.0.1.1:8433`. The password comes from the URL or PGPASSWORD.
+        ca_file: CA certificate for verifying the node. None means the system's trust store.
 
     Raises:
-        OSError: it cannot be reached, or does not tell.
-        ValueError: what answers is no such node.
+        OSError: The node is unreachable or rejects the request.
+        ValueError: The response is not a node status.
     """
     import base64
     import ssl
@@ -191,7 +195,7 @@ def _role(leads: bool, voter: bool, witness: bool) -> str:
 
 
 def render(status: NodeStatus) -> RenderableType:
-    """For people: two columns for the node, and a table of the members, if there are others."""
+    """Render a status for the terminal: problems, the node's fields, and a table of members for a cluster."""
     from rich.console import Group
     from rich.table import Table
     from rich.text import Text
@@ -214,7 +218,7 @@ def render(status: NodeStatus) -> RenderableType:
     for name in cluster.__struct_fields__:
         if name not in ("members", "leader"):
             facts.add_row(name.replace("_", " "), _shown(getattr(cluster, name)))
-    headings = ("name", "role", "address", "reachable", "behind", "heard ms ago", "clock ahead µs")
+    headings = ("name", "role", "address", "reachable", "behind", "last contact (ms)", "clock offset (µs)")
     members = table(*headings, title="members, as this node sees them")
     for member in cluster.members:
         members.add_row(

@@ -1,9 +1,10 @@
-"""Who may come in, as the settings and their files say it; read again on SIGHUP.
+"""Loads the authentication configuration from the settings and the files they name, at startup and on SIGHUP.
 
-    hba_file, ident_file, token_keys_file ──load──▶ Access ──▶ Admission, which both ports ask
-    roles of the catalogue ─────────────────────────────────▶
+    hba_file, ident_file, token_keys_file ──load──▶ Access ──▶ Admission, used by both ports
+    roles in the catalog ───────────────────────────────────▶
 
-A file with a fault keeps a node from starting. When it is read again, the node goes on with what it had.
+An invalid file prevents the node from starting. If a file is invalid on reload, the node keeps its previous
+configuration.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from frontend.session.state.identity import password_expired
 from frontend.settings.settings import TOKENS_VALID_FROM
 from frontend.wire.auth.admission import ALWAYS_SCRAM, LOOPBACK_TRUST, Access
 from frontend.wire.auth.hba import FILE_BYTES_MAX, AccessRule, FaultyLine, NameMapping, parse_mappings, parse_rules
-from storage.view import View
+from storage.view import StorageView
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -30,31 +31,36 @@ Entry = TypeVar("Entry", AccessRule, NameMapping)
 
 
 class CatalogRoles:
-    """`frontend.wire.auth.admission.Roles`: those that this node knows of."""
+    """Implementation of `frontend.wire.auth.admission.Roles` that reads this node's catalog."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: StorageView) -> None:
         self._view = view
 
     def verifier(self, role: str) -> str | None:
-        """See Roles, like the others."""
+        """Return the role's password verifier, or None if the role cannot log in with a password."""
         found = self._view.catalogs.first.role(role)
         if found is None or not found.login or password_expired(found, postgres_now()):
             return None
         return found.password
 
     def is_superuser(self, role: str) -> bool:
-        """A role that there is not is none."""
+        """Check whether the role exists and is a superuser."""
         found = self._view.catalogs.first.role(role)
         return found is not None and found.superuser
 
     def is_member(self, role: str, other: str) -> bool:
-        """By any way; being a superuser does not count."""
+        """Check whether `role` is a direct or indirect member of `other`. Superuser status does not count."""
         catalog = self._view.catalogs.first
         member, group = catalog.role(role), catalog.role(other)
         return member is not None and group is not None and group.oid in roles_of(catalog, member.oid)
 
-    def tokens_void_until(self, role: str, database: str) -> float:
-        """The latest moment that was set for the role, the database, both or all. VALID UNTIL ends tokens like passwords: they come in the same place."""
+    def tokens_revoked_until(self, role: str, database: str) -> float:
+        """Return the time up to which the role's tokens are revoked, in seconds since the Unix epoch.
+
+        This is the latest `TOKENS_VALID_FROM` value set for the role, the database, both, or globally, and 0 if none is
+        set. It is infinity if the role does not exist, cannot log in, or has expired: VALID UNTIL also applies to
+        tokens, because clients send them in place of a password.
+        """
         catalog = self._view.catalogs.first
         found, where = catalog.role(role), catalog.database_named(database)
         if found is None or not found.login or password_expired(found, postgres_now()):
@@ -62,21 +68,21 @@ class CatalogRoles:
         sources = [found.settings]
         if where is not None:
             sources += [found.settings_in(where.oid), where.settings, where.default_settings]
-        moments = [
+        timestamps = [
             value for source in sources for name, value in source.items() if name.lower() == TOKENS_VALID_FROM and value
         ]
-        return max([datetime.fromisoformat(moment).timestamp() for moment in moments], default=0.0)
+        return max([datetime.fromisoformat(timestamp).timestamp() for timestamp in timestamps], default=0.0)
 
 
 def load_access(config: Config) -> Access:
-    """Read the files.
+    """Load the access rules, user name maps and token keys that the settings name.
 
     Raises:
-        ConfigError: one cannot be read, or has a fault; or a rule needs a file that the settings do not name.
+        ConfigError: A file is unreadable or invalid, or a rule requires a file that is not configured.
     """
     if not config.hba_file:
-        return Access(_faultless("", read_rules(config)))
-    rules = _faultless(f"hba_file {config.hba_file}", read_rules(config))
+        return Access(_require_valid("", read_rules(config)))
+    rules = _require_valid(f"hba_file {config.hba_file}", read_rules(config))
     for rule in rules:
         needs = (
             "token_keys_file"
@@ -89,26 +95,26 @@ def load_access(config: Config) -> Access:
             raise ConfigError(f"hba_file {config.hba_file}: line {rule.line} needs the setting {needs}")
     mappings: Sequence[NameMapping] = ()
     if config.ident_file:
-        mappings = _faultless(f"ident_file {config.ident_file}", read_mappings(config))
+        mappings = _require_valid(f"ident_file {config.ident_file}", read_mappings(config))
     return Access(rules, mappings, _token_keys(config))
 
 
 def read_rules(config: Config) -> list[AccessRule | FaultyLine]:
-    """What the file says at this moment, or what holds without one."""
+    """Parse the current contents of `hba_file`, or return the built-in rules if it is not set."""
     if config.hba_file:
         return _read(config.hba_file, parse_rules)
     return parse_rules(ALWAYS_SCRAM if config.authentication == "scram" else LOOPBACK_TRUST)
 
 
 def read_mappings(config: Config) -> list[NameMapping | FaultyLine]:
-    """What the file says at this moment; nothing without one."""
+    """Parse the current contents of `ident_file`, or return an empty list if it is not set."""
     return _read(config.ident_file, parse_mappings) if config.ident_file else []
 
 
 def _token_keys(config: Config) -> Sequence[Ed25519PublicKey]:
     if not config.token_keys_file:
         return ()
-    from frontend.wire.auth.tokens import load_public_keys  # few nodes need it
+    from frontend.wire.auth.tokens import load_public_keys  # imported lazily: few nodes use tokens
 
     try:
         return load_public_keys(Path(config.token_keys_file))
@@ -121,14 +127,14 @@ def _read(file: str, parse: Callable[[str], list[Entry | FaultyLine]]) -> list[E
         with Path(file).open("rb") as opened:
             content = opened.read(FILE_BYTES_MAX + 1)
         if len(content) > FILE_BYTES_MAX:
-            return [FaultyLine(0, f"it has more than {FILE_BYTES_MAX} bytes")]
+            return [FaultyLine(0, f"the file is larger than {FILE_BYTES_MAX} bytes")]
         return parse(content.decode())
     except (OSError, ValueError) as error:
         return [FaultyLine(0, str(error))]
 
 
-def _faultless(source: str, entries: Sequence[Entry | FaultyLine]) -> list[Entry]:
-    """All of them, if none has a fault."""
+def _require_valid(source: str, entries: Sequence[Entry | FaultyLine]) -> list[Entry]:
+    """Return the entries, or raise ConfigError for the first invalid line."""
     found: list[Entry] = []
     for entry in entries:
         if isinstance(entry, FaultyLine):

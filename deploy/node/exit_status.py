@@ -1,4 +1,4 @@
-"""With which status the process ends, and so what systemd does: 2 stays down until somebody has looked, everything else starts again."""
+"""Exit statuses of a node. After status 2 systemd leaves the node down for an operator; other failures restart it."""
 
 from __future__ import annotations
 
@@ -8,23 +8,26 @@ from journal.errors import CorruptData, NodeFatal
 from journal.feeds.base_transfer import BaseReceived
 
 EXIT_ERROR = 1
-"""Wrong settings, a port that is taken, a directory in use; for `verify`: something does not hold."""
+"""Invalid settings, or a port or data directory in use. For `verify`, a failed check."""
 EXIT_JOURNAL = 2
-"""The journal cannot be trusted or written, or belongs to a member that was removed; starting again does not help before somebody has
-looked."""
+"""The journal is damaged, cannot be written, or belongs to a removed member. Restarting does not help until an operator
+intervenes.
+"""
 EXIT_VIEW = 3
-"""The view was found damaged; the next start replays it."""
+"""The storage view is damaged. The next start rebuilds it from the journal."""
 EXIT_AGAIN = -1
-"""The process does not end: the node starts again by itself, with the base that it has received."""
+"""Not a real exit status: the node restarts within the process, using the base snapshot it has received."""
 EXIT_FAILURE = 4
-"""Something else went wrong: memory or descriptors ran out, the view could not be written, a fault of the program. The journal is whole."""
+"""Any other failure: out of memory or descriptors, an unwritable storage view, or a bug. The journal is intact."""
 
 _SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN)
 
 
 def exit_status(error: BaseException) -> int:
-    """For a node that `error` has stopped."""
-    from storage.encoding.versions import DamagedView  # with all that reads a view, which other commands do without
+    """Return the exit status for a node that was stopped by `error`."""
+    from storage.encoding.versions import (
+        DamagedView,  # imported lazily: it loads storage code that other commands do not need
+    )
 
     causes = [error]
     while (cause := causes[-1].__cause__) is not None:

@@ -1,4 +1,4 @@
-"""All that the HTTP port serves, put together. Loaded with the first visitor (`frontend.http.lazy_listener`)."""
+"""Assembles everything served on the HTTP port. Imported on the first HTTP connection (`frontend.http.lazy_listener`)."""
 
 from __future__ import annotations
 
@@ -8,32 +8,32 @@ from typing import Protocol
 
 from deploy import VERSION
 from deploy.admin.api import Control
-from deploy.admin.handlers import Orders
+from deploy.admin.handlers import AdminHandlers
 from deploy.monitoring import metrics
 from frontend.access.memberships import LoggedIn
 from frontend.http.app import HttpServer, NodeState
 from frontend.http.auth import Login
-from frontend.http.streams import StreamDoor
+from frontend.http.streams import StreamEndpoint
 from frontend.wire.auth.admission import Admission
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.tls import ServerTls
-from storage.view import View
+from storage.view import StorageView
 
 
 class Served(NodeState, metrics.Node, Protocol):
-    """What the port tells of."""
+    """The parts of a node that the HTTP endpoints use."""
 
     @property
-    def view(self) -> View | None:
-        """None on a witness."""
+    def view(self) -> StorageView | None:
+        """Return the storage view, or None on a witness."""
 
 
 class HttpSide:
-    """See the module.
+    """The node's HTTP server, with its status, metrics, admin and change stream endpoints.
 
     Args:
-        others: everybody who has logged in, at both ports.
-        registry: gives out the process ids of both ports.
+        others: Callback that returns all authenticated clients on both ports.
+        registry: Assigns process IDs to the clients of both ports.
     """
 
     def __init__(
@@ -45,29 +45,29 @@ class HttpSide:
         registry: CancelRegistry,
     ) -> None:
         login = Login(admission, node.view, others)
-        routes = Orders(control).routes
-        self._streams: StreamDoor | None = None
+        routes = AdminHandlers(control).routes
+        self._streams: StreamEndpoint | None = None
         if node.gateway is not None and node.gateway.stream is not None:
-            self._streams = StreamDoor(node.gateway, node.gateway.stream, login, VERSION, registry)
+            self._streams = StreamEndpoint(node.gateway, node.gateway.stream, login, VERSION, registry)
             routes += self._streams.routes
         self._server = HttpServer(node, login, metrics.NodeMetrics(node), routes)
         self.set_tls = self._server.set_tls
 
     async def start(self, sockets: Sequence[socket.socket], tls: ServerTls | None) -> None:
-        """Serve who comes to these."""
+        """Start serving on the given listening sockets."""
         await self._server.start(sockets, tls)
 
     @property
     def readers(self) -> list[LoggedIn]:
-        """Those who follow the change stream."""
+        """Return the clients that are reading the change stream."""
         return self._streams.readers if self._streams is not None else []
 
     async def drain(self) -> None:
-        """End all change streams: their clients go on at another node."""
+        """Close all change streams, so that their clients resume on another node."""
         if self._streams is not None:
             await self._streams.drain()
 
     async def stop(self) -> None:
-        """Serve nobody any more."""
+        """Close the change streams and stop the server."""
         await self.drain()
         await self._server.stop()

@@ -1,4 +1,4 @@
-"""What the gateway asks of the journal, answered by the replica of the same process."""
+"""Adapters that implement the gateway's journal interfaces with the replica in the same process."""
 
 from __future__ import annotations
 
@@ -14,32 +14,32 @@ from journal.runtime.replica import Replica
 
 
 class JournalAdapter:
-    """`frontend.gateway.node_state.Journal` on a replica of the same process.
+    """Implementation of `frontend.gateway.node_state.Journal` on the replica in the same process.
 
     Args:
-        patient: propose again what was refused because the leadership was changing (`journal.proposals.retry`).
+        retries: Whether to retry proposals that were rejected during a leadership change (`journal.proposals.retry`).
     """
 
-    def __init__(self, replica: Replica, *, patient: bool) -> None:
+    def __init__(self, replica: Replica, *, retries: bool) -> None:
         self._replica = replica
-        self.propose = retrying(replica.propose) if patient else replica.propose
+        self.propose = retrying(replica.propose) if retries else replica.propose
         self._tasks: set[asyncio.Task[None]] = set()
 
     def propose_large(self, proposal: Proposal, chunks: Iterator[Chunk], callback: Callable[[Verdict], None]) -> None:
-        """See frontend.gateway.node_state.Journal."""
+        """Submit a large transaction in chunks in a background task, and pass its verdict to `callback`."""
 
         async def commit() -> None:
-            callback(await self._replica.propose_large(proposal, _breathing(chunks)))
+            callback(await self._replica.propose_large(proposal, _yield_between(chunks)))
 
         self._spawn(commit())
 
     @property
     def foresee(self) -> Foresee:
-        """See frontend.gateway.node_state.Journal."""
+        """Return the local adjudicator's conflict precheck. See `frontend.gateway.node_state.Journal`."""
         return self._replica.machine.adjudicator.foresee
 
     def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
-        """See frontend.gateway.node_state.Journal."""
+        """Look up a transaction's outcome in a background task, and pass it to `callback`."""
 
         async def ask() -> None:
             callback((await self._replica.resolve(txid)).value)
@@ -54,26 +54,26 @@ class JournalAdapter:
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            task.get_loop().call_exception_handler({"message": "the journal could not be asked", "exception": error})
+            task.get_loop().call_exception_handler({"message": "a request to the journal failed", "exception": error})
 
 
 class HistoryAdapter:
-    """`frontend.gateway.node_state.History` from the event log and the replica of the same process."""
+    """Implementation of `frontend.gateway.node_state.History` on the event log and replica in the same process."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.closed_us = replica.reads.closed_now_us
 
     def commit_ts(self, position: int) -> int | None:
-        """See frontend.gateway.node_state.History."""
+        """Return the commit timestamp of the event at `position`, or None if the event log does not have it."""
         try:
             return next(self._replica.events.read(position)).commit_ts
         except IndexError:
             return None
 
 
-async def _breathing(chunks: Iterator[Chunk]) -> AsyncIterator[Chunk]:
-    """The chunks, giving way to other sessions between them."""
+async def _yield_between(chunks: Iterator[Chunk]) -> AsyncIterator[Chunk]:
+    """Yield the chunks, letting other sessions run between them."""
     for chunk in chunks:
         yield chunk
         await asyncio.sleep(0)

@@ -1,8 +1,9 @@
-"""Whether a member can serve: it has applied everything that was committed, and a majority says so.
+"""Readiness of a member: a quorum has confirmed that it has applied everything that is committed.
 
-A strong read's barrier is exactly that question, so it is asked for this, too: when the node starts, until it is answered
-(*joining*), and then twice a second, one small message to the leader each time. A node that has had no answer for a while
-is not ready: load balancers send clients elsewhere, and `boreal status` says that it waits for a majority.
+A strong read's barrier establishes exactly this, so it also serves as the readiness probe. The probe is repeated at
+startup until it succeeds (*joining*), and then twice a second, at the cost of one small message to the leader. A node
+without a recent confirmation is not ready: load balancers send clients elsewhere, and `boreal status` reports that it
+is waiting for a majority.
 """
 
 from __future__ import annotations
@@ -16,17 +17,17 @@ from journal.reads.barriers import ReadCallback
 
 INTERVAL_SECONDS = 0.5
 FRESH_SECONDS = 2.0
-"""An answer older than this proves nothing."""
+"""A confirmation older than this no longer counts."""
 
 
 class Readiness:
-    """Asks, and remembers when it was answered.
+    """Runs the readiness probe and records when it last succeeded.
 
     Args:
-        barrier: a strong read's barrier, but not for a client.
+        barrier: Starts a strong read barrier that is not on behalf of a client.
 
     Attributes:
-        reason: why the last question was refused; "" if it was not.
+        reason: Why the last probe failed, or "" if it succeeded.
     """
 
     def __init__(self, barrier: Callable[[ReadCallback], None]) -> None:
@@ -34,15 +35,15 @@ class Readiness:
         self._confirmed = -1e9
         self._asking = False
         self._answered = asyncio.Event()
-        self.reason = "nobody has been asked yet"
+        self.reason = "no response yet"
 
     @property
     def has_majority(self) -> bool:
-        """Whether this node lately had everything that was committed."""
+        """Check whether a quorum confirmed within `FRESH_SECONDS` that this node is up to date."""
         return time.monotonic() - self._confirmed < FRESH_SECONDS
 
     async def joined(self, seconds_max: float) -> bool:
-        """Wait until the first question is answered; False if it is not within that time."""
+        """Wait for the first successful probe. Return False on timeout."""
         try:
             await asyncio.wait_for(self._answered.wait(), seconds_max)
         except TimeoutError:
@@ -50,7 +51,7 @@ class Readiness:
         return True
 
     async def run(self) -> None:
-        """Ask, again and again; ends when it is cancelled."""
+        """Probe repeatedly until canceled."""
         while True:
             if not self._asking:
                 self._asking = True

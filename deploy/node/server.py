@@ -1,19 +1,19 @@
-"""The composition root: one process, from a configuration to running roles and back.
+"""The composition root: starts a node's roles in one process from its configuration, and stops them.
 
     Config ──▶ Node.start:  lock the data directory
-                            journal replica  ──events──▶ view
+                            journal replica  ──events──▶ storage view
                             HTTP; join the other members
                             gateway  ◀──▶ PostgreSQL listener
-               Node.stop:   hand over the leadership, drain connections, replica, view
+               Node.stop:   transfer leadership, drain connections, stop the replica, close the storage view
 
-A witness is a replica and HTTP, no more. Every other member serves clients, whoever leads: its replica forwards what they
-commit, and `deploy.node.strong_reads` confirms what they read.
+A witness runs only a replica and HTTP. Every other member serves clients whether or not it is the leader: its replica
+forwards their commits, and `deploy.node.strong_reads` confirms that their reads are current.
 
-Nothing below this module knows how the parts are put together.
+No module below this one knows how the parts are wired together.
 
-**What stops a node.** Every NodeFatal, wherever it is raised: in the journal (a failed fsync, a damaged file), or in whoever reads
-the view. After the latter the next start makes the view anew (`deploy.data.view_consumer`). A journal that cannot be trusted is left as it is,
-for people to look at.
+**What stops a node.** Any NodeFatal does, whether it is raised in the journal (a failed fsync, a damaged file) or by a
+reader of the storage view. In the latter case the next start rebuilds the storage view (`deploy.data.view_consumer`). A journal
+that cannot be trusted is left untouched for an operator to examine.
 """
 
 from __future__ import annotations
@@ -38,19 +38,19 @@ from typing import TYPE_CHECKING, Any
 from deploy import VERSION
 from deploy.admin.api import Control
 from deploy.backup.status_file import read_record
-from deploy.certificates import certificates_end, make_own, names_in, peer_contexts, renew_peer_contexts
+from deploy.certificates import certificate_expiry_times, make_self_signed, names_in, peer_contexts, renew_peer_contexts
 from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
 from deploy.data.retention import Limits, Retention
-from deploy.data.view_consumer import BASE_NAME, FollowingView, begin_with_received, mark_damaged
+from deploy.data.view_consumer import BASE_NAME, FollowingView, install_received_base, mark_damaged
 from deploy.data_directory import lock, make_private, refuse_unfinished
-from deploy.debug.node_state import Picture, take_picture
+from deploy.debug.node_state import Picture, capture_node_state
 from deploy.monitoring.diagnostics import problems_of
 from deploy.monitoring.loop_lag import LoopWaiting
 from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access, read_mappings, read_rules
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
-from deploy.node.file_limits import clients_max, descriptor_limit, strangers_max
+from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.readiness import Readiness
 from deploy.node.socket_activation import end_when_idle, passed_socket
@@ -60,13 +60,13 @@ from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
 from frontend.evaluation import large_values
 from frontend.evaluation.strong_reads import LocalReads, StrongReads
-from frontend.gateway.auto_analyze import Analyst
+from frontend.gateway.auto_analyze import AutoAnalyze
 from frontend.gateway.node_state import Gateway
 from frontend.http import lazy_listener
 from frontend.offload.watchdog import Watchdog
-from frontend.offload.worker_pool import Copies
+from frontend.offload.worker_pool import WorkerPool
 from frontend.session.protocol.deadlocks import end_deadlocks
-from frontend.session.protocol.dropped_databases import end_homeless
+from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_databases
 from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
@@ -88,7 +88,7 @@ from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.local.write_spill import Overflow
 from storage.optimizations import ENABLED
-from storage.view import View
+from storage.view import StorageView
 
 if TYPE_CHECKING:
     from deploy.node.http import HttpSide
@@ -100,13 +100,13 @@ MINUTE_US = 60_000_000
 ANALYZE_SECONDS = 2.0
 COLLECT_SECONDS = 5.0
 COLLECT_KEYS = 500
-SETTLE_SECONDS = 0.5
-SETTLE_AFTER_US = 1_000_000
-"""Change streams that keep up read versions which have been superseded a moment ago."""
+ARCHIVE_INTERVAL_SECONDS = 0.5
+ARCHIVE_AFTER_US = 1_000_000
+"""Minimum age before a superseded version is archived. Change streams that keep up read recently superseded ones."""
 READ_SECONDS_MAX = 0.9
-"""A strong read that no majority has confirmed by then is refused: within a second, as seen by the client."""
+"""Timeout for a quorum to confirm a strong read, chosen so that the client gets its error within a second."""
 SEQUENCE_SECONDS_MAX = 1.0
-"""What a draining node waits for its unused sequence values to be returned."""
+"""How long a draining node waits for its unused sequence values to be returned."""
 SLICE_MS_MIN = 0.5
 SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
 
@@ -115,14 +115,14 @@ class Node:
     """A running node.
 
     Args:
-        config: see deploy.config.
-        environment: time, chance, disk and network; None: the host's.
+        config: See `deploy.config`.
+        environment: Sources of time, randomness, disk and network. None means those of the host.
 
     Attributes:
-        stopped: set when the node has ended, whether asked to or by a fatal error (`fatal`).
-        pg_port, http_port: where it listens, once started; pg_port is 0 on a witness.
+        stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
+        pg_port, http_port: The listening ports, once started. `pg_port` is 0 on a witness.
         view, gateway, listener: None on a witness.
-        http: None until the HTTP port has a visitor.
+        http: None until the first HTTP connection.
     """
 
     def __init__(self, config: Config, environment: Environment | None = None) -> None:
@@ -133,7 +133,7 @@ class Node:
         self.fatal: BaseException | None = None
         self.pg_port = 0
         self.http_port = 0
-        self.view: View | None = None
+        self.view: StorageView | None = None
         self.gateway: Gateway | None = None
         self.listener: Listener | None = None
         self.http: HttpSide | None = None
@@ -148,14 +148,14 @@ class Node:
         self._closing = contextlib.AsyncExitStack()
 
     async def start(self) -> None:
-        """Bring everything up; returns when clients can connect. What was begun is undone if it fails.
+        """Start all components and return when clients can connect. On failure, undo the partial startup.
 
-        A member waits for the others at most `join_seconds`, and then goes on without them: it refuses strong reads and writes
-        until a majority is there.
+        A member waits up to `join_seconds` for the others and then continues without them. It rejects strong reads and
+        writes until a quorum is available.
 
         Raises:
-            BorealError: the directory is in use, the journal is damaged, TLS files do not fit …
-            OSError: a port is taken.
+            BorealError: For example, the data directory is in use, the journal is damaged, or TLS files are invalid.
+            OSError: A port is in use.
         """
         asyncio.get_running_loop().set_exception_handler(self._on_loop_exception)
         try:
@@ -170,7 +170,7 @@ class Node:
         self._tls, access = _load_tls(config), load_access(config)
         self._limits = _wire_limits(config)
         memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-        if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's table at once
+        if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's hash table up front
             raise ConfigError(
                 f"cache_bytes {config.cache_bytes} is more than this host's memory of {memory_bytes} bytes"
             )
@@ -179,7 +179,7 @@ class Node:
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
         make_private(directory)
-        begin_with_received(self._environment.disk, directory)
+        install_received_base(self._environment.disk, directory)
         following: FollowingView | None = None
         if not config.is_witness:
             following = FollowingView(directory, config.cache_bytes)
@@ -207,12 +207,14 @@ class Node:
         if self.view is not None:
             self.replica.feeds.base = self.retention
             self.gateway = self._gateway(self.view)
-            self.gateway.watchdog = self._watch(self.gateway.copies)
+            self.gateway.watchdog = self._watch(self.gateway.workers)
         roles = CatalogRoles(self.view) if self.view is not None else None
         self._admission = Admission(access, roles, tls_required=config.tls_required, cluster=config.cluster)
         self._closing.callback(self._admission.close)
         checkpoints = Checkpoints(self.view, directory) if self.view is not None else None
-        control = Control(self.replica, directory, config.cluster if config.members else "", checkpoints, self._picture)
+        control = Control(
+            self.replica, directory, config.cluster if config.members else "", checkpoints, self._diagnostic_state
+        )
         with _naming("http_port", config.http_port):
             sockets = await lazy_listener.listen(config.http_host, config.http_port)
         self.http_port = sockets[0].getsockname()[1]
@@ -226,15 +228,15 @@ class Node:
             if self.gateway.stream is not None:
                 self._spawn(self._send_webhooks(self.gateway, self.gateway.stream))
             self._spawn(self._collect_garbage())
-            asyncio.get_running_loop().call_later(SETTLE_SECONDS, self._settle_past)
-            asyncio.get_running_loop().call_later(SETTLE_SECONDS, self._read_ahead)
-            self._spawn(self._settle_slots(self.gateway))
+            asyncio.get_running_loop().call_later(ARCHIVE_INTERVAL_SECONDS, self._archive_versions)
+            asyncio.get_running_loop().call_later(ARCHIVE_INTERVAL_SECONDS, self._read_ahead)
+            self._spawn(self._periodic_cleanup(self.gateway))
             self._spawn(self._analyze(self.gateway))
         self._spawn(self.retention.run())
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
         logger.info(
-            "view opened in %.2f s, journal in %.2f s, %d events replayed in %.2f s, listening after %.2f s",
+            "storage view opened in %.2f s, journal in %.2f s, %d events replayed in %.2f s, listening after %.2f s",
             view_opened - began,
             journal_opened - view_opened,
             replayed,
@@ -243,8 +245,11 @@ class Node:
         )
 
     async def stop(self) -> None:
-        """Drain: the leadership goes to another member, transactions finish within `drain_seconds`, nothing new begins, then
-        everything is made durable."""
+        """Drain and stop the node.
+
+        Leadership moves to another member, open transactions get `drain_seconds` to finish, no new ones start, and
+        finally all state is made durable.
+        """
         self._draining = True
         if self.gateway is not None:
             self.gateway.draining = True
@@ -254,38 +259,40 @@ class Node:
         if self.listener is not None:
             await self.listener.drain(self.config.drain_seconds)
         if self.gateway is not None:
-            returned, told = asyncio.Event(), asyncio.Event()
-            self.gateway.sequences.give_back(returned.set)
-            self.gateway.presence.leave(told.set)
-            with contextlib.suppress(TimeoutError):  # without a majority it is as after a crash
-                await asyncio.wait_for(asyncio.gather(returned.wait(), told.wait()), SEQUENCE_SECONDS_MAX)
+            returned, usage_cleared = asyncio.Event(), asyncio.Event()
+            self.gateway.sequences.release_unused(returned.set)
+            self.gateway.presence.leave(usage_cleared.set)
+            with contextlib.suppress(TimeoutError):  # without a quorum, the effect is the same as after a crash
+                await asyncio.wait_for(asyncio.gather(returned.wait(), usage_cleared.wait()), SEQUENCE_SECONDS_MAX)
         await self._closing.aclose()
         self.stopped.set()
 
     def reload(self) -> None:
-        """Read certificates, keys and access rules again, for connections that begin from now on. What does not fit is logged, and the old ones
-        stay."""
+        """Reload certificates, keys and access rules for new connections.
+
+        If a file is invalid, log the error and keep the old configuration.
+        """
         try:
             tls, access = _load_tls(self.config), load_access(self.config)
             if self._peer_tls[0] is not None:
                 renew_peer_contexts(self._peer_tls, *_peer_files(self.config))
         except BorealError as error:
-            logger.error("certificates and access rules are not read again: %s", error)
+            logger.error("could not reload certificates and access rules: %s", error)
             return
         self._admission.access, self._tls = access, tls
         if self.listener is not None:
             self.listener.tls = tls
         if self.http is not None:
             self.http.set_tls(tls)
-        logger.info("certificates and access rules are read again; other settings take effect when the node is started")
+        logger.info("reloaded certificates and access rules; changes to other settings require a restart")
 
     async def abandon(self) -> None:
-        """Let go of everything without draining: after a fatal error, and for tests of crashes."""
+        """Release all resources without draining. Used after a fatal error and in crash tests."""
         await self._closing.aclose()
 
-    # ── parts ──────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── components ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _gateway(self, view: View) -> Gateway:
+    def _gateway(self, view: StorageView) -> Gateway:
         config = self.config
         overflow = Overflow(
             Path(config.data_directory) / "transactions", config.transaction_bytes_max, config.transaction_memory_bytes
@@ -293,10 +300,10 @@ class Node:
         temporary_directory = Path(config.data_directory) / "temporary"
         shutil.rmtree(
             temporary_directory, ignore_errors=True
-        )  # files have names there only where the file system demands it
+        )  # leftovers exist only on file systems without unnamed temporary files
         gateway = Gateway(
             view,
-            JournalAdapter(self.replica, patient=bool(config.members)),
+            JournalAdapter(self.replica, retries=bool(config.members)),
             HistoryAdapter(self.replica),
             self.replica.transaction_ids.next,
             several_ids=self.replica.transaction_ids.several,
@@ -318,13 +325,13 @@ class Node:
                 "ssl": "on" if config.tls_certificate_file or config.is_reachable else "off",
                 "ssl_ca_file": config.tls_client_ca_file,
             },
-            copies=self._copies(),
-            stream=Tail(self.replica.events, view, self.replica.applier.stay_awake),
+            workers=self._worker_pool(),
+            stream=Tail(self.replica.events, view, self.replica.applier.mark_active),
             cluster=config.cluster,
             is_alone=not config.members,
         )
         builds, lifetime = gateway.index_builds, self.replica.lifetime
-        builds.leads, builds.at_leisure, builds.later = self._leads, lifetime.at_leisure, lifetime.later
+        builds.leads, builds.run_in_background, builds.later = self._leads, lifetime.in_background, lifetime.later
         gateway.access_rules = partial(read_rules, config)
         gateway.name_mappings = partial(read_mappings, config)
         gateway.slot_retention = SlotRetention(
@@ -344,7 +351,7 @@ class Node:
 
         def slots_lsn() -> int | None:
             if self.gateway is None or self.gateway.slot_retention is None:
-                return None  # a witness, of which nobody reads
+                return None  # a witness has no replication slots
             needed = self.gateway.slot_retention.needed()
             return needed.lsn if needed is not None else None
 
@@ -360,34 +367,34 @@ class Node:
         )
 
     def _logged_in(self) -> list[LoggedIn]:
-        """Everybody, at both ports."""
+        """Return all authenticated clients on both ports."""
         followers = self.http.readers if self.http is not None else []
         return (
-            [client.who for client in clients_of(self.gateway)] + followers if self.gateway is not None else followers
+            [client.login for client in clients_of(self.gateway)] + followers if self.gateway is not None else followers
         )
 
     def _is_in_charge(self) -> bool:
-        """Of what one node does for all: it leads, and no other one can."""
+        """Check whether this node should run cluster-wide tasks: it holds the leader lease, so no other node can."""
         return self.replica.reads.has_lease
 
-    def _copies(self) -> Copies:
-        """Where long and heavy statements go on."""
+    def _worker_pool(self) -> WorkerPool:
+        """Create the pool of forked workers that run long and expensive statements."""
         config = self.config
         if threading.current_thread() is not threading.main_thread():
-            return Copies()  # a test's: signals come to the main thread only
-        copies = Copies(
+            return WorkerPool()  # in tests only: signals are delivered only to the main thread
+        copies = WorkerPool(
             config.copies_max if ENABLED.forking else 0,
             config.copy_bytes_max,
             always=not config.slice_ms_max,
             transaction_ids=self.replica.transaction_ids,
         )
         if copies.enabled:
-            large_values.guard_loop(leave=copies.leave)
+            large_values.guard_loop(offload=copies.offload)
         self._closing.callback(large_values.release_loop)
         return copies
 
-    def _watch(self, copies: Copies) -> Watchdog:
-        """Who finds them, and measures how long the event loop is kept."""
+    def _watch(self, copies: WorkerPool) -> Watchdog:
+        """Start the watchdog that detects long statements and measures how long the event loop is blocked."""
         watchdog = Watchdog(copies, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000)
         if threading.current_thread() is threading.main_thread():
             watchdog.start(asyncio.get_running_loop())
@@ -395,8 +402,8 @@ class Node:
         return watchdog
 
     async def _serve_http(self, sockets: list[socket.socket], control: Control) -> None:
-        """From the first visitor on (`frontend.http.lazy_listener`)."""
-        await lazy_listener.first_visitor(sockets)
+        """Wait for the first HTTP connection, then load and start the HTTP server (`frontend.http.lazy_listener`)."""
+        await lazy_listener.wait_for_first_connection(sockets)
         await _load("deploy.node.http")
         from deploy.node.http import HttpSide
 
@@ -410,18 +417,18 @@ class Node:
             each.close()
 
     async def _send_webhooks(self, gateway: Gateway, tail: Tail) -> None:
-        """From the first one on that there is."""
-        while not any(slot.plugin == webhooks.PLUGIN for slot in gateway.slots.all()):  # noqa: ASYNC110 - nobody tells of it
+        """Wait until a webhook exists, then load and run webhook delivery."""
+        while not any(slot.plugin == webhooks.PLUGIN for slot in gateway.slots.all()):  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(PROGRESS_SECONDS)
         await _load("frontend.http.webhook_delivery")
-        from frontend.http.webhook_delivery import Couriers
+        from frontend.http.webhook_delivery import WebhookSenders
 
-        await Couriers(gateway, tail, VERSION, self._is_in_charge).run()
+        await WebhookSenders(gateway, tail, VERSION, self._is_in_charge).run()
 
     async def _listen(self, gateway: Gateway, tls: ServerTls | None) -> None:
         config = self.config
         registry = self._registry
-        registry.forward = self.replica.tell if config.members else None
+        registry.forward = self.replica.broadcast_note if config.members else None
         self.replica.on_note = registry.forwarded
         self.listener = Listener(
             partial(open_session, gateway),
@@ -443,29 +450,33 @@ class Node:
             self._spawn(end_when_idle(config.idle_exit_seconds, self.listener, lambda: len(self._logged_in())))
 
     async def _listen_locally(self, listener: Listener) -> None:
-        """The Unix socket. In the data directory it is the way in for whoever holds the data, so it must not keep a node from starting."""
+        """Listen on the Unix socket.
+
+        By default the socket is in the data directory, where it gives access to the owner of the data. If that default
+        path is too long, only log a warning, so that the node can still start.
+        """
         directory = self.config.pg_socket_directory
         path = Path(directory or self.config.data_directory).absolute() / f".s.PGSQL.{self.pg_port}"
         if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
             message = f"the path of the Unix socket, {path}, is longer than {SOCKET_PATH_BYTES_MAX} bytes"
             if directory:
                 raise ConfigError(f"pg_socket_directory: {message}")
-            logger.warning("%s; there is none until pg_socket_directory names a shorter one", message)
+            logger.warning("%s; no socket was created; set pg_socket_directory to a shorter path", message)
             return
         with _naming("pg_socket_directory", str(path.parent)):
             await listener.start_unix(str(path))
         self._closing.callback(path.unlink, missing_ok=True)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do something as long as the node lives; an exception of it stops the node."""
+        """Run a task for the lifetime of the node. An exception in the task stops the node."""
         task = asyncio.get_running_loop().create_task(work)
         task.add_done_callback(self._on_task_done)
         self._closing.callback(task.cancel)
 
-    # ── among other members ────────────────────────────────────────────────────────────────────────────────────────
+    # ── cluster membership ─────────────────────────────────────────────────────────────────────────────────────────
 
     async def _join(self) -> None:
-        """Wait, within a bound, until this member has what was committed."""
+        """Wait up to `join_seconds` until this member has applied everything that is committed."""
         if self._readiness is None:
             return
         joined = asyncio.ensure_future(self._readiness.joined(self.config.join_seconds))
@@ -479,36 +490,42 @@ class Node:
                 "joined: the leader is %s, position %d", self.replica.leader_name, self.replica.frontier.position
             )
         else:
-            logger.warning("%s; going on without", self._readiness.reason or "no majority has answered")
+            logger.warning(
+                "%s; continuing without a quorum",
+                self._readiness.reason or "no response from a majority of the members",
+            )
 
     async def _hand_over(self) -> None:
-        """Let another member lead before anything here ends. Nobody may be fit for it; then the others elect one later."""
+        """Transfer leadership before shutting down. If no member is suitable, the others elect a leader later."""
         if not self.config.members or not self.replica.is_leader:
             return
         ended: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
         self.replica.members.transfer(None, ended.set_result)
         verdict = await ended
         if verdict is not None:
-            logger.warning("the leadership stays here until the end: %s", verdict.reason)
+            logger.warning("could not transfer leadership before shutdown: %s", verdict.reason)
 
-    # ── how it is ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── status ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def has_joined(self) -> bool:
-        """Whether a majority has lately confirmed that this node has everything; always so on a single node."""
+        """Check whether a quorum recently confirmed that this node is up to date.
+
+        A single node is its own quorum.
+        """
         return self.replica.is_leader if self._readiness is None else self._readiness.has_majority
 
     @property
     def is_ready(self) -> bool:
-        """Whether clients are served, and what they write can be committed."""
+        """Check whether the node is serving clients and can commit their writes."""
         serving = self.listener is not None or self.config.is_witness
         return serving and self.has_joined and not self._draining
 
     def status(self) -> NodeStatus:
-        """For operators."""
+        """Return the status reported by `GET /status` and `boreal status`."""
         from deploy.monitoring.metrics import (
             resident_bytes,
-            transactions_open,  # loaded by who asks
+            transactions_open,  # imported on first use
         )
 
         config, gateway, readiness = self.config, self.gateway, self._readiness
@@ -540,14 +557,14 @@ class Node:
             relation, status.refused_per_minute = gateway.conflicts.most_contended(postgres_now() - MINUTE_US)
             if relation:
                 found = gateway.view.catalogs.find(relation)
-                status.refused_for = found.name if found is not None else "a table that is gone"
+                status.refused_for = found.name if found is not None else "a dropped table"
         if readiness is not None:
             if not readiness.has_majority:
                 status.waiting_for = f"a majority of the members: {readiness.reason or 'no answer'}"
             report = self.replica.report()
             if report.turned_away_by:
                 status.waiting_for = (
-                    f"{', '.join(report.turned_away_by)} to know {config.name} as a member: was it removed?"
+                    f"{', '.join(report.turned_away_by)} to accept {config.name} as a member (it may have been removed)"
                 )
             status.cluster = cluster_status(
                 report,
@@ -557,18 +574,20 @@ class Node:
                 read_path=self.reads.path if gateway is not None else None,
             )
             status.cluster.clock_distrusted = self.replica.reads.clock_watch.distrusted
-        status.problems = list(problems_of(status, certificates_end(config), backup))
+        status.problems = list(problems_of(status, certificate_expiry_times(config), backup))
         return status
 
-    def _picture(self) -> Picture:
-        from deploy.monitoring.metrics import NodeMetrics  # the HTTP port, by which the order has come, has loaded it
+    def _diagnostic_state(self) -> Picture:
+        from deploy.monitoring.metrics import (
+            NodeMetrics,  # already loaded by the HTTP server that received this request
+        )
 
-        return take_picture(self.status(), self.config, NodeMetrics(self))
+        return capture_node_state(self.status(), self.config, NodeMetrics(self))
 
-    # ── what stops the node by itself ──────────────────────────────────────────────────────────────────────────────
+    # ── fatal errors and background tasks ──────────────────────────────────────────────────────────────────────────
 
     def _on_failed(self, future: asyncio.Future[NodeFatal]) -> None:
-        """The journal cannot go on: stop without pretending."""
+        """Stop the node because the journal has failed."""
         if not future.cancelled():
             self._fail(future.result())
 
@@ -577,7 +596,7 @@ class Node:
             self._fail(error)
 
     def _on_loop_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """What nobody caught. A NodeFatal stops the node; anything else is a bug that is logged with its traceback."""
+        """Handle an uncaught exception. NodeFatal stops the node; anything else is a bug and is logged."""
         error = context.get("exception")
         if isinstance(error, NodeFatal):
             self._fail(error)
@@ -590,13 +609,15 @@ class Node:
         self.fatal = error
         if exit_status(error) == EXIT_VIEW:
             mark_damaged(Path(self.config.data_directory))
-            logger.critical("the node stops: %s; the next start deletes the view and replays the event log", error)
+            logger.critical(
+                "the node is stopping: %s; the next start rebuilds the storage view from the event log", error
+            )
         elif exit_status(error) != EXIT_AGAIN:
-            logger.critical("the node stops: %s", error)
+            logger.critical("the node is stopping: %s", error)
         self.stopped.set()
 
     async def _collect_garbage(self) -> None:
-        """Remove superseded versions older than the retention that no replication slot needs, a few at a time."""
+        """Remove, in small batches, superseded versions that are past retention and not needed by a slot."""
         view, gateway, retention_us = self.view, self.gateway, self._retention_us
         assert view is not None
         assert gateway is not None
@@ -604,57 +625,65 @@ class Node:
         while retention_us:
             await asyncio.sleep(COLLECT_SECONDS)
             now_us = self.replica.clock.last_us
-            gateway.slot_retention.give_up(now_us)
+            gateway.slot_retention.invalidate_lagging(now_us)
             needed = gateway.slot_retention.needed()
             horizon = now_us - retention_us if needed is None else min(now_us - retention_us, needed.commit_ts)
-            # Asked before every slice: a read in the past may have begun since the one before.
+            # Recheck the oldest snapshot before each batch: an AS OF read may have started since the previous one.
             while horizon > 0 and view.collect(min(horizon, gateway.oldest_snapshot()), COLLECT_KEYS):  # noqa: ASYNC110 - a pause between slices
                 await asyncio.sleep(0.01)
 
     async def _analyze(self, gateway: Gateway) -> None:
-        """Keep what the planner knows of tables up to date."""
-        analyst = Analyst(gateway.view, gateway.statistics, self.replica.lifetime.at_leisure)
+        """Keep the planner's table statistics up to date."""
+        analyst = AutoAnalyze(gateway.view, gateway.statistics, self.replica.lifetime.in_background)
         while True:
             await asyncio.sleep(ANALYZE_SECONDS)
-            analyst.look()
+            analyst.poll()
 
-    def _settle_past(self) -> None:
-        """Put superseded versions aside that nobody reads, a few at a time."""
+    def _archive_versions(self) -> None:
+        """Move superseded versions that no open snapshot reads to the version archive, in small batches."""
         view, gateway, lifetime = self.view, self.gateway, self.replica.lifetime
         if not lifetime.running or view is None or gateway is None:
             return
-        before_us = self.replica.environment.clock.wall_us() - SETTLE_AFTER_US
-        if view.settle(min(before_us, gateway.oldest_snapshot())):
-            lifetime.at_leisure(self._settle_past)
+        before_us = self.replica.environment.clock.wall_us() - ARCHIVE_AFTER_US
+        if view.archive(min(before_us, gateway.oldest_snapshot())):
+            lifetime.in_background(self._archive_versions)
         else:
-            lifetime.later(SETTLE_SECONDS, self._settle_past)
+            lifetime.later(ARCHIVE_INTERVAL_SECONDS, self._archive_versions)
 
     def _read_ahead(self) -> None:
-        """Read what will be asked for again, a little at a time."""
+        """Prefetch data that is likely to be read again, in small batches."""
         view, lifetime = self.view, self.replica.lifetime
         if not lifetime.running or view is None:
             return
         if view.read_ahead():
-            lifetime.at_leisure(self._read_ahead)
+            lifetime.in_background(self._read_ahead)
         else:
-            lifetime.later(SETTLE_SECONDS, self._read_ahead)
+            lifetime.later(ARCHIVE_INTERVAL_SECONDS, self._read_ahead)
 
-    async def _settle_slots(self, gateway: Gateway) -> None:
-        """Free the replication slots and advisory locks that sessions have left behind, and those who wait for each other; end whose database is gone.
-        Tell the journal what it must not forget."""
+    async def _periodic_cleanup(self, gateway: Gateway) -> None:
+        """Run periodic cleanup.
+
+        Release replication slots and advisory locks left behind by sessions, break deadlocks, and terminate sessions
+        whose database was dropped. Also give the adjudicator the oldest snapshot for which it must keep conflict
+        history.
+        """
         while True:
             self.replica.machine.adjudicator.kept_since = gateway.oldest_changing_snapshot()
-            gateway.slots.settle()
-            gateway.locks.settle()
-            gateway.index_builds.look()
-            gateway.presence.settle({client.who.database for client in clients_of(gateway)})
+            gateway.slots.clean_up()
+            gateway.locks.maintain()
+            gateway.index_builds.poll()
+            gateway.presence.update({client.login.database for client in clients_of(gateway)})
             end_deadlocks(gateway)
-            end_homeless(gateway)
+            end_sessions_of_dropped_databases(gateway)
             await asyncio.sleep(PROGRESS_SECONDS)
 
     def _awaits_roles(self, startup: Startup, done: Callable[[], None]) -> bool:
-        """A login reads the catalog strongly, too. With a password every one does, so that nobody learns from the time it takes which roles and
-        databases there are. A node that cannot make sure goes by what it knows: reads in the past need a login as well."""
+        """Start a strong read of the catalog for a login if needed. Return True if the login must wait for `done`.
+
+        Password logins always take this path, so that timing does not reveal which roles and databases exist. If the
+        node cannot confirm that its catalog is current, the login uses the local catalog, because AS OF reads also need
+        a login.
+        """
         assert self.view is not None
         catalog = self.view.catalogs.first
         is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
@@ -665,13 +694,13 @@ class Node:
 
 
 async def _load(module: str) -> None:
-    """Import something large while others are served."""
+    """Import a large module in a thread, so that clients are still served in the meantime."""
     await asyncio.to_thread(importlib.import_module, module)
-    gc.freeze()  # it lives as long as the process
+    gc.freeze()  # the module lives as long as the process
 
 
 def _environment(config: Config, faults: Faults | None) -> Environment:
-    """The host's, with what the settings say of its clock, and the faults."""
+    """Build the host's environment, with the configured clock error bound and any injected faults."""
     environment = real_environment(FixedClockError(config.clock_error_us) if config.clock_error_us >= 0 else None)
     if faults is None:
         return environment
@@ -693,7 +722,9 @@ def _peer_tls(config: Config) -> tuple[ssl.SSLContext, ssl.SSLContext] | tuple[N
         return None, None
     names = names_in(config.peer_certificate_file)
     if config.name not in names:
-        raise ConfigError(f"peer_certificate_file {config.peer_certificate_file}: it names {names}, not {config.name}")
+        raise ConfigError(
+            f"peer_certificate_file {config.peer_certificate_file}: the certificate is for {names}, not {config.name}"
+        )
     return peer_contexts(*_peer_files(config))
 
 
@@ -735,7 +766,7 @@ def _replica(
 
 
 def _wire_limits(config: Config) -> WireLimits:
-    """What the settings say, as far as there are descriptors for it."""
+    """Return the connection limits from the settings, lowered to fit the file descriptor limit."""
     limit = descriptor_limit()
     clients = clients_max(limit)
     if clients <= config.superuser_reserved_connections:
@@ -751,7 +782,7 @@ def _wire_limits(config: Config) -> WireLimits:
         connection_count_max=min(clients, config.connections_max),
         superuser_reserved_count=config.superuser_reserved_connections,
         authentication_seconds_max=config.authentication_seconds,
-        authenticating_count_max=strangers_max(limit),
+        authenticating_count_max=pending_connections_max(limit),
     )
 
 
@@ -771,11 +802,11 @@ def _load_tls(config: Config) -> ServerTls | None:
     if not certificate:
         if not config.is_reachable:
             return None
-        own = make_own(Path(config.data_directory), [config.pg_host, config.http_host])
+        own = make_self_signed(Path(config.data_directory), [config.pg_host, config.http_host])
         certificate, key = map(str, own)
     try:
         return load_server_tls(certificate, key, config.tls_client_ca_file or None)
-    except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
+    except (OSError, ValueError) as error:  # includes ssl.SSLError
         files = f"tls_certificate_file {certificate}, tls_key_file {key}"
         if config.tls_client_ca_file:
             files += f", tls_client_ca_file {config.tls_client_ca_file}"
@@ -784,7 +815,7 @@ def _load_tls(config: Config) -> ServerTls | None:
 
 @contextlib.contextmanager
 def _naming(setting: str, value: int | str) -> Iterator[None]:
-    """An OSError of listening says which setting to change."""
+    """Convert an OSError from opening a listener into a ConfigError that names the setting to change."""
     try:
         yield
     except OSError as error:

@@ -1,7 +1,8 @@
-"""A node that systemd starts with its first client, and that ends when nobody is left.
+"""systemd socket activation: start a node on its first client connection and stop it when it is idle.
 
-systemd holds the listening socket and passes it on (sd_listen_fds(3)). So nobody is turned away while the node starts or ends: who comes then
-waits in the socket's queue. An idle gateway costs nothing.
+systemd owns the listening socket and passes it to the node (sd_listen_fds(3)). A client that connects while the node is
+starting or stopping therefore waits in the socket's backlog instead of being refused. An idle gateway uses no
+resources.
 """
 
 from __future__ import annotations
@@ -15,29 +16,34 @@ from collections.abc import Callable
 from frontend.wire.listener import Listener
 
 _FIRST = 3
-"""The descriptor of the first socket that systemd passes."""
-LOOKS = 4
-"""How often the node looks for clients within the time that it waits for them."""
+"""File descriptor of the first socket passed by systemd (SD_LISTEN_FDS_START)."""
+IDLE_CHECKS = 4
+"""Number of times the node checks for clients during one idle timeout."""
 
 
 def passed_socket() -> socket.socket | None:
-    """The socket that systemd has passed to this process, once; None if there is none."""
+    """Return the listening socket that systemd passed to this process, or None if there is none.
+
+    The call removes systemd's environment variables, so a second call returns None.
+    """
     is_ours = os.environ.pop("LISTEN_PID", "") == str(os.getpid())
     count = int(os.environ.pop("LISTEN_FDS", "0"))
     return socket.socket(fileno=_FIRST) if is_ours and count else None
 
 
 async def end_when_idle(idle_seconds: float, listener: Listener, stream_count: Callable[[], int]) -> None:
-    """Send this process SIGTERM once it has had no client for `idle_seconds`.
+    """Send SIGTERM to this process once it has had no client for `idle_seconds`.
 
-    Connections that are still logging in, those that came and went between two looks, and HTTP streams are clients.
+    HTTP streams, connections that are still authenticating, and connections that opened and closed between two checks
+    all count as clients.
     """
-    looks, accepted_count = 0, 0
-    while looks < LOOKS:
-        await asyncio.sleep(idle_seconds / LOOKS)
-        pending = listener.strangers
+    idle_checks, accepted_count = 0, 0
+    while idle_checks < IDLE_CHECKS:
+        await asyncio.sleep(idle_seconds / IDLE_CHECKS)
+        pending = listener.pending_connections
         is_used = listener.connections or len(pending) or pending.entered_count != accepted_count or stream_count()
-        looks, accepted_count = 0 if is_used else looks + 1, pending.entered_count
-    # Before the signal is handled: the next client then waits in systemd's queue instead of being refused.
+        idle_checks, accepted_count = 0 if is_used else idle_checks + 1, pending.entered_count
+    # Stop accepting before the signal is handled, so that the next client waits in systemd's backlog instead of being
+    # refused.
     listener.stop_listening()
     os.kill(os.getpid(), signal.SIGTERM)

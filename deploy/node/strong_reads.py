@@ -1,19 +1,21 @@
-"""Strong reads of a member: `frontend.evaluation.strong_reads.StrongReads` over the journal.
+"""Strong reads on a cluster member: implements `frontend.evaluation.strong_reads.StrongReads` on the journal.
 
-    local    this node leads with a lease: what is committed is known here; waits for nothing but its own applying
-    index    the leader is asked how far, one question for all who wait (`Reads.barrier`)
-    clock    closed time has passed "now" on every clock (`Reads.wait_closed`)
+    local    this node holds the leader lease, so it knows what is committed and waits only to apply it
+    index    ask the leader how far to read, with one request for all waiting reads (`Reads.barrier`)
+    clock    wait until the closed timestamp has passed "now" on every clock (`Reads.wait_closed`)
 
-The first two are one call, because the replica knows by itself when it may answer without a question. With fast commit a
-lease is not enough (journal/DESIGN.md), and that call waits as long as it must.
+The first two paths use the same call, because the replica knows when it can answer without a request. With fast commit
+a lease is not sufficient (journal/DESIGN.md), and that call waits as long as necessary.
 
-**By the clock.** A commit timestamp is taken from the leader's clock, at most e ahead of true time, and this node's clock is at
-most e behind, so a read that waits until now + 2e is closed has everything that was acknowledged before it began, where e
-bounds the error of every member's clock. A configured bound is meant so. A kernel's is only this host's; the others' are taken to
-be at most `ERROR_US_MAX`, above which a node does not decide by clock either. Bounds may be false, so members compare their clocks, and
-the clock serves only where nothing contradicts it (`Reads.may_read_by_clock`). The leader is asked as well, and
-whichever comes first will do, because each of the two suffices: where clocks are good and timestamps lead, the clock has
-answered before the question is even sent.
+**The clock path.** Let e bound the error of every member's clock. A commit timestamp comes from the leader's clock,
+which is at most e ahead of true time, and this node's clock is at most e behind. A read that waits until now + 2e is
+closed therefore sees everything that was acknowledged before it began. A configured bound is taken as e. The kernel's
+bound covers only this host, so the others are assumed to be within `ERROR_US_MAX`, above which a node does not rely on
+its clock either. Bounds can be wrong, so members compare their clocks, and the clock path is used only while no
+comparison contradicts them (`Reads.may_read_by_clock`).
+
+The clock path also asks the leader and uses whichever confirmation arrives first, since either is sufficient. With
+accurate clocks and a commit lead, the clock confirms the read before the request is even sent.
 """
 
 from __future__ import annotations
@@ -28,19 +30,19 @@ from journal.event import Verdict
 from journal.runtime.reads import Reads
 
 ERROR_US_MAX = 10_000
-"""A clock whose error may be larger is of no use for reads."""
+"""A clock whose error bound exceeds this is not used for reads."""
 
 Path = Literal["local", "index", "clock"]
 
 
 class ReplicaReads:
-    """See `frontend.evaluation.strong_reads.StrongReads`.
+    """Implementation of `frontend.evaluation.strong_reads.StrongReads` for a cluster member.
 
     Args:
-        reads: the replica's.
-        preference: the setting `read_path`.
-        error_us: bound for every member's clock; None: what the replica's environment says of this one.
-        timeout_seconds: after which a read by the clock is refused; the replica has its own.
+        reads: The replica's read interface.
+        preference: The `read_path` setting.
+        error_us: Error bound for every member's clock. None means the bound that the environment reports for this host.
+        timeout_seconds: Timeout of a read on the clock path. The replica has its own timeout for the other paths.
     """
 
     def __init__(
@@ -62,7 +64,7 @@ class ReplicaReads:
 
     @property
     def path(self) -> Path:
-        """What would serve a read now."""
+        """Return the read path that a strong read would use now."""
         preference = self._preference
         if preference == "index":
             return "index"
@@ -74,12 +76,15 @@ class ReplicaReads:
 
     @property
     def clock_trusted(self) -> bool:
-        """See `frontend.evaluation.strong_reads.StrongReads`."""
+        """Check whether comparison with the other members confirms this host's clock error bound."""
         return self._reads.clock_trusted
 
     @property
     def waits(self) -> bool:
-        """Whether the view may lack something now. HOT: 1 µs on a follower, 5 µs on the leader, which works out its lease."""
+        """Check whether a strong read must wait for a barrier, because the storage view may be stale.
+
+        Hot path: takes 1 µs on a follower and 5 µs on the leader, which computes its lease.
+        """
         if self._reads.is_current and self._preference != "clock":
             return False
         if self._preference in ("index", "local"):
@@ -88,18 +93,20 @@ class ReplicaReads:
         return uncertainty_us is None or self._reads.closed_us < self._clock.wall_us() + uncertainty_us
 
     def barrier(self, done: BarrierDone) -> None:
-        """See `frontend.evaluation.strong_reads.StrongReads`."""
+        """Call `done` with None once the read is confirmed, or with a 57P03 error if it cannot be."""
         reads = self._reads
-        question = _Question(done, 1)
+        pending = _PendingBarrier(done, 1)
         if self.path == "clock" and (uncertainty_us := self._uncertainty_us()) is not None:
-            question.answers_left = 2
-            reads.wait_closed(self._clock.wall_us() + uncertainty_us, question.answer, self._timeout)
-        if not question.ended:
-            reads.barrier(question.answer)
+            pending.answers_left = 2
+            reads.wait_closed(self._clock.wall_us() + uncertainty_us, pending.answer, self._timeout)
+        if not pending.ended:
+            reads.barrier(pending.answer)
 
     def _uncertainty_us(self) -> int | None:
-        """How far "now" on this clock may be behind a timestamp acknowledged before, or None where nobody knows, or the clocks of
-        members contradict each other."""
+        """Return how far this clock may be behind the timestamp of an already acknowledged commit.
+
+        Return None if the clock error is unknown or too large, or if the members' clocks contradict each other.
+        """
         if not self._reads.may_read_by_clock:
             return None
         if self._error_us is not None:
@@ -108,8 +115,8 @@ class ReplicaReads:
         return own_us + ERROR_US_MAX if own_us is not None and own_us <= ERROR_US_MAX else None
 
 
-class _Question:
-    """One or two answers are awaited: the first permission counts, or else the last refusal."""
+class _PendingBarrier:
+    """A barrier that awaits one or two results. It completes on the first success, or else on the last failure."""
 
     __slots__ = ("_done", "answers_left", "ended")
 
@@ -119,7 +126,10 @@ class _Question:
         self.ended = False
 
     def answer(self, verdict: Verdict | None) -> None:
-        """One of them, perhaps from within the question; `done` is called later in any case."""
+        """Record one result, where None means success.
+
+        This may be called synchronously while the barrier is starting, so `done` is always deferred.
+        """
         if self.ended:
             return
         self.answers_left -= 1
@@ -129,5 +139,7 @@ class _Question:
 
 
 def read_error(verdict: Verdict) -> SqlError:
-    """What the client is told of a read that cannot be confirmed."""
-    return SqlError("57P03", "this node cannot make sure of reading the newest data now", detail=verdict.reason or None)
+    """Build the client error (SQLSTATE 57P03) for a strong read that could not be confirmed."""
+    return SqlError(
+        "57P03", "this node cannot currently confirm that its data is up to date", detail=verdict.reason or None
+    )

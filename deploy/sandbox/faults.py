@@ -1,20 +1,22 @@
-"""Faults on purpose: delays, cuts, a wrong clock and a bad disk for one node, read from a file while it runs.
+"""Fault injection for one node: network delays, partitions, clock skew and disk faults, read from a file at run time.
 
     {"delays_ms": {"n2": 6, "n3": 31}, "cut": ["n3"], "skew_us": 0, "disk_delay_ms": 0, "disk_full": false}
 
-This is how `boreal cluster` makes a wide area of one machine, without privileges and without a change to what runs in
-production: a `Network`, a `WallClock` and a `Disk` (`deploy.sandbox.faulty_disk`) that stand in for the host's (`journal.environment`).
+`boreal cluster` uses this to simulate a WAN on one machine, without privileges and without changing production code: a
+`Network`, a `WallClock` and a `Disk` (`deploy.sandbox.faulty_disk`) replace the host's (`journal.environment`).
 
-**Delays** hold back everything on connections that this node has dialled, in both directions, by the time given: one way, so half
-a round trip. Since a connection between members goes one way only, dialled by whoever sends, each direction of a pair has the
-delay that its sender's file says. Making a connection costs what TCP and TLS would: two round trips.
+**Delays** apply to both directions of every connection that this node opened. The value is the one-way delay, half a
+round trip. A connection between members carries messages in one direction only and is opened by the sender, so each
+direction between two nodes has the delay from the sender's file. Opening a connection costs two round trips, as TCP and
+TLS would.
 
-**Cuts** do what a lost link does. Nothing passes to that peer, nobody is told, and what was written waits (TCP would send it
-again); after three seconds the connection ends, as the kernel ends silent ones (`journal.environment`). New connections time
-out. A cut is one-way, too: the peer's own file says whether it can send here.
+**Cuts** behave like a lost link. Nothing reaches the peer, neither side is notified, and written data stays queued (TCP
+would retransmit it). After three seconds the connection is closed, as the kernel closes silent ones
+(`journal.environment`). New connections time out. A cut is also one-way: the peer's own file decides whether it can
+send to this node.
 
-The file is looked at every 50 ms, and replaced, never edited, by whoever writes it. One that cannot be read is logged, and
-what was in force stays so.
+The file is polled every 50 ms. Writers must replace it atomically, never edit it in place. If it cannot be read, the
+error is logged and the previous faults stay active.
 """
 
 from __future__ import annotations
@@ -41,20 +43,20 @@ logger = logging.getLogger(__name__)
 
 POLL_SECONDS = 0.05
 CUT_SECONDS_MAX = 3.0
-"""A connection that is cut for longer ends."""
+"""A connection that stays cut for longer than this is closed."""
 _CHUNK_BYTES = 256 << 10
 _ROUND_TRIPS_TO_CONNECT = 2
 
 
 class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The file's content.
+    """The contents of the faults file.
 
     Attributes:
-        delays_ms: one-way delay to each peer.
-        cut: peers to which nothing passes.
-        skew_us: how far this node's wall clock is ahead.
-        disk_delay_ms: by how much every synchronization takes longer.
-        disk_full: no file of the journal may begin or grow.
+        delays_ms: One-way delay to each peer, by name.
+        cut: Peers that this node cannot send to.
+        skew_us: How far this node's wall clock is ahead.
+        disk_delay_ms: Latency added to every fsync.
+        disk_full: Whether creating or growing a journal file fails.
     """
 
     delays_ms: dict[str, float] = {}
@@ -65,7 +67,11 @@ class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
 
 
 def read_faults(file: Path) -> FaultSettings:
-    """Those in the file; none if there is no file. Raises OSError, msgspec.MsgspecError."""
+    """Read the faults file. A missing file means no faults.
+
+    Raises:
+        OSError, msgspec.MsgspecError: The file is unreadable or invalid.
+    """
     try:
         return msgspec.json.decode(file.read_bytes(), type=FaultSettings)
     except FileNotFoundError:
@@ -73,14 +79,14 @@ def read_faults(file: Path) -> FaultSettings:
 
 
 def write_faults(file: Path, faults: FaultSettings) -> None:
-    """Replace the file at once, so that no reader finds half of it."""
+    """Replace the faults file atomically, so that no reader sees a partial file."""
     temporary = file.with_suffix(".new")
     temporary.write_bytes(msgspec.json.encode(faults))
     os.replace(temporary, file)
 
 
 class Faults:
-    """What is in force now, and the connections that it is in force on."""
+    """The active faults and the connections they apply to."""
 
     def __init__(self, file: Path, peers: Iterable[Peer]) -> None:
         self._file = file
@@ -91,27 +97,27 @@ class Faults:
         self.refresh()
 
     def peer_at(self, host: str, port: int) -> str:
-        """The name of the peer that listens there; "" for somebody else."""
+        """Return the name of the peer at this address, or "" if it is not a known peer."""
         return self._names.get((host, port), "")
 
     def delay_seconds(self, name: str) -> float:
-        """One way."""
+        """Return the one-way delay to a peer."""
         return self.settings.delays_ms.get(name, 0.0) / 1000
 
     def is_cut(self, name: str) -> bool:
-        """Whether nothing passes to this peer."""
+        """Check whether the link to a peer is cut."""
         return name in self.settings.cut
 
     def track(self, link: _Link) -> None:
-        """Tell a link of changes, until it is closed."""
+        """Register a link, so that it is notified when the faults may have changed."""
         self._links.add(link)
 
     def untrack(self, link: _Link) -> None:
-        """It is closed."""
+        """Unregister a closed link."""
         self._links.discard(link)
 
     async def run(self) -> None:
-        """Look at the file again and again; ends when it is cancelled."""
+        """Poll the faults file and update the links until canceled."""
         while True:
             await asyncio.sleep(POLL_SECONDS)
             self.refresh()
@@ -131,37 +137,40 @@ class Faults:
         try:
             self.settings = read_faults(self._file)
         except (OSError, msgspec.MsgspecError) as error:
-            logger.error("faults_file %s: %s; what was in force stays so", self._file, error)
+            logger.error("faults_file %s: %s; keeping the previous faults", self._file, error)
         else:
-            logger.warning("faults in force: %s", msgspec.to_builtins(self.settings) or "none")
+            logger.warning("active faults: %s", msgspec.to_builtins(self.settings) or "none")
 
 
 class SkewedClock(SystemClock):
-    """The host's clocks, the wall clock ahead by what the faults say."""
+    """The host's clocks, with the configured skew added to the wall clock."""
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
 
     def wall_us(self) -> int:
-        """Microseconds since the Unix epoch, wrong on purpose."""
-        return time.time_ns() // 1000 + self._faults.settings.skew_us  # HOT: without the call of the host's
+        """Return the skewed time in microseconds since the Unix epoch."""
+        return time.time_ns() // 1000 + self._faults.settings.skew_us  # hot path: avoids calling the base class
 
 
 class FaultyNetwork:
-    """A network whose dialled connections suffer what the faults say."""
+    """A network that applies the configured delays and cuts to outgoing connections."""
 
     def __init__(self, network: Network, faults: Faults) -> None:
         self._network = network
         self._faults = faults
 
     async def listen(self, handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLContext | None) -> Listening:
-        """As it is: whoever dials delays."""
+        """Listen without injecting faults. The connecting side applies them."""
         return await self._network.listen(handler, host, port, tls)
 
     async def connect(
         self, host: str, port: int, tls: ssl.SSLContext | None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Connect, later; a cut peer is waited for until the caller loses patience, or for as long as a cut lasts."""
+        """Connect after the simulated handshake delay.
+
+        If the link is cut, raise TimeoutError after `CUT_SECONDS_MAX`, unless the caller times out first.
+        """
         faults, name = self._faults, self._faults.peer_at(host, port)
         await asyncio.sleep(2 * _ROUND_TRIPS_TO_CONNECT * faults.delay_seconds(name))
         if faults.is_cut(name):
@@ -173,9 +182,9 @@ class FaultyNetwork:
 
 
 class _Link(asyncio.Transport):
-    """A dialled connection's transport, with what is under way in both directions.
+    """Transport of an outgoing connection that delays data in both directions.
 
-    Reading: a task moves what arrives to `reader`, after the delay. Writing: chunks wait in `_outbound` until they are due.
+    A task moves incoming data to `reader` after the delay. Outgoing chunks wait in `_outbound` until they are due.
     """
 
     def __init__(self, faults: Faults, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -185,7 +194,7 @@ class _Link(asyncio.Transport):
         self._faults = faults
         self._name = name
         self._inner_reader = reader
-        self._inner_writer = writer  # a writer closes its transport when nobody holds it any more
+        self._inner_writer = writer  # keep a reference: a garbage-collected writer closes its transport
         self._inner = writer.transport
         self._outbound: deque[tuple[float, bytes]] = deque()
         self._outbound_bytes = 0
@@ -196,10 +205,11 @@ class _Link(asyncio.Transport):
         self._pump = self.loop.create_task(self._read())
         faults.track(self)
 
-    # ---- what a StreamWriter calls ----------------------------------------------------------------------------------
+    # ---- transport interface used by StreamWriter
+    # ---------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Send after the delay."""
+        """Send `data` after the configured delay."""
         if self._closing:
             return
         settings, name = self._faults.settings, self._name
@@ -216,27 +226,27 @@ class _Link(asyncio.Transport):
             self._set_timer()
 
     def get_write_buffer_size(self) -> int:
-        """What was not sent yet."""
+        """Return the number of bytes not yet sent, including delayed ones."""
         return self._outbound_bytes + self._inner.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Of the connection below."""
+        """Return information about the underlying transport."""
         return self._inner.get_extra_info(name, default)
 
     def is_closing(self) -> bool:
-        """Whether it is at its end."""
+        """Check whether this link or the underlying transport is closing."""
         return self._closing or self._inner.is_closing()
 
     def can_write_eof(self) -> bool:
-        """Nobody between members ends one direction only."""
+        """Return False: connections between members are never half-closed."""
         return False
 
     def abort(self) -> None:
-        """The same as `close`."""
+        """Close the link, exactly like `close`."""
         self.close()
 
     def close(self) -> None:
-        """Close; what is under way is lost, as with a network."""
+        """Close the link and drop the data in flight, as a real network would."""
         if self._closing:
             return
         self._closing = True
@@ -247,10 +257,11 @@ class _Link(asyncio.Transport):
         self._outbound_bytes = 0
         self._inner.close()
 
-    # ---- what passes ------------------------------------------------------------------------------------------------
+    # ---- delivery
+    # -----------------------------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """The faults may have changed."""
+        """Apply the current faults: resume sending after a cut ends, or close a link that was cut for too long."""
         if self._inner.is_closing():
             return
         if not self._faults.is_cut(self._name):
@@ -289,9 +300,12 @@ class _Link(asyncio.Transport):
         self.reader.feed_eof()
 
     async def _pass(self, data: bytes) -> None:
-        """What comes back is late by the same delay, and does not come while the peer is cut. One chunk at a time: nobody
-        reads anything here but feeds of events, whose chunks are large."""
+        """Deliver incoming data after the delay, holding it back while the link is cut.
+
+        Chunks are delayed one at a time. That is sufficient because only event feeds read from these connections, and
+        their chunks are large.
+        """
         await asyncio.sleep(self._faults.delay_seconds(self._name))
-        while self._faults.is_cut(self._name):  # noqa: ASYNC110 - faults change when the file is looked at
+        while self._faults.is_cut(self._name):  # noqa: ASYNC110 - faults change when the file is polled
             await asyncio.sleep(POLL_SECONDS)
         self.reader.feed_data(data)

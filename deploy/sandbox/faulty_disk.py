@@ -1,13 +1,14 @@
-"""A disk that is slow, or full, on purpose, as the node's faults say (`deploy.sandbox.faults`).
+"""Simulates a slow or full disk according to the node's faults file (`deploy.sandbox.faults`).
 
     {"disk_delay_ms": 80, "disk_full": true}
 
-**Slow**: every synchronization takes that much longer, whoever waits for it. The kernel's own way of synchronizing in the
-background (io_uring) cannot be held up, so while a delay is in force a thread does it.
+**Slow**: every fsync takes that much longer, for every caller. An asynchronous fsync in the kernel (io_uring) cannot be
+delayed, so a thread performs the fsync while a delay is active.
 
-**Full**: no file begins and none grows. What a file has reserved can still be written, as on a real disk.
+**Full**: files cannot be created or grown. Space that a file has already reserved can still be written, as on a real
+disk.
 
-Both concern the journal's files. The view's belong to RocksDB, which writes them itself.
+Both faults affect only the journal's files. RocksDB writes the storage view's files itself.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from journal.runtime.host import SystemDisk, SystemFile, open_descriptor
 
 
 class FaultyFile(SystemFile):
-    """A file on such a disk."""
+    """A file on a `FaultyDisk`."""
 
     __slots__ = ("_faults", "_path")
 
@@ -33,35 +34,35 @@ class FaultyFile(SystemFile):
         self._path = path
         self._faults = faults
 
-    def synchronize(self) -> None:
-        """fdatasync, later."""
+    def fsync(self) -> None:
+        """Sleep for the configured delay, then call fdatasync."""
         delay_ms = self._faults.settings.disk_delay_ms
         if delay_ms:
             time.sleep(delay_ms / 1000)
-        super().synchronize()
+        super().fsync()
 
     def allocate(self, size: int) -> None:
-        """See `DiskFile`; ENOSPC while the disk is full and the file would grow."""
+        """Allocate space as in `DiskFile`, but raise ENOSPC if the disk is full and the file would grow."""
         if self._faults.settings.disk_full and size > self.size():
             raise _no_space(self._path)
         super().allocate(size)
 
 
 class FaultyDisk(SystemDisk):
-    """The host's file system, at its worst."""
+    """The host's file system with injected faults."""
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
 
     def open(self, path: str, *, create: bool = False) -> FaultyFile:
-        """See `Disk`; ENOSPC while the disk is full and there is no such file."""
+        """Open a file as in `Disk`, but raise ENOSPC if the disk is full and the file would be created."""
         if create and self._faults.settings.disk_full and not os.path.exists(path):
             raise _no_space(path)
         return FaultyFile(open_descriptor(path, create=create), path, self._faults)
 
 
 class FaultySynchronizer:
-    """The best that the host has, or, while the disk is slow, a thread that waits as long as the faults say."""
+    """Uses the host's fastest fsync method, or a thread that applies the delay while the disk is slow."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, file: DiskFile, faults: Faults) -> None:
         self._loop = loop
@@ -70,7 +71,7 @@ class FaultySynchronizer:
         self._slow: Synchronizer | None = None
 
     def start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> bool:
-        """See `Synchronizer`."""
+        """Start an fsync. See `Synchronizer`."""
         if not self._faults.settings.disk_delay_ms:
             return self._quick.start(file, done, may_block=may_block)
         if self._slow is None:
@@ -78,7 +79,7 @@ class FaultySynchronizer:
         return self._slow.start(file, done, may_block=may_block)
 
     def close(self) -> None:
-        """Close both."""
+        """Close both underlying synchronizers."""
         self._quick.close()
         if self._slow is not None:
             self._slow.close()

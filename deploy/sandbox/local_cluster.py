@@ -1,17 +1,17 @@
-"""A cluster of real processes on this machine's loopback, to try Boreal and to hurt it.
+"""A local cluster of real processes on the loopback interface, for trying out Boreal and injecting faults.
 
-    DIR/cluster.json        which nodes there are, and their ports
-    DIR/certificates/       an authority and a certificate for each node
-    DIR/n1/boreal.toml      the node's configuration, as somebody would write it for three hosts
+    DIR/cluster.json        the nodes and their ports
+    DIR/certificates/       a CA and a certificate for each node
+    DIR/n1/boreal.toml      the node's configuration, as it would be written for separate hosts
     DIR/n1/data, DIR/n1/log
-    DIR/n1/faults.json      delays, cuts, skew and disk faults that are in force on it (`deploy.sandbox.faults`)
+    DIR/n1/faults.json      the node's active delays, partitions, clock skew and disk faults (`deploy.sandbox.faults`)
 
-Every verb works from any process that knows the directory: a node's process is found by the lock on its data directory, which
-the kernel releases with the process, so a number that was reused by something else is never signalled.
+Every operation works from any process that knows the directory. A node's process is found through the lock on its data
+directory, which the kernel releases when the process exits, so a reused process ID is never signaled.
 
-Delays and cuts happen in the nodes' own transport, not in the kernel. That needs no privileges, works the same in every
-container, and is what a partition looks like to the journal; what it does not show is how the kernel's TCP behaves on a
-lossy line, and client connections are not delayed.
+Delays and partitions are injected in the nodes' own transport, not in the kernel. This needs no privileges, works the
+same in every container, and looks like a real partition to the journal. It does not reproduce the kernel's TCP behavior
+on a lossy link, and client connections are not delayed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from pathlib import Path
 
 import msgspec
 
-from deploy.admin.api import ControlError, LeaderOrder, MemberOrder, give_order
+from deploy.admin.api import ControlError, LeaderOrder, MemberOrder, send_admin_request
 from deploy.certificates import CA_CERTIFICATE, make_authority, make_node
 from deploy.config import load
 from deploy.data_directory import holder, wait_until_free
@@ -51,13 +51,13 @@ _UNIT_US = {"us": 1, "ms": 1000, "s": 1_000_000, None: 1000}
 
 
 class ClusterError(BorealError):
-    """A local cluster cannot do what it was asked to; the message says why."""
+    """An operation on a local cluster failed. The message gives the reason."""
 
     sqlstate = "F0000"
 
 
 class NodePlace(msgspec.Struct, frozen=True):
-    """One node: its name, its region, and where it listens."""
+    """The name, region and ports of one node."""
 
     name: str
     region: str
@@ -67,35 +67,41 @@ class NodePlace(msgspec.Struct, frozen=True):
     peer_port: int
     roles: tuple[str, ...] = ("journal", "storage", "frontend")
     founder: bool = True
-    """Whether it was there from the beginning; others were added."""
+    """True for a founding member, False for a node that was added later."""
 
     @property
     def dsn(self) -> str:
-        """For psycopg."""
+        """Return the libpq connection string for the node."""
         return f"host={HOST} port={self.pg_port} user=postgres dbname=postgres"
 
     @property
     def url(self) -> str:
-        """Of the HTTP listener."""
+        """Return the URL of the node's HTTP listener."""
         return f"http://{HOST}:{self.http_port}"
 
 
 class ClusterState(msgspec.Struct, frozen=True):
-    """What cluster.json holds."""
+    """The contents of cluster.json."""
 
     nodes: tuple[NodePlace, ...]
 
 
 def parse_duration_us(text: str) -> int:
-    """`12ms`, `250us`, `-1.5s`; without a unit milliseconds. Raises ClusterError."""
+    """Parse a duration such as `12ms`, `250us` or `-1.5s` into microseconds.
+
+    A number without a unit means milliseconds. Raise ClusterError for invalid input.
+    """
     found = _DURATION.fullmatch(text.strip())
     if found is None:
-        raise ClusterError(f"{text!r} is no duration; write 12ms, 250us or 1.5s")
+        raise ClusterError(f"{text!r} is not a valid duration; write 12ms, 250us or 1.5s")
     return round(float(found[1]) * _UNIT_US[found[2]])
 
 
 def parse_wan(text: str, count: int) -> dict[tuple[int, int], int]:
-    """Round-trip times in µs by pair of nodes, from a list in the order 1-2, 1-3, …, 2-3, …. Raises ClusterError."""
+    """Parse `--wan` into round-trip times in microseconds, keyed by pairs of zero-based node indexes.
+
+    The text lists the times in the order 1-2, 1-3, …, 2-3, …. Raise ClusterError for invalid input.
+    """
     pairs = list(itertools.combinations(range(count), 2))
     times = [parse_duration_us(part) for part in text.split(",")]
     if len(times) != len(pairs) or min(times) < 0:
@@ -105,10 +111,10 @@ def parse_wan(text: str, count: int) -> dict[tuple[int, int], int]:
 
 
 class LocalCluster:
-    """The cluster in a directory.
+    """Controls the local cluster stored in a directory.
 
     Attributes:
-        nodes: in the order of their numbers.
+        nodes: The nodes, ordered by node ID.
     """
 
     def __init__(self, directory: Path, state: ClusterState) -> None:
@@ -118,7 +124,7 @@ class LocalCluster:
 
     @classmethod
     def open(cls, directory: Path) -> LocalCluster:
-        """The one that was made there. Raises ClusterError."""
+        """Open the existing cluster in `directory`. Raise ClusterError if there is none."""
         try:
             state = msgspec.json.decode((directory / _STATE).read_bytes(), type=ClusterState)
         except (OSError, msgspec.MsgspecError) as error:
@@ -135,18 +141,19 @@ class LocalCluster:
         base_port: int = 0,
         settings: Mapping[str, str] | None = None,
     ) -> LocalCluster:
-        """Make one, with certificates and configurations; nothing is started.
+        """Create a cluster's certificates and configuration files without starting any node.
 
         Args:
-            witness: the last region has only a witness.
-            base_port: node i has the ports base + i, base + 100 + i (HTTP), base + 200 + i (peers); 0: free ones.
-            settings: further settings of every node; the values are TOML, or text.
+            witness: Whether the last region has only a witness.
+            base_port: Node i uses ports base + i, base + 100 + i (HTTP) and base + 200 + i (peers). 0 picks free ports.
+            settings: Additional settings for every node. Values are TOML or plain text.
 
         Raises:
-            ClusterError: there is one already. ConfigError: a setting is wrong.
+            ClusterError: The directory already contains a cluster.
+            ConfigError: A setting is invalid.
         """
         if (directory / _STATE).exists():
-            raise ClusterError(f"there is a local cluster in {directory} already")
+            raise ClusterError(f"a local cluster already exists in {directory}")
         ports = _ports(regions, base_port)
         nodes = tuple(
             NodePlace(
@@ -201,38 +208,40 @@ class LocalCluster:
             lines += [f"port = {member.peer_port}", f"witness = {str(member.witness).lower()}"]
         return "\n".join(lines) + "\n"
 
-    # ---- who ---------------------------------------------------------------------------------------------------------
+    # ---- node lookup
+    # --------------------------------------------------------------------------------------------------
 
     @property
     def _names(self) -> list[str]:
         return [node.name for node in self.nodes]
 
     def node(self, name: str) -> NodePlace:
-        """By name. Raises ClusterError."""
+        """Return the node with this name. Raise ClusterError if there is none."""
         for each in self.nodes:
             if each.name == name:
                 return each
-        raise ClusterError(f"there is no node {name}; there are {', '.join(each.name for each in self.nodes)}")
+        raise ClusterError(f"there is no node {name}; the nodes are {', '.join(each.name for each in self.nodes)}")
 
     def data(self, name: str) -> Path:
-        """A node's data directory."""
+        """Return the node's data directory."""
         return self.directory / name / "data"
 
     def log(self, name: str) -> Path:
-        """A node's log."""
+        """Return the path of the node's log file."""
         return self.directory / name / "log"
 
     def process(self, name: str) -> int | None:
-        """The process that runs the node, or None."""
+        """Return the node's process ID, or None if it is not running."""
         return holder(self.data(self.node(name).name))
 
-    # ---- life --------------------------------------------------------------------------------------------------------
+    # ---- lifecycle
+    # ----------------------------------------------------------------------------------------------------
 
     def start(self, name: str) -> None:
-        """Start a node's process; it goes on when this one ends. Raises ClusterError if it runs."""
+        """Start a node in a process that outlives the caller. Raise ClusterError if it is already running."""
         place = self.node(name)
         if self.process(name) is not None:
-            raise ClusterError(f"{name} runs already")
+            raise ClusterError(f"{name} is already running")
         environment = {key: value for key, value in os.environ.items() if not key.startswith("BOREAL_")}
         path = environment.get("PYTHONPATH")
         environment["PYTHONPATH"] = os.pathsep.join([str(_ROOT), *([path] if path else [])])
@@ -250,11 +259,11 @@ class LocalCluster:
                 stdout=log,
                 stderr=log,
                 env=environment,
-                start_new_session=True,  # Ctrl-C at a terminal is for whoever started the cluster
+                start_new_session=True,  # Ctrl-C in the terminal must reach only the process that started the cluster
             )
 
     def ended(self) -> dict[str, int]:
-        """Exit statuses of nodes that this object started and that have ended since it was asked last."""
+        """Return, by name, the exit statuses of nodes started by this object that exited since the last call."""
         found = {}
         for name, child in list(self._children.items()):
             status = child.poll()
@@ -264,23 +273,29 @@ class LocalCluster:
         return found
 
     def wait_until_ready(self, names: Iterable[str], seconds_max: float = READY_SECONDS_MAX) -> None:
-        """Raises ClusterError, with the end of the log, if one is not ready in time or has ended."""
+        """Wait until the named nodes are ready.
+
+        Raises:
+            ClusterError: A node has exited or is not ready in time. The message includes the tail of its log.
+        """
         deadline = time.monotonic() + seconds_max
         for name in names:
             while not self._is_ready(name):
                 ended = self._children.get(name)
                 if time.monotonic() > deadline or (ended is not None and ended.poll() is not None):
-                    raise ClusterError(f"{name} is not ready; {self.last_words(name)}")
+                    raise ClusterError(f"{name} is not ready; {self.log_tail(name)}")
                 time.sleep(0.05)
 
-    def wait_for_those_left(self, seconds_max: float = READY_SECONDS_MAX) -> dict[str, str]:
-        """Wait until all nodes are ready but those that are needed by nobody: some were removed (they are killed), some have ended.
+    def wait_for_remaining_nodes(self, seconds_max: float = READY_SECONDS_MAX) -> dict[str, str]:
+        """Wait until every node is ready, has exited, or has been removed from the cluster.
+
+        Removed nodes that are still running are killed.
 
         Returns:
-            Why these do not run, by name.
+            For each node that is not running, the reason, keyed by node name.
 
         Raises:
-            ClusterError: all have ended, or one is not ready in time.
+            ClusterError: All nodes have exited, or a node is not ready in time.
         """
         deadline = time.monotonic() + seconds_max
         missing: dict[str, str] = {}
@@ -290,23 +305,23 @@ class LocalCluster:
                     self.kill(name)
                 missing[name] = "was removed"
             for name, status in self.ended().items():
-                missing[name] = f"has ended with {status}; {self.last_words(name)}"
+                missing[name] = f"exited with status {status}; {self.log_tail(name)}"
             if len(missing) == len(self.nodes) or time.monotonic() > deadline:
                 self.wait_until_ready(waiting, 0)
             time.sleep(0.05)
         return missing
 
-    def last_words(self, name: str) -> str:
-        """The end of a node's log."""
+    def log_tail(self, name: str) -> str:
+        """Return the last five lines of a node's log, with a heading."""
         last = "\n".join(self.log(name).read_text("utf-8", "replace").splitlines()[-5:])
-        return f"the end of {self.log(name)}:\n{last}"
+        return f"last lines of {self.log(name)}:\n{last}"
 
     def _is_ready(self, name: str) -> bool:
         status = self.status(name)
         return status is not None and status.ready
 
     def _removed(self) -> list[str]:
-        """Nodes that the leader does not know as members; none while nobody leads."""
+        """Return the nodes that the leader does not list as members, or [] if there is no leader."""
         leader = self.leader()
         status = None if leader is None else self.status(leader)
         if status is None or status.cluster is None:
@@ -315,8 +330,8 @@ class LocalCluster:
         return [name for name in self._names if name not in members]
 
     def stop(self, seconds_max: float = STOP_SECONDS_MAX) -> list[str]:
-        """SIGTERM to every node, SIGKILL to those that have not ended in time, whose names are returned."""
-        self.nodes = LocalCluster.open(self.directory).nodes  # others may have joined meanwhile
+        """Stop all nodes with SIGTERM, and return the names of those that timed out and needed SIGKILL."""
+        self.nodes = LocalCluster.open(self.directory).nodes  # other nodes may have joined in the meantime
         running = [node.name for node in self.nodes if self.process(node.name) is not None]
         for name in running:
             self._signal(name, signal.SIGCONT, signal.SIGTERM)
@@ -326,7 +341,7 @@ class LocalCluster:
             self._signal(name, signal.SIGKILL)
         for name, child in self._children.items():
             if name not in running and child.poll() is None:
-                child.terminate()  # one that had not become a node yet
+                child.terminate()  # this child has not locked its data directory yet
             try:
                 child.wait(max(1.0, deadline - time.monotonic()))
             except subprocess.TimeoutExpired:
@@ -348,46 +363,54 @@ class LocalCluster:
             return False
         return True
 
-    # ---- members -----------------------------------------------------------------------------------------------------
+    # ---- membership
+    # ---------------------------------------------------------------------------------------------------
 
     def join(self, name: str, *, vote: bool, seconds_max: float = READY_SECONDS_MAX) -> None:
-        """Add a node while the cluster runs: make it, start it on an empty directory, let it catch up, and give it a vote; or
-        none, then it has no role journal. Its settings are the defaults.
+        """Add a node with default settings to the running cluster and wait for it to catch up.
+
+        The node starts on an empty directory. With `vote` it is then promoted to a voter. Without `vote` it does not
+        have the journal role.
 
         Raises:
-            ClusterError, ControlError: there is no leader, or the leader refuses.
+            ClusterError, ControlError: There is no leader, or the leader rejects the change.
         """
         if any(each.name == name for each in self.nodes):
-            raise ClusterError(f"there is a node {name} already")
+            raise ClusterError(f"node {name} already exists")
         roles = NodePlace.__struct_defaults__[0] if vote else ("storage", "frontend")
         ports = _ports(1, 0)[0]
         place = NodePlace(name, f"region-{len(self.nodes) + 1}", False, *ports, roles, False)
         self.nodes = (*self.nodes, place)
         self._write({})
-        self.order(MemberOrder("add", name, HOST, place.peer_port))
+        self.send_admin_request(MemberOrder("add", name, HOST, place.peer_port))
         self.start(name)
         self.wait_until_ready([name], seconds_max)
         deadline = time.monotonic() + seconds_max
         while vote:
             try:
-                self.order(MemberOrder("promote", name))
+                self.send_admin_request(MemberOrder("promote", name))
                 return
             except ControlError:
                 if time.monotonic() > deadline:
                     raise
                 time.sleep(0.1)
 
-    def order(self, order: MemberOrder | LeaderOrder) -> None:
-        """Have the leader do something. Raises ClusterError (there is none), ControlError (it refuses)."""
+    def send_admin_request(self, order: MemberOrder | LeaderOrder) -> None:
+        """Send an admin request to the leader.
+
+        Raises:
+            ClusterError: There is no leader.
+            ControlError: The leader rejects the request.
+        """
         leader = self.leader()
         if leader is None:
-            raise ClusterError("no node leads now")
-        give_order(self.data(leader), order)
+            raise ClusterError("the cluster currently has no leader")
+        send_admin_request(self.data(leader), order)
 
     # ---- faults ------------------------------------------------------------------------------------------------------
 
     def kill(self, name: str) -> None:
-        """kill -9."""
+        """Kill a node with SIGKILL and wait for it to exit."""
         self._must_run(name, signal.SIGKILL)
         wait_until_free(self.data(name), STOP_SECONDS_MAX)
         child = self._children.pop(name, None)
@@ -395,19 +418,19 @@ class LocalCluster:
             child.wait()
 
     def pause(self, name: str) -> None:
-        """SIGSTOP: alive for the kernel, dead for everybody else."""
+        """Suspend a node with SIGSTOP. The process still exists but stops responding."""
         self._must_run(name, signal.SIGSTOP)
 
     def resume(self, name: str) -> None:
-        """SIGCONT."""
+        """Resume a paused node with SIGCONT."""
         self._must_run(name, signal.SIGCONT)
 
     def _must_run(self, name: str, number: signal.Signals) -> None:
         if not self._signal(name, number):
-            raise ClusterError(f"{name} does not run")
+            raise ClusterError(f"{name} is not running")
 
     def set_wan(self, round_trips_us: Mapping[tuple[int, int], int]) -> None:
-        """Delays between pairs of nodes (by place in `nodes`); half of a round trip each way."""
+        """Set the round-trip times between pairs of nodes (indexes into `nodes`). Each direction gets half."""
         for place, node in enumerate(self.nodes):
             delays = {}
             for pair, round_trip_us in round_trips_us.items():
@@ -416,7 +439,10 @@ class LocalCluster:
             self._change_faults(node.name, delays_ms=delays)
 
     def partition(self, names: Sequence[str], *, one_way: bool = False) -> None:
-        """Cut these nodes off from all others; one-way: what they send is lost, they still hear the others."""
+        """Partition the named nodes from all others.
+
+        With `one_way`, only their outgoing messages are dropped, and they still receive from the others.
+        """
         inside = [self.node(name).name for name in names]
         outside = [node.name for node in self.nodes if node.name not in inside]
         if not inside or not outside:
@@ -431,26 +457,26 @@ class LocalCluster:
         self._change_faults(name, cut=tuple(dict.fromkeys([*cut, *others])))
 
     def bridge(self, name: str) -> None:
-        """Of the other nodes no two reach each other; all of them reach this one."""
+        """Partition all other nodes from each other, leaving each connected only to `name`."""
         others = [node.name for node in self.nodes if node.name != self.node(name).name]
         for each in others:
             self._cut(each, [other for other in others if other != each])
 
-    def deafen(self, names: Sequence[str]) -> None:
-        """The other one-way partition: these nodes no longer hear the others, who still hear them."""
+    def drop_inbound(self, names: Sequence[str]) -> None:
+        """Drop all messages sent to the named nodes. Their outgoing messages are still delivered."""
         inside = {self.node(name).name for name in names}
         self.partition([node.name for node in self.nodes if node.name not in inside], one_way=True)
 
     def slow_disk(self, name: str, delay_ms: float) -> None:
-        """Every synchronization of the node's journal takes so much longer; 0: no longer."""
+        """Add `delay_ms` to every fsync of the node's journal. 0 removes the delay."""
         self._change_faults(self.node(name).name, disk_delay_ms=delay_ms)
 
     def fill_disk(self, name: str) -> None:
-        """The node's journal gets no further space."""
+        """Simulate a full disk: the node's journal cannot allocate more space."""
         self._change_faults(self.node(name).name, disk_full=True)
 
     def heal(self) -> None:
-        """No cuts any more, right clocks, disks that are quick and have space; delays stay."""
+        """Clear all partitions, clock skew and disk faults. Network delays remain."""
         for node in self.nodes:
             self._change_faults(node.name, cut=(), skew_us=0, disk_delay_ms=0.0, disk_full=False)
 
@@ -459,7 +485,7 @@ class LocalCluster:
         self._change_faults(self.node(name).name, skew_us=skew_us)
 
     def faults(self, name: str) -> FaultSettings:
-        """What is in force on a node."""
+        """Return the faults that are active on a node."""
         return read_faults(self._faults_file(name))
 
     def _change_faults(self, name: str, **changes: object) -> None:
@@ -469,17 +495,18 @@ class LocalCluster:
     def _faults_file(self, name: str) -> Path:
         return self.directory / name / "faults.json"
 
-    # ---- how it is ---------------------------------------------------------------------------------------------------
+    # ---- status
+    # -------------------------------------------------------------------------------------------------------
 
     def status(self, name: str, seconds_max: float = 1.0) -> NodeStatus | None:
-        """What a node says of itself; None if it does not."""
+        """Return the status reported by a node, or None if it does not respond."""
         try:
             return fetch_status(self.node(name).url, seconds_max=seconds_max)
         except (OSError, ValueError):
-            return None  # down, paused, or on its way up: that is the answer
+            return None  # the node is down, paused or still starting
 
     def leader(self) -> str | None:
-        """The name of the node that leads now, if one says so."""
+        """Return the name of the ready node that reports being the leader, or None."""
         for node in self.nodes:
             status = self.status(node.name)
             if status is not None and status.leader and status.ready:
@@ -488,7 +515,7 @@ class LocalCluster:
 
 
 FREE_PORTS = (27_000, 32_000)
-"""None of those that the kernel gives to clients, who might take one before the node does."""
+"""A range below the kernel's ephemeral ports, so that no client takes a port before the node binds it."""
 
 
 def _ports(count: int, base_port: int) -> list[tuple[int, int, int]]:
@@ -504,12 +531,12 @@ def _ports(count: int, base_port: int) -> list[tuple[int, int, int]]:
 
 
 def _quoted(value: object) -> str:
-    """A TOML string; JSON's are a subset of TOML's."""
+    """Quote a value as a TOML string. JSON strings are a subset of TOML strings."""
     return json.dumps(str(value), ensure_ascii=False)
 
 
 def _toml(text: str) -> str:
-    """As it is if it is a TOML value, else as a string."""
+    """Return `text` unchanged if it is a valid TOML value, otherwise quote it as a string."""
     try:
         tomllib.loads(f"value = {text}")
     except tomllib.TOMLDecodeError:

@@ -1,11 +1,12 @@
-"""A timer that is exact to some ten microseconds.
+"""A timer that is accurate to a few tens of microseconds.
 
-The loop's own counts whole milliseconds, from a time that it read when its turn began. That is fine for time-outs, but a delay of
-6 ms that stands in for a network must not be 7. Linux has timers with a descriptor, which the loop watches like any other; elsewhere
-the loop's must do. (`os.timerfd_create` comes with Python 3.13.)
+The event loop's timers count whole milliseconds from a time read at the start of the iteration. That is fine for
+timeouts, but a simulated network delay of 6 ms must not become 7. On Linux this module uses a timerfd, which the loop
+watches like any other descriptor; elsewhere it falls back to the loop's timers. (`os.timerfd_create` requires Python
+3.13.)
 
-Waking a sleeping processor takes 0.1 ms or more. So the timer is set earlier by what that took lately, and the rest is waited for in
-place: some 50 µs.
+Waking a sleeping CPU takes 0.1 ms or more. The timer is therefore set early by the recent wake-up latency, and the
+remainder, about 50 µs, is spent busy-waiting.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ class _Setting(ctypes.Structure):
 
 
 class ExactTimer:
-    """Calls `callback` in the loop's thread, at one moment at a time.
+    """Calls `callback` in the event loop's thread at a deadline. Only one deadline is pending at a time.
 
-    Moments are of `time.monotonic`, in seconds.
+    Deadlines are `time.monotonic` values, in seconds.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
@@ -42,7 +43,7 @@ class ExactTimer:
         self._callback = callback
         self._handle: asyncio.TimerHandle | None = None
         self._descriptor = -1
-        self._moment = self._set_for = self._early = 0.0
+        self._deadline = self._set_for = self._early = 0.0
         if platform.system() != "Linux":
             return
         self._library = ctypes.CDLL(None, use_errno=True)
@@ -51,26 +52,26 @@ class ExactTimer:
             raise OSError(ctypes.get_errno(), "timerfd_create")
         loop.add_reader(self._descriptor, self._due)
 
-    def set(self, moment: float) -> None:
-        """Call back then, and not at the moment set before."""
+    def set(self, deadline: float) -> None:
+        """Schedule the callback for `deadline`, replacing any previous deadline."""
         if self._descriptor >= 0:
-            self._moment, self._set_for = moment, moment - self._early
+            self._deadline, self._set_for = deadline, deadline - self._early
             nanoseconds = max(1, round(self._set_for * 1e9))
             self._arm(_Timespec(*divmod(nanoseconds, 1_000_000_000)))
             return
         self.clear()
-        # Never early: a millisecond more than the loop might round down.
-        self._handle = self._loop.call_later(max(0.0, moment - time.monotonic()) + 0.001, self._callback)
+        # Add a millisecond, so that the loop's rounding never makes the callback early.
+        self._handle = self._loop.call_later(max(0.0, deadline - time.monotonic()) + 0.001, self._callback)
 
     def clear(self) -> None:
-        """Do not call back."""
+        """Cancel the pending callback."""
         if self._descriptor >= 0:
             self._arm(_Timespec(0, 0))
         elif self._handle is not None:
             self._handle.cancel()
 
     def close(self) -> None:
-        """Never call back again."""
+        """Cancel the pending callback and release the timer."""
         if self._descriptor >= 0:
             self._loop.remove_reader(self._descriptor)
             os.close(self._descriptor)
@@ -87,10 +88,10 @@ class ExactTimer:
         try:
             os.read(self._descriptor, 8)
         except BlockingIOError:
-            return  # set anew between the kernel's notice and now
+            return  # the timer was reset after the kernel reported its expiry
         now = time.monotonic()
         late = min(max(now - self._set_for, 0.0), _EARLY_SECONDS_MAX)
         self._early += (late - self._early) / 16
-        while now < self._moment:
+        while now < self._deadline:
             now = time.monotonic()
         self._callback()

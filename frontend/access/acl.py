@@ -1,9 +1,11 @@
-"""Access lists: what was granted on an object, by whom and to whom (PostgreSQL's aclitem[], its acl.c).
+"""Access control lists (ACLs): the privileges granted on an object, by grantor and grantee.
 
-    Access(kind, owner, acl)     acl: (grantee, grantor, letters), …     `r*w` is SELECT with the right to grant it on, and UPDATE
+This is the equivalent of PostgreSQL's aclitem[] and acl.c. An ACL is a tuple of (grantee, grantor, privilege codes)
+entries. For example, the codes `r*w` mean SELECT with grant option, and UPDATE.
 
-Grants form trees below the owner: a role that granted must have been able to. So REVOKE asks for what hangs on it (`revoked`).
-Everything here is a function of lists and OIDs; who has whose rights is for `frontend.access.privileges` to say.
+Grants form trees rooted at the owner, because every grantor must hold the grant option. REVOKE therefore checks for
+dependent grants (`revoked`). All functions here depend only on ACLs and OIDs; `frontend.access.privileges` resolves the privileges
+that a role inherits from other roles.
 """
 
 from __future__ import annotations
@@ -18,12 +20,12 @@ from frontend.errors import SqlError
 from storage.catalog.objects import AclEntry, CatalogObject, Database, Schema, Sequence, UserType
 
 PUBLIC = 0
-"""The grantee that is everybody."""
+"""The grantee OID of the PUBLIC pseudo-role, which includes every role."""
 
 AclKind = Literal["table", "column", "sequence", "schema", "database", "function", "type"]
-"""Kinds of objects as far as their privileges differ; views are tables here."""
+"""Object kinds that have distinct sets of privileges. Views count as tables."""
 
-ALL_LETTERS: dict[AclKind, str] = {
+ALL_PRIVILEGES: dict[AclKind, str] = {
     "table": "arwdDxt",
     "column": "arwx",
     "sequence": "rwU",
@@ -32,26 +34,29 @@ ALL_LETTERS: dict[AclKind, str] = {
     "function": "X",
     "type": "U",
 }
-"""All privileges of a kind of object, in the order in which aclitem prints them."""
+"""All privilege codes of each object kind, in the order in which aclitem prints them."""
 
 HISTORY = "H"
-"""The privilege to read a table or view in the past. It is not part of GRANT ALL, and the owner always has it. It is
-stored in the ACL but left out of aclitem values, because pg_dump and drivers reject unknown privilege codes."""
+"""The privilege to read earlier states of a table or view.
 
-GRANTABLE_LETTERS: dict[AclKind, str] = {**ALL_LETTERS, "table": ALL_LETTERS["table"] + HISTORY}
-"""What can be granted by name, and what REVOKE ALL takes away."""
+It is not part of GRANT ALL, and the owner always has it. It is stored in the ACL but left out of aclitem values,
+because pg_dump and drivers reject unknown privilege codes.
+"""
 
-_PUBLIC_LETTERS: dict[AclKind, str] = {"database": "Tc", "function": "X", "type": "U"}
-"""What everybody may do with an object whose access list nobody has changed."""
+GRANTABLE_PRIVILEGES: dict[AclKind, str] = {**ALL_PRIVILEGES, "table": ALL_PRIVILEGES["table"] + HISTORY}
+"""The privilege codes that can be granted by name, all of which REVOKE ALL removes."""
 
-_LETTER_ORDER = "arwdDxtXUCTcH"
+_PUBLIC_PRIVILEGES: dict[AclKind, str] = {"database": "Tc", "function": "X", "type": "U"}
+"""The privileges that PUBLIC has on an object with the default ACL."""
+
+_PRIVILEGE_ORDER = "arwdDxtXUCTcH"
 
 Acl = tuple[AclEntry, ...]
 Owned = TypeVar("Owned", bound=CatalogObject)
 
 
 class Access(NamedTuple):
-    """What decides about an object: who owns it, and its access list, the kind's default where it has none of its own."""
+    """The inputs to a privilege check on one object: its kind, owner, and ACL (the default ACL if it has none)."""
 
     kind: AclKind
     owner: int
@@ -59,20 +64,20 @@ class Access(NamedTuple):
 
 
 Held = Callable[[int, Access], frozenset[str]]
-"""(role, access) → its privileges and grant options, by all roles whose rights it has."""
+"""A callback that returns a role's privileges and grant options on an object, including inherited ones."""
 
 
 def default_acl(kind: AclKind, owner: int) -> Acl:
-    """The access list of an object that nobody has changed (PostgreSQL's acldefault)."""
+    """Return the default ACL for an object of this kind and owner (PostgreSQL's acldefault)."""
     if kind == "column":
         return ()
-    public = _PUBLIC_LETTERS.get(kind)
-    own = (owner, owner, ALL_LETTERS[kind])
+    public = _PUBLIC_PRIVILEGES.get(kind)
+    own = (owner, owner, ALL_PRIVILEGES[kind])
     return (own,) if public is None else ((PUBLIC, owner, public), own)
 
 
 def acl_kind(item: CatalogObject) -> AclKind:
-    """How the object's access list is to be read."""
+    """Return the kind that determines which privileges apply to a catalog object."""
     if isinstance(item, Schema):
         return "schema"
     if isinstance(item, Database):
@@ -83,29 +88,31 @@ def acl_kind(item: CatalogObject) -> AclKind:
 
 
 def access_of(item: CatalogObject) -> Access:
-    """What decides about an object of the catalog."""
+    """Return the kind, owner, and effective ACL of a catalog object."""
     kind = acl_kind(item)
     return Access(kind, item.owner, item.acl if item.acl is not None else default_acl(kind, item.owner))
 
 
-# ── letters ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── privilege codes ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @lru_cache(maxsize=10_000)
-def letters_of(text: str) -> frozenset[str]:
-    """The privileges of an entry: `r*w` is r, r* and w."""
+def parse_privileges(text: str) -> frozenset[str]:
+    """Parse the privilege codes of an ACL entry into a set: `r*w` becomes {"r", "r*", "w"}."""
     return frozenset(text.replace("*", "")) | {
         text[place - 1] + "*" for place, letter in enumerate(text) if letter == "*"
     }
 
 
-def text_of(letters: Collection[str]) -> str:
-    """Privileges and grant options as an entry has them."""
-    return "".join([letter + ("*" if letter + "*" in letters else "") for letter in _LETTER_ORDER if letter in letters])
+def format_privileges(letters: Collection[str]) -> str:
+    """Format a set of privilege codes and grant options as the text of an ACL entry, such as `r*w`."""
+    return "".join(
+        [letter + ("*" if letter + "*" in letters else "") for letter in _PRIVILEGE_ORDER if letter in letters]
+    )
 
 
 def options(letters: Collection[str]) -> frozenset[str]:
-    """The grant options for privileges."""
+    """Return the grant option for each privilege code: "r" becomes "r*"."""
     return frozenset([letter + "*" for letter in letters])
 
 
@@ -113,8 +120,8 @@ def options(letters: Collection[str]) -> frozenset[str]:
 
 
 def _replaced(acl: Acl, grantee: int, grantor: int, letters: Collection[str]) -> Acl:
-    """The list with this entry: in its old place, at the end where it is new, gone where it is empty."""
-    text = text_of(letters)
+    """Return `acl` with the entry for (grantee, grantor) replaced in place, appended if new, or removed if empty."""
+    text = format_privileges(letters)
     entry = (grantee, grantor, text)
     place = next((at for at, old in enumerate(acl) if old[:2] == (grantee, grantor)), None)
     if place is None:
@@ -123,26 +130,30 @@ def _replaced(acl: Acl, grantee: int, grantor: int, letters: Collection[str]) ->
 
 
 def _entry(acl: Acl, grantee: int, grantor: int) -> frozenset[str]:
-    return next((letters_of(text) for to, by, text in acl if (to, by) == (grantee, grantor)), frozenset())
+    return next((parse_privileges(text) for to, by, text in acl if (to, by) == (grantee, grantor)), frozenset())
 
 
 def granted(access: Access, grantor: int, grantee: int, letters: Collection[str], with_option: bool, held: Held) -> Acl:
-    """The list after a GRANT. 0LP01 where a grantor would get his own grant option back from a grantee."""
+    """Return the ACL that results from a GRANT.
+
+    Raises:
+        SqlError: 0LP01 if a grant option would go to PUBLIC, or back to a role from which the grantor received it.
+    """
     acl = access.acl
     if with_option:
         if grantee == PUBLIC:
             raise SqlError("0LP01", "grant options can only be granted to roles")
         if grantor != access.owner:
-            _refuse_circles(access, grantor, grantee, letters, held)
+            _check_circular_grant(access, grantor, grantee, letters, held)
         letters = frozenset(letters) | options(letters)
     return _replaced(acl, grantee, grantor, _entry(acl, grantee, grantor) | frozenset(letters))
 
 
-def _refuse_circles(access: Access, grantor: int, grantee: int, letters: Collection[str], held: Held) -> None:
+def _check_circular_grant(access: Access, grantor: int, grantee: int, letters: Collection[str], held: Held) -> None:
     wanted = options(letters)
     acl = access.acl
     for to, by, text in acl:
-        if to == grantee and letters_of(text) & wanted:
+        if to == grantee and parse_privileges(text) & wanted:
             acl = revoked(access._replace(acl=acl), by, to, letters, True, True, held)
     if not held(grantor, access._replace(acl=acl)) >= wanted:
         raise SqlError("0LP01", "grant options cannot be granted back to your own grantor")
@@ -151,7 +162,14 @@ def _refuse_circles(access: Access, grantor: int, grantee: int, letters: Collect
 def revoked(
     access: Access, grantor: int, grantee: int, letters: Collection[str], only_option: bool, cascade: bool, held: Held
 ) -> Acl:
-    """The list after a REVOKE, with what the grantee had granted only because of it. 2BP01 for that without `cascade`."""
+    """Return the ACL that results from a REVOKE, without the grants that depended on the revoked grant options.
+
+    Args:
+        only_option: Revoke only the grant options (REVOKE GRANT OPTION FOR).
+
+    Raises:
+        SqlError: 2BP01 if dependent grants exist and `cascade` is false.
+    """
     before = _entry(access.acl, grantee, grantor)
     lost = options(letters) if only_option else options(letters) | frozenset(letters)
     acl = _replaced(access.acl, grantee, grantor, before - lost)
@@ -160,7 +178,7 @@ def revoked(
         return acl
     abandoned = {letter[0] for letter in lost - held(grantee, access._replace(acl=acl)) if len(letter) > 1}
     for to, by, text in acl:
-        hanging = letters_of(text) & abandoned
+        hanging = parse_privileges(text) & abandoned
         if by == grantee and hanging:
             if not cascade:
                 raise SqlError("2BP01", "dependent privileges exist", hint="Use CASCADE to revoke them too.")
@@ -169,14 +187,16 @@ def revoked(
 
 
 def merged(one: Acl, other: Acl) -> Acl:
-    """What either list allows."""
+    """Return the union of two ACLs."""
     for grantee, grantor, text in other:
-        one = _replaced(one, grantee, grantor, _entry(one, grantee, grantor) | letters_of(text))
+        one = _replaced(one, grantee, grantor, _entry(one, grantee, grantor) | parse_privileges(text))
     return one
 
 
 def owned_by(item: Owned, owner: int) -> Owned:
-    """The object with another owner, who takes the old one's place in the access list, too (PostgreSQL's aclnewowner)."""
+    """Return a copy of `item` with a new owner, who also replaces the old owner in the ACL (PostgreSQL's
+    aclnewowner).
+    """
     if item.acl is None:
         return msgspec.structs.replace(item, owner=owner)
     acl: Acl = ()

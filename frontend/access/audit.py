@@ -1,8 +1,9 @@
-"""The audit log: who came in and who was turned away, who changed definitions and rights, who was refused what.
+"""The audit log: successful and failed logins, DDL, privilege changes, and denied operations.
 
-    note("login", role="app", address="10.0.0.3") ──▶ the logger `boreal.audit` ──▶ the node's log, where the setting audit_log asks for it
+    note("login", role="app", address="10.0.0.3") ──▶ logger `boreal.audit` ──▶ node log, if audit_log is on
 
-Switched off, which is the default, it costs a look at the logger. Nothing here is on the way of a statement that reads or writes rows.
+Auditing is off by default, and then costs one log level check per call. It is not on the execution path of statements
+that read or write rows.
 """
 
 from __future__ import annotations
@@ -10,22 +11,22 @@ from __future__ import annotations
 import logging
 
 logger = logging.getLogger("boreal.audit")
-"""`deploy.logs` switches it on or off."""
+"""The audit logger, which `deploy.logs` enables or disables."""
 
 _CONTROLS = {code: f"\\x{code:02x}" for code in (*range(32), 127)} | {9: "\\t", 10: "\\n", 13: "\\r"}
 
 
 def one_line(text: str) -> str:
-    """What clients say could forge lines of a log."""
+    """Escape control characters, so that client-supplied text cannot forge log lines."""
     return text.translate(_CONTROLS)
 
 
 def note(event: str, *, refused: bool = False, **facts: str | int | None) -> None:
-    """Something that an auditor may want to know.
+    """Write an event to the audit log.
 
     Args:
-        refused: somebody wanted what he may not: a warning.
-        facts: by name; None: not known, left out.
+        refused: The operation was denied. The event is logged at WARNING instead of INFO.
+        facts: Named details of the event. None means unknown, and is omitted.
     """
     level = logging.WARNING if refused else logging.INFO
     if logger.isEnabledFor(level):

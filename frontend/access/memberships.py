@@ -1,12 +1,12 @@
-"""What a role may do because of the roles that it is a member of (PostgreSQL's acl.c).
+"""Role membership checks (PostgreSQL's acl.c).
 
-A membership has three options, each its own way through the graph of roles:
+A membership has three options, each of which defines its own traversal of the role graph:
 
     inherit    the member has the role's privileges at all times     has_privileges_of
-    settable   the member may SET ROLE to it                         can_set_role
-    admin      the member may grant it to others                     is_admin_of, best_grantor
+    settable   the member may SET ROLE to the role                   can_set_role
+    admin      the member may grant the role to others               is_admin_of, best_grantor
 
-All are functions of the catalog and of OIDs: an OID that is no role's (it was dropped) is a member of nothing.
+All functions depend only on the catalog and OIDs. The OID of a dropped role has no memberships.
 """
 
 from __future__ import annotations
@@ -20,22 +20,24 @@ Way = Literal["member", "inherit", "settable"]
 
 
 class LoggedIn(NamedTuple):
-    """OIDs of who has logged in, and of the database where."""
+    """The OIDs of a session's login role and database."""
 
     role: int
     database: int
 
 
 def is_superuser(catalog: Catalog, role: int) -> bool:
-    """Whether the role exists and is a superuser."""
+    """Check whether the role exists and is a superuser."""
     item = catalog.objects.get(role)
     return isinstance(item, Role) and item.superuser
 
 
 def memberships_of(catalog: Catalog, role: int, way: Way = "member") -> Iterator[tuple[int, Membership]]:
-    """(who holds it, membership) of everything that can be reached from the role, nearest first; each holder once.
+    """Yield (member OID, membership) for the memberships of `role` and of every role reachable from it.
 
-    Memberships that do not lead on in this way are given too: their other options count."""
+    The traversal is breadth-first, visits each role once, and follows only memberships that have the option `way`
+    ("member" follows all). Memberships that are not followed are still yielded, because their other options apply.
+    """
     seen = {role}
     waiting = [role]
     for holder in waiting:
@@ -55,7 +57,7 @@ def _leads_on(membership: Membership, way: Way) -> bool:
 
 
 def roles_of(catalog: Catalog, role: int, way: Way = "member") -> frozenset[int]:
-    """The role itself and all that it is a member of in this way, directly or not."""
+    """Return `role` and all roles reachable from it through memberships that have the option `way`."""
     found = {role}
     for _, membership in memberships_of(catalog, role, way):
         if _leads_on(membership, way):
@@ -64,22 +66,22 @@ def roles_of(catalog: Catalog, role: int, way: Way = "member") -> frozenset[int]
 
 
 def has_privileges_of(catalog: Catalog, member: int, role: int) -> bool:
-    """Whether the member has the role's privileges now: it is the role, a superuser, or inherits them."""
+    """Check whether `member` has the privileges of `role`: it is that role, is a superuser, or inherits them."""
     return member == role or is_superuser(catalog, member) or role in roles_of(catalog, member, "inherit")
 
 
 def can_set_role(catalog: Catalog, member: int, role: int) -> bool:
-    """Whether the member may SET ROLE to the role, and give it objects."""
+    """Check whether `member` may SET ROLE to `role` and make it the owner of objects."""
     return member == role or is_superuser(catalog, member) or role in roles_of(catalog, member, "settable")
 
 
 def is_member_of(catalog: Catalog, member: int, role: int) -> bool:
-    """Whether the member is the role, a superuser, or a member of it in any way."""
+    """Check whether `member` is `role`, a superuser, or a direct or indirect member of `role`."""
     return member == role or is_superuser(catalog, member) or role in roles_of(catalog, member)
 
 
 def is_admin_of(catalog: Catalog, member: int, role: int) -> bool:
-    """Whether the member may grant the role to others. No role may do that with itself."""
+    """Check whether `member` may grant `role` to others. Only a superuser may grant its own role."""
     if is_superuser(catalog, member):
         return True
     if member == role:
@@ -88,7 +90,10 @@ def is_admin_of(catalog: Catalog, member: int, role: int) -> bool:
 
 
 def best_grantor(catalog: Catalog, member: int, role: int) -> int | None:
-    """The role in whose name the member grants `role`: the nearest whose privileges it inherits and that has ADMIN OPTION."""
+    """Return the role to record as grantor when `member` grants `role`, or None if there is none.
+
+    This is the nearest role that has ADMIN OPTION on `role` and whose privileges `member` has.
+    """
     if member == role:
         return None
     for holder, membership in memberships_of(catalog, member, "inherit"):

@@ -1,15 +1,17 @@
-"""Who may do what: PostgreSQL's rules over access lists, ownership and membership (its manual, chapters 5.7 and 22).
+"""Privilege checks based on ACLs, ownership, and role membership (PostgreSQL manual, section 5.7 and chapter 22).
 
-    Principal(catalog, role) ── has_rights_of                                     membership (the rest is in memberships.py)
-                             ── owns, require_owner                               ownership
-                             ── held                                              what an access list allows
-                             ── relation_rights, column_rights, schema_rights …   the same for objects of the catalog
+    Principal(catalog, role) ── has_privileges_of                           membership (see `frontend.access.memberships`)
+                             ── owns, require_owner                         ownership
+                             ── held                                        privileges that an ACL grants
+                             ── relation_privileges, column_privileges, …   the same for catalog objects
 
-All who need to know ask here: the plan of a query (`refusal`), DDL, functions like has_table_privilege, and the rows of the
-catalogue. Current privileges always apply, also in a transaction that reads in the past (`Context.authority`). Reading
-the past takes the HISTORY privilege in addition, or else the privileges of that time (`could_read`).
+All privilege checks go through this module: those of query plans (`refusal`), DDL, functions such as
+has_table_privilege, and system catalog rows. Current privileges always apply, even in a transaction that reads
+historical data (`Context.authority`). Reading historical data also requires either the HISTORY privilege or the
+privileges that were needed at that time (`could_read`).
 
-Privileges are letters, as in PostgreSQL's aclitem (`acl.py`); a letter with `*` is the right to grant it on.
+Privileges are one-letter codes, as in PostgreSQL's aclitem (`frontend.access.acl`). A code followed by `*` is the
+grant option for that privilege.
 """
 
 from __future__ import annotations
@@ -20,8 +22,8 @@ from typing import Literal, Protocol
 
 from frontend.access import memberships
 from frontend.access.acl import (
-    ALL_LETTERS,
-    GRANTABLE_LETTERS,
+    ALL_PRIVILEGES,
+    GRANTABLE_PRIVILEGES,
     HISTORY,
     PUBLIC,
     Access,
@@ -29,8 +31,8 @@ from frontend.access.acl import (
     AclKind,
     access_of,
     default_acl,
-    letters_of,
     options,
+    parse_privileges,
 )
 from frontend.builtin import catalog_rows
 from frontend.errors import SqlError
@@ -69,15 +71,18 @@ _SYSTEM_SCHEMA_OIDS = (PG_CATALOG_OID, INFORMATION_SCHEMA_OID, SYS_SCHEMA_OID)
 
 
 class BuiltinRelation(Protocol):
-    """A relation that is in no catalog."""
+    """A built-in relation, which has no record in the stored catalog."""
 
     @property
     def oid(self) -> int: ...
 
 
 @cache
-def first_acls() -> dict[tuple[BuiltinKind, int], Acl]:
-    """The access lists that PostgreSQL's initdb gives to built-in objects; those without have the default of their kind."""
+def initial_acls() -> dict[tuple[BuiltinKind, int], Acl]:
+    """Return the ACLs that PostgreSQL's initdb sets on built-in objects, by (kind, OID).
+
+    Objects that are not listed have the default ACL of their kind.
+    """
     from storage.catalog.bootstrap import bootstrap_catalog
 
     catalog = bootstrap_catalog()
@@ -93,16 +98,16 @@ def first_acls() -> dict[tuple[BuiltinKind, int], Acl]:
             texts, oid = row[place], row[0]
             if isinstance(texts, list) and isinstance(oid, int):
                 found[kind, oid] = tuple([_entry(catalog, text) for text in texts])
-    everybody = ((BOOTSTRAP_ROLE_OID, BOOTSTRAP_ROLE_OID, "UC"), (PUBLIC, BOOTSTRAP_ROLE_OID, "U"))
-    found.update({("schema", oid): everybody for oid in _SYSTEM_SCHEMA_OIDS})
+    public_usage = ((BOOTSTRAP_ROLE_OID, BOOTSTRAP_ROLE_OID, "UC"), (PUBLIC, BOOTSTRAP_ROLE_OID, "U"))
+    found.update({("schema", oid): public_usage for oid in _SYSTEM_SCHEMA_OIDS})
     return found
 
 
 OWN_RELATION_ACL: Acl = (
-    (BOOTSTRAP_ROLE_OID, BOOTSTRAP_ROLE_OID, ALL_LETTERS["table"]),
+    (BOOTSTRAP_ROLE_OID, BOOTSTRAP_ROLE_OID, ALL_PRIVILEGES["table"]),
     (PUBLIC, BOOTSTRAP_ROLE_OID, "r"),
 )
-"""Of the relations that PostgreSQL does not have: all that is in sys."""
+"""The initial ACL of built-in relations that PostgreSQL does not have, that is, those in the sys schema."""
 
 
 @cache
@@ -121,12 +126,12 @@ def _entry(catalog: Catalog, text: str) -> AclEntry:
 
 
 def builtin_access(catalog: Catalog, kind: BuiltinKind, oid: int) -> Access:
-    """What decides about a built-in object: its first access list, or the one that GRANT and REVOKE have made of it."""
+    """Return the kind, owner, and ACL of a built-in object: its initial ACL unless GRANT or REVOKE has changed it."""
     acl_kind_ = _BUILTIN_ACL_KINDS[kind]
     for changed in catalog.database.builtin_acls:
         if changed.oid == oid and changed.kind == kind:
             return Access(acl_kind_, BOOTSTRAP_ROLE_OID, changed.acl)
-    first = first_acls().get((kind, oid))
+    first = initial_acls().get((kind, oid))
     if kind == "relation" and oid not in _postgresql_relations():
         first = OWN_RELATION_ACL
     return Access(
@@ -136,142 +141,145 @@ def builtin_access(catalog: Catalog, kind: BuiltinKind, oid: int) -> Access:
 
 @cache
 def _first_restricted_functions() -> frozenset[int]:
-    return frozenset([oid for kind, oid in first_acls() if kind == "function"])
+    return frozenset([oid for kind, oid in initial_acls() if kind == "function"])
 
 
 def restricted_functions(catalog: Catalog) -> frozenset[int]:
-    """The functions with an access list: all others are everybody's."""
+    """Return the OIDs of the built-in functions that have an ACL. PUBLIC may execute all others."""
     changed = [changed.oid for changed in catalog.database.builtin_acls if changed.kind == "function"]
     return _first_restricted_functions().union(changed) if changed else _first_restricted_functions()
 
 
-# ── who asks ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── principals ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class Principal:
-    """A role as the one who asks, over one catalog.
+    """A role whose privileges are checked against one version of the catalog.
 
     Attributes:
-        role: its OID. A role that is not in the catalog (any more) has what everybody has, and nothing else.
+        role: The role's OID. A role that is not in the catalog has only the privileges of PUBLIC.
     """
 
-    __slots__ = ("_may_grow_journal", "_sequences", "_with_rights", "catalog", "is_superuser", "role")
+    __slots__ = ("_may_grow_journal", "_sequences", "_inherited_roles", "catalog", "is_superuser", "role")
 
     def __init__(self, catalog: Catalog, role: int) -> None:
         self.catalog = catalog
         self.role = role
         item = catalog.objects.get(role)
         self.is_superuser = isinstance(item, Role) and item.superuser
-        self._with_rights: frozenset[int] | None = None
+        self._inherited_roles: frozenset[int] | None = None
         self._may_grow_journal: bool | None = None
         self._sequences: dict[tuple[int, str], bool] = {}
 
     # ── membership ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
-    def roles_with_rights(self) -> frozenset[int]:
-        """The role itself and all whose rights it has without SET ROLE; a superuser's own memberships only."""
-        if self._with_rights is None:
-            self._with_rights = memberships.roles_of(self.catalog, self.role, "inherit")
-        return self._with_rights
+    def inherited_roles(self) -> frozenset[int]:
+        """Return this role and all roles whose privileges it inherits. Superuser status adds no roles."""
+        if self._inherited_roles is None:
+            self._inherited_roles = memberships.roles_of(self.catalog, self.role, "inherit")
+        return self._inherited_roles
 
-    def has_rights_of(self, role: int) -> bool:
-        """Whether whatever this role may do, the asking one may do, too."""
-        return role == self.role or self.is_superuser or role in self.roles_with_rights
+    def has_privileges_of(self, role: int) -> bool:
+        """Check whether this principal has all privileges of `role`."""
+        return role == self.role or self.is_superuser or role in self.inherited_roles
 
-    # ── access lists ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── ACLs ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def held(self, access: Access) -> frozenset[str]:
-        """The privileges on an object: by its access list, and all grant options for its owner."""
-        letters = GRANTABLE_LETTERS[access.kind]
+        """Return the privilege codes and grant options that the role holds on an object.
+
+        These are the ones that the ACL grants, plus all grant options for the owner. A superuser holds all of them.
+        """
+        letters = GRANTABLE_PRIVILEGES[access.kind]
         if self.is_superuser:
             return options(letters).union(letters)
-        roles = self.roles_with_rights
+        roles = self.inherited_roles
         found: set[str] = set()
         for grantee, _, text in access.acl:
             if grantee == PUBLIC or grantee in roles:
-                found |= letters_of(text)
+                found |= parse_privileges(text)
         if access.owner in roles:
             found |= options(letters)
         return frozenset(found)
 
-    def relation_rights(self, item: Table | View | Sequence) -> frozenset[str]:
-        """The privileges on a whole relation."""
+    def relation_privileges(self, item: Table | View | Sequence) -> frozenset[str]:
+        """Return the role's privileges on a relation as a whole."""
         held = self._with_all_data(self.held(access_of(item)))
         return held | {HISTORY} if self.owns(item) or self.reads_all_history else held
 
     @property
     def reads_all_history(self) -> bool:
-        """Whether the role has HISTORY on every relation."""
-        return self.has_rights_of(READ_ALL_HISTORY_ROLE_OID)
+        """Check whether the role has HISTORY on every relation."""
+        return self.has_privileges_of(READ_ALL_HISTORY_ROLE_OID)
 
     def _with_all_data(self, held: frozenset[str]) -> frozenset[str]:
-        """With what pg_read_all_data and pg_write_all_data give on any relation."""
-        if "r" not in held and self.has_rights_of(READ_ALL_DATA_ROLE_OID):
+        """Return `held` plus the privileges that pg_read_all_data and pg_write_all_data give the role."""
+        if "r" not in held and self.has_privileges_of(READ_ALL_DATA_ROLE_OID):
             held |= {"r"}
-        if not held >= _WRITTEN and self.has_rights_of(WRITE_ALL_DATA_ROLE_OID):
+        if not held >= _WRITTEN and self.has_privileges_of(WRITE_ALL_DATA_ROLE_OID):
             held |= _WRITTEN
         return held
 
-    def builtin_relation_rights(self, oid: int) -> frozenset[str]:
-        """The privileges on a relation of pg_catalog, information_schema or sys."""
+    def builtin_relation_privileges(self, oid: int) -> frozenset[str]:
+        """Return the role's privileges on a relation in pg_catalog, information_schema, or sys."""
         held = self.held(builtin_access(self.catalog, "relation", oid))
-        if "r" not in held and self.has_rights_of(READ_ALL_DATA_ROLE_OID):
+        if "r" not in held and self.has_privileges_of(READ_ALL_DATA_ROLE_OID):
             held |= {"r"}
         return held
 
-    def column_rights(self, item: Table | View, number: int) -> frozenset[str]:
-        """The privileges on one column alone; those on the whole relation are not among them."""
+    def column_privileges(self, item: Table | View, number: int) -> frozenset[str]:
+        """Return the role's column-level privileges on a column, excluding those on the whole relation."""
         if number <= 0:
             return frozenset()
         acl = item.columns[number - 1].acl
         return self.held(Access("column", item.owner, acl or ()))
 
-    def schema_rights(self, oid: int) -> frozenset[str]:
-        """The privileges on a schema; none on one that does not exist."""
+    def schema_privileges(self, oid: int) -> frozenset[str]:
+        """Return the role's privileges on a schema, or an empty set if the schema does not exist."""
         item = self.catalog.objects.get(oid)
         if isinstance(item, Schema):
-            if is_temporary(oid):  # the session's own: who may make temporary objects may do everything there
-                return frozenset("UC") if "T" in self.database_rights() else frozenset("U")
+            if is_temporary(oid):  # The session's own schema: TEMPORARY on the database grants full access.
+                return frozenset("UC") if "T" in self.database_privileges() else frozenset("U")
             access = access_of(item)
         elif oid in _SYSTEM_SCHEMA_OIDS:
             access = builtin_access(self.catalog, "schema", oid)
         else:
             return frozenset()
         held = self.held(access)
-        if "U" not in held and self.roles_with_rights & {READ_ALL_DATA_ROLE_OID, WRITE_ALL_DATA_ROLE_OID}:
+        if "U" not in held and self.inherited_roles & {READ_ALL_DATA_ROLE_OID, WRITE_ALL_DATA_ROLE_OID}:
             held |= {"U"}
         return held
 
-    def database_rights(self) -> frozenset[str]:
-        """The privileges on the database."""
+    def database_privileges(self) -> frozenset[str]:
+        """Return the role's privileges on the current database."""
         return self.held(access_of(self.catalog.database))
 
-    def builtin_rights(self, kind: BuiltinKind, oid: int) -> frozenset[str]:
-        """The privileges on a built-in object."""
+    def builtin_privileges(self, kind: BuiltinKind, oid: int) -> frozenset[str]:
+        """Return the role's privileges on a built-in object."""
         return self.held(builtin_access(self.catalog, kind, oid))
 
-    def type_rights(self, oid: int) -> frozenset[str]:
-        """The privileges on a type; an array type has its elements'."""
+    def type_privileges(self, oid: int) -> frozenset[str]:
+        """Return the role's privileges on a type. An array type has the privileges of its element type."""
         made = self.catalog.user_type(oid)
-        return self.builtin_rights("type", oid) if made is None else self.held(access_of(made))
+        return self.builtin_privileges("type", oid) if made is None else self.held(access_of(made))
 
     # ── ownership ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def owns(self, item: CatalogObject) -> bool:
-        """Whether it may do what only the owner may. An index belongs to its table's owner."""
+        """Check whether the role has the privileges of the object's owner. An index belongs to its table's owner."""
         if isinstance(item, Index):
             item = self.catalog.objects.get(item.table, item)
-        return self.has_rights_of(item.owner)
+        return self.has_privileges_of(item.owner)
 
     def require_owner(self, item: CatalogObject) -> None:
-        """42501 unless it may do what only the owner may."""
+        """Raise 42501 unless the role has the privileges of the object's owner."""
         if not self.owns(item):
             raise not_owner(object_kind(item), item.name)
 
     @property
     def may_grow_journal(self) -> bool:
-        """Whether the role has REPLICATION, or can write to or create a permanent relation in this database."""
+        """Check whether the role has REPLICATION, or can write to or create a permanent relation in this database."""
         if self._may_grow_journal is None:
             role = self.catalog.objects.get(self.role)
             self._may_grow_journal = (
@@ -283,34 +291,37 @@ class Principal:
 
     def _may_write(self, item: CatalogObject) -> bool:
         if isinstance(item, Schema):
-            return "C" in self.schema_rights(item.oid)
+            return "C" in self.schema_privileges(item.oid)
         if not isinstance(item, Table | View):
             return False
-        columns = [self.column_rights(item, column.number) for column in item.columns if column.acl]
-        return not _WRITTEN.isdisjoint(self.relation_rights(item).union(*columns))
+        columns = [self.column_privileges(item, column.number) for column in item.columns if column.acl]
+        return not _WRITTEN.isdisjoint(self.relation_privileges(item).union(*columns))
 
     def may_use_sequence(self, oid: int, letters: str) -> bool:
-        """Whether it has one of these privileges on a sequence; remembered, since each nextval asks. True for what is none."""
+        """Check whether the role has any of these privileges on a sequence. Return True if `oid` is not a sequence.
+
+        The result is cached, because every nextval call checks it.
+        """
         found = self._sequences.get((oid, letters))
         if found is None:
             item = self.catalog.objects.get(oid)
-            found = not isinstance(item, Sequence) or not self.relation_rights(item).isdisjoint(letters)
+            found = not isinstance(item, Sequence) or not self.relation_privileges(item).isdisjoint(letters)
             self._sequences[oid, letters] = found
         return found
 
     def require_relation(self, item: Relation, letter: str) -> None:
-        """42501 without this privilege on the whole relation."""
-        if isinstance(item, Index) or letter not in self.relation_rights(item):
+        """Raise 42501 unless the role has this privilege on the whole relation."""
+        if isinstance(item, Index) or letter not in self.relation_privileges(item):
             raise denied(object_kind(item), item.name)
 
     def require_database(self, letter: Literal["C", "T", "c"]) -> None:
-        """42501 without this privilege on the database."""
-        if letter not in self.database_rights():
+        """Raise 42501 unless the role has this privilege on the current database."""
+        if letter not in self.database_privileges():
             raise denied("database", self.catalog.database.name)
 
     def require_schema(self, schema: Schema, letter: Literal["U", "C"]) -> None:
-        """42501 without this privilege on a schema."""
-        if letter not in self.schema_rights(schema.oid):
+        """Raise 42501 unless the role has this privilege on the schema."""
+        if letter not in self.schema_privileges(schema.oid):
             raise denied("schema", schema.name)
 
 
@@ -318,7 +329,10 @@ _WRITTEN = frozenset("awd")
 
 
 def is_secured(table: Table, principal: Principal) -> bool:
-    """Whether the role meets the table's row security policies: superusers, BYPASSRLS and, without FORCE, owners do not."""
+    """Check whether the table's row security policies apply to the role.
+
+    Superusers and BYPASSRLS roles are exempt, as are owners unless the table has FORCE ROW LEVEL SECURITY.
+    """
     if not table.row_security or principal.is_superuser:
         return False
     role = principal.catalog.objects.get(principal.role)
@@ -327,37 +341,44 @@ def is_secured(table: Table, principal: Principal) -> bool:
     return table.row_security_forced or not principal.owns(table)
 
 
-def may_tell(principal: Principal, table: Table, columns: Iterable[int]) -> bool:
-    """Whether messages may show the role values of these columns (0: of all, and of expressions over them): it may select them, and
-    row security hides no rows."""
+def may_reveal_values(principal: Principal, table: Table, columns: Iterable[int]) -> bool:
+    """Check whether messages may show the role values from these columns.
+
+    This requires that the role may select the columns and that row security does not apply to it.
+
+    Args:
+        columns: Attribute numbers. 0 stands for all columns, or for an expression over them.
+    """
     now = principal.catalog.objects.get(table.oid, table)
     if principal.is_superuser or not isinstance(now, Table):
         return True
     if is_secured(now, principal):
         return False
-    return "r" in principal.relation_rights(now) or all(
-        0 < number <= len(now.columns) and "r" in principal.column_rights(now, number) for number in columns
+    return "r" in principal.relation_privileges(now) or all(
+        0 < number <= len(now.columns) and "r" in principal.column_privileges(now, number) for number in columns
     )
 
 
 def earlier_principal(principal: Principal, catalog: Catalog) -> Principal | None:
-    """Return the same role over an earlier catalog; None if it did not exist then, or has gained CONNECT since."""
+    """Return the same role bound to an earlier catalog, or None if it did not exist then or has gained CONNECT
+    since.
+    """
     if principal.role not in catalog.objects:
         return None
     earlier = Principal(catalog, principal.role)
-    return earlier if "c" in earlier.database_rights() or "c" not in principal.database_rights() else None
+    return earlier if "c" in earlier.database_privileges() or "c" not in principal.database_privileges() else None
 
 
 def could_read(principal: Principal, catalog: Catalog, table: Table, columns: Iterable[int]) -> bool:
     """Check whether the role could SELECT these columns (attribute numbers) of all rows under an earlier catalog.
 
     Args:
-        table: the record in `catalog`. Columns that were added later are ignored.
+        table: The table's record in `catalog`. Columns that were added later are ignored.
     """
     earlier = earlier_principal(principal, catalog)
-    if earlier is None or "U" not in earlier.schema_rights(table.schema):
+    if earlier is None or "U" not in earlier.schema_privileges(table.schema):
         return False
-    return may_tell(earlier, table, [number for number in columns if number <= len(table.columns)])
+    return may_reveal_values(earlier, table, [number for number in columns if number <= len(table.columns)])
 
 
 def history_denied(kind: str, name: str) -> SqlError:
@@ -370,27 +391,29 @@ def history_denied(kind: str, name: str) -> SqlError:
 
 
 def readable_columns(principal: Principal, table: int, numbers: Iterable[int]) -> list[int]:
-    """Return those of the columns (attribute numbers) that the role may see in all rows that a table (OID) has ever had.
+    """Return the columns among `numbers` that the role may read in every row version of a table (OID).
 
-    This takes HISTORY and SELECT. A dropped table is for superusers only.
+    This requires HISTORY and SELECT. Only superusers may read a dropped table.
     """
     if principal.is_superuser:
         return list(numbers)
     now = principal.catalog.objects.get(table)
-    if not isinstance(now, Table) or is_secured(now, principal) or "U" not in principal.schema_rights(now.schema):
+    if not isinstance(now, Table) or is_secured(now, principal) or "U" not in principal.schema_privileges(now.schema):
         return []
-    held = principal.relation_rights(now)
+    held = principal.relation_privileges(now)
     if HISTORY not in held:
         return []
     if "r" in held:
         return list(numbers)
     return [
-        number for number in numbers if 0 < number <= len(now.columns) and "r" in principal.column_rights(now, number)
+        number
+        for number in numbers
+        if 0 < number <= len(now.columns) and "r" in principal.column_privileges(now, number)
     ]
 
 
 def object_kind(item: CatalogObject | BuiltinRelation) -> str:
-    """What messages call the object: table, view, index, sequence, schema, role, database, type."""
+    """Return the object's kind as named in messages: table, view, index, sequence, schema, role, database, or type."""
     if isinstance(item, UserType):
         return "type"
     if isinstance(item, CatalogObject):
@@ -399,10 +422,10 @@ def object_kind(item: CatalogObject | BuiltinRelation) -> str:
 
 
 def denied(kind: str, name: str) -> SqlError:
-    """42501: a privilege is missing."""
+    """Return the 42501 error for a missing privilege on an object."""
     return SqlError("42501", f"permission denied for {kind} {name}")
 
 
 def not_owner(kind: str, name: str) -> SqlError:
-    """42501: only the owner may."""
+    """Return the 42501 error for an operation that only the object's owner may perform."""
     return SqlError("42501", f"must be owner of {kind} {name}")

@@ -1,8 +1,9 @@
-"""PostgreSQL's own catalogue rows, in full column order: what `frontend/builtin/*.json` says, as tuples.
+"""The built-in rows of PostgreSQL's system catalogs, loaded from `frontend/builtin/*.json` as tuples.
 
-A relation's facts lie in up to two files. `pg_x.json` is what all of the frontend uses; `pg_x_rest.json` has the columns (or
-rows) that only the catalogue shows. Columns that are equal in every row are written once, under "constants". Everything is
-read when first asked for: a process whose clients never look at pg_proc never loads it.
+The data of one catalog is stored in up to two files. `pg_x.json` has the columns that the whole frontend uses.
+`pg_x_rest.json` has the columns or rows that are needed only to answer catalog queries. A column with the same value in
+every row is stored once, under "constants". Files are loaded on first use, so a process whose clients never query
+pg_proc does not build its rows.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ from typing import Any, NamedTuple
 
 from storage.catalog.objects import INFORMATION_SCHEMA_OID
 
-# The OID that initdb gave information_schema when the facts were dumped.
+# The OID that initdb assigned to information_schema in the PostgreSQL instance that the data was dumped from.
 _DUMPED_INFORMATION_SCHEMA = 12404
 
-# Types of catalogue columns that Boreal shows as another one: domains of information_schema as their base types (which is
-# also what PostgreSQL's protocol reports for a domain).
+# Maps each information_schema domain to the (type OID, typmod) of its base type, which Boreal reports instead.
+# PostgreSQL's wire protocol also reports a domain as its base type.
 _SHOWN_TYPES: dict[int, tuple[int, int]] = {
     12418: (23, -1),
     12421: (1043, -1),
@@ -38,7 +39,7 @@ class ColumnFact(NamedTuple):
 
 
 class RelationFact(NamedTuple):
-    """A system relation of PostgreSQL: what pg_class and pg_attribute say about it."""
+    """A PostgreSQL system relation, as described by pg_class and pg_attribute."""
 
     oid: int
     row_type: int
@@ -68,7 +69,7 @@ def _require(name: str) -> _FactFile:
 
 @cache
 def catalog_relations() -> dict[str, RelationFact]:
-    """The relations of pg_catalog by name."""
+    """Return the relations of pg_catalog by name."""
     found: dict[str, tuple[int, int, list[ColumnFact]]] = {}
     for name, oid, row_type, column, _, type_oid, typmod, not_null in _require("catalog_columns").rows:
         shown, modifier = _SHOWN_TYPES.get(type_oid, (type_oid, typmod))
@@ -78,7 +79,7 @@ def catalog_relations() -> dict[str, RelationFact]:
 
 @cache
 def information_schema_relations() -> dict[str, RelationFact]:
-    """The views of information_schema by name, with the base types of its domains."""
+    """Return the views of information_schema by name, with domains replaced by their base types."""
     oids = {row[1]: (row[0], row[3]) for row in system_class_rows() if row[2] == INFORMATION_SCHEMA_OID}
     found: dict[str, list[ColumnFact]] = {}
     for name, column, _, type_oid, _, typmod in _require("information_schema_columns").rows:
@@ -89,7 +90,7 @@ def information_schema_relations() -> dict[str, RelationFact]:
 
 @cache
 def system_class_rows() -> list[tuple[Any, ...]]:
-    """The rows of pg_class about system relations, in pg_class's column order."""
+    """Return the pg_class rows of the system relations, in pg_class column order."""
     rows = builtin_rows("pg_class")
     return [
         (row[0], row[1], INFORMATION_SCHEMA_OID if row[2] == _DUMPED_INFORMATION_SCHEMA else row[2], *row[3:])
@@ -99,15 +100,15 @@ def system_class_rows() -> list[tuple[Any, ...]]:
 
 @cache
 def system_view_oids() -> frozenset[int]:
-    """Which of the system relations are views."""
+    """Return the OIDs of the system relations that are views."""
     return frozenset([row[0] for row in system_class_rows() if row[16] == "v"])
 
 
 @cache
 def builtin_rows(name: str) -> list[tuple[Any, ...]]:
-    """The built-in rows of a pg_catalog relation, in its own column order.
+    """Return the built-in rows of the pg_catalog relation `name`, in that relation's column order.
 
-    Lists in the facts are arrays; text forms of aclitem arrays are split, so that they are lists too.
+    Array values are lists. This includes aclitem arrays, which the files store in text form.
     """
     base, rest = _load(name), _load(f"{name}_rest")
     main = rest if rest is not None and base is not None and len(rest.rows) != len(base.rows) else base or rest
@@ -123,7 +124,7 @@ def builtin_rows(name: str) -> list[tuple[Any, ...]]:
         sources.update(rest.constants)
     sources.update(main.constants)
     main_columns = {column: place for place, column in enumerate(main.columns)}
-    getters: list[tuple[int, Any]] = []  # (0 main, 1 rest, 2 constant; place or value)
+    getters: list[tuple[int, Any]] = []  # (0, index in the main file), (1, index in the rest file) or (2, constant)
     for column in relation.columns:
         if column.name in extra_columns:
             getters.append((1, extra_columns[column.name]))

@@ -1,10 +1,12 @@
-"""PostgreSQL's extensions that CREATE EXTENSION can install: what their control files and scripts say.
+"""The PostgreSQL extensions that CREATE EXTENSION can install, as described by their control files and scripts.
 
-An extension's functions are entries like pg_proc's own, under the name `extension.function`; only where a catalog has the extension do they exist
-(`frontend.sql.binder.extensions`). Those without an implementation in `frontend/sql/functions` are refused by name when they are called. Their OIDs are below
-those of user objects, so that they mean the same in every database.
+An extension's functions are ordinary pg_proc entries named `extension.function`. They are visible only in databases
+that have the extension installed (`frontend.sql.binder.extensions`). Calling one that has no implementation in
+`frontend/sql/functions` raises an error that names it. Their OIDs are below the range of user objects, so they are the same
+in every database.
 
-Extensions without functions are there because what they give in PostgreSQL is there anyway (btree_gin: any column may be part of a GIN index).
+Some extensions have no functions, because Boreal already provides their feature. For example, btree_gin needs none
+since any column can be part of a GIN index.
 """
 
 from __future__ import annotations
@@ -15,7 +17,10 @@ from storage.catalog.type_oids import CITEXT_OID, HSTORE_OID
 
 
 class ExtensionFunction(NamedTuple):
-    """One function: signature and result with pg_type's internal names; volatility i, s or v."""
+    """A function of an extension.
+
+    `signature` and `result` use the internal type names of pg_type. `volatility` is i, s or v.
+    """
 
     oid: int
     signature: str
@@ -23,13 +28,17 @@ class ExtensionFunction(NamedTuple):
     volatility: str = "i"
     argument_names: tuple[str, ...] = ()
     strict: bool = True
-    kind: str = "f"  # a: aggregate
+    kind: str = "f"  # "a" for an aggregate
     returns_set: bool = False
-    columns: tuple[tuple[str, str], ...] = ()  # OUT arguments: name, type
+    columns: tuple[tuple[str, str], ...] = ()  # (name, type) of each OUT argument
 
 
 class ExtensionOperator(NamedTuple):
-    """One operator (`left` "": prefix), and the name of the function that it calls, whose arguments are `left` and `right`."""
+    """An operator of an extension.
+
+    `function` names the implementing function, whose argument types are `left` and `right`. `left` is "" for a prefix
+    operator.
+    """
 
     oid: int
     name: str
@@ -40,7 +49,7 @@ class ExtensionOperator(NamedTuple):
 
 
 class ExtensionCast(NamedTuple):
-    """One row of pg_cast: context i, a or e; `function` "" where both types have the same values."""
+    """A pg_cast row of an extension. `context` is i, a or e. `function` is "" for a binary-coercible cast."""
 
     oid: int
     source: str
@@ -50,7 +59,11 @@ class ExtensionCast(NamedTuple):
 
 
 class ExtensionFact(NamedTuple):
-    """One extension; `release` is what its control file calls default_version, `schema` where it has to be."""
+    """An extension that can be installed.
+
+    `release` is the default_version of its control file. `schema` is the schema that it must be installed in, or None
+    for any.
+    """
 
     name: str
     release: str
@@ -62,7 +75,7 @@ class ExtensionFact(NamedTuple):
     operator_classes: tuple[str, ...] = ()
     types: tuple[tuple[str, int], ...] = ()
     casts: tuple[ExtensionCast, ...] = ()
-    views: tuple[tuple[str, str], ...] = ()  # name, query; everybody may read them
+    views: tuple[tuple[str, str], ...] = ()  # (name, query); readable by all roles
 
 
 _STATEMENT_COLUMNS = (
@@ -349,4 +362,8 @@ EXTENSIONS = {
         ExtensionFact("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)", _UUID_OSSP),
     )
 }  # fmt: skip
-"""By name. PL/pgSQL is in every database, as in PostgreSQL, where programs ask for it by habit; functions in that language are refused."""
+"""Available extensions by name.
+
+As in PostgreSQL, PL/pgSQL is installed in every database, because applications routinely request it. Functions written
+in that language are rejected.
+"""

@@ -1,4 +1,4 @@
-"""What the extensions of one database bring to it: functions and operators in the schema that each was created in."""
+"""Lookup of the functions and operators that a database's installed extensions add to their schemas."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ if TYPE_CHECKING:
 
 
 def extension_function(catalog: Catalog, search_path: Collection[str], names: Sequence[str]) -> str | None:
-    """What `procs_by_name` calls the function of an extension that a call names, with its schema or without; None where it names none."""
+    """Resolve a possibly qualified function name to the `procs_by_name` key of an extension function.
+
+    Return None if no installed extension has such a function in the given schema or on the search path.
+    """
     for extension in catalog.extensions.values():
         key = f"{extension.name}.{names[-1]}"
         schema = schema_of(catalog, extension.name)
@@ -22,25 +25,34 @@ def extension_function(catalog: Catalog, search_path: Collection[str], names: Se
 
 
 def extension_operators(catalog: Catalog, name: str, schema: str | None) -> Iterator[str]:
-    """What `operators_by_name` calls the operators of this spelling that extensions bring. They are found on any search path."""
+    """Yield the `operators_by_name` key that operator `name` would have in each installed extension.
+
+    If `schema` is None, all installed extensions match, regardless of the search path.
+    """
     for extension in catalog.extensions.values():
         if schema is None or schema_of(catalog, extension.name) == schema:
             yield f"{extension.name}.{name}"
 
 
 def installed_functions(catalog: Catalog) -> Iterator[tuple[Extension, Proc]]:
-    """The functions that this database has from extensions."""
+    """Yield (extension, function) for every function of the database's installed extensions."""
     for extension in catalog.extensions.values():
         for proc in extension_procs()[extension.name]:
             yield extension, proc
 
 
 def schema_of(catalog: Catalog, key: str) -> str:
-    """The schema of what an extension brings, by the name that `procs_by_name` has for it; of an extension's own name, too."""
+    """Return the name of the schema that an extension is installed in.
+
+    `key` is the extension's name or the `procs_by_name` key of one of its functions.
+    """
     return catalog.objects[catalog.extensions[key.partition(".")[0]].schema].name
 
 
 def written_name(catalog: Catalog, proc: Proc) -> tuple[str | None, str]:
-    """(schema, name) by which a function can be called under any search path; no schema for those of pg_catalog."""
+    """Return the (schema, name) that identifies a function under any search path.
+
+    The schema is None for functions in pg_catalog.
+    """
     owner, _, name = proc.name.rpartition(".")
     return (schema_of(catalog, owner) if owner in catalog.extensions else owner or None), name

@@ -1,4 +1,4 @@
-"""PostgreSQL's keywords; and names, whose quotes depend on them, and literals as SQL text has them."""
+"""PostgreSQL's keywords, and the quoting of identifiers and string literals in SQL text."""
 
 from __future__ import annotations
 
@@ -16,12 +16,15 @@ def _load() -> tuple[dict[str, str], frozenset[str]]:
 
 
 KEYWORDS, BARE_LABELS = _load()
-"""Keyword → category, in alphabetical order: R reserved, T may name a type or function, U unreserved, C may name a column but
-no function or type; and the keywords that may be a column label without AS."""
+"""The category of each keyword, in alphabetical order, and the keywords allowed as a column label without AS.
+
+Categories: R is reserved; T may name a type or function; U is unreserved; C may name a column, but not a function or
+type.
+"""
 
 
 def quote_identifier(name: str) -> str:
-    """A name as it must be written: quoted if it is not plain lower case or is any but an unreserved keyword."""
+    """Quote `name` unless it is a plain lowercase identifier that is either not a keyword or an unreserved one."""
     if PLAIN_IDENTIFIER.match(name) and KEYWORDS.get(name, "U") == "U":
         return name
     escaped = name.replace('"', '""')
@@ -29,7 +32,7 @@ def quote_identifier(name: str) -> str:
 
 
 def quote_literal(text: str) -> str:
-    """A string literal; with backslashes as E'' so that it reads the same under every setting."""
+    """Return `text` as a string literal, using E'' if it has backslashes so that no setting changes its meaning."""
     escaped = text.replace("'", "''")
     if "\\" in escaped:
         doubled = escaped.replace("\\", "\\\\")

@@ -1,7 +1,7 @@
-"""Functions of PostgreSQL releases after the one that Boreal presents: what pg_proc says of them there.
+"""The pg_proc entries of functions from PostgreSQL releases newer than the version that Boreal reports.
 
-`frontend/builtin/*.json` are the facts of PostgreSQL 16, which tests compare with a real one; these stand beside them. How one is added
-is told by `frontend/sql/functions/__init__.py`.
+They are kept separate from `frontend/builtin/*.json`, because tests compare those files with a real PostgreSQL 16.
+`frontend/sql/functions/__init__.py` explains how to add one.
 """
 
 from __future__ import annotations
@@ -10,15 +10,16 @@ from typing import NamedTuple
 
 
 class LaterFunction(NamedTuple):
-    """One function that takes its arguments by place, is strict, and returns one value.
+    """A strict, non-variadic scalar function from a newer PostgreSQL release.
 
     Attributes:
-        release: PostgreSQL's major version that brought it.
-        oid: pg_proc.oid there; one of Boreal's own for a function that has got further arguments, and kept its OID.
-        signature: with pg_type's internal names, as `frontend.builtin.registry` has it.
-        result: type of the result, named likewise.
+        release: The PostgreSQL major version that added it.
+        oid: Its pg_proc.oid in that release. If PostgreSQL added arguments to an existing function and kept the OID,
+            this is an OID assigned by Boreal.
+        signature: Name and internal argument type names, as in `frontend.builtin.registry`.
+        result: Internal name of the result type.
         volatility: i immutable, s stable, v volatile.
-        argument_names: for calls by name (`descending => true`).
+        argument_names: Names for calls in named notation (`descending => true`).
     """
 
     release: int

@@ -1,18 +1,17 @@
-"""PostgreSQL's own facts about functions, operators, aggregates and casts, read once and indexed by name and OID.
+"""PostgreSQL's built-in functions, operators, aggregates and casts, loaded once and indexed by name and OID.
 
-The facts are the rows of pg_proc, pg_operator, pg_aggregate and pg_cast in `frontend/builtin/*.json`. Each table is decoded
-when it is first asked for (msgspec straight into structs, pg_proc with its 3,286 rows takes about 8 ms and 2 MiB), so a
-process that never resolves a function pays nothing.
+The data are the rows of pg_proc, pg_operator, pg_aggregate and pg_cast in `frontend/builtin/*.json`. Each table is
+decoded into msgspec structs on first use, so a process that never resolves a function does not load them. The 3,286
+rows of pg_proc take about 8 ms and 2 MiB.
 
-    pg_proc.json      ─▶ Proc       proc_by_oid, procs_by_name      signature_of(proc) is the key of `registry`'s tables
+    pg_proc.json      ─▶ Proc       proc_by_oid, procs_by_name; signature_of(proc) is the key in `registry`
     pg_operator.json  ─▶ Operator   operator_by_oid, operators_by_name, operator_named(name, left, right)
-    pg_aggregate.json ─▶ Aggregate  aggregate_by_oid (the key is pg_proc's OID)
+    pg_aggregate.json ─▶ Aggregate  aggregate_by_oid (keyed by the pg_proc OID)
     pg_cast.json      ─▶ Cast       cast_between(source, target)
-    pg_type.json      ─▶ type_name(oid): internal names only; everything else about types is `frontend.types`'s
-    newer_functions.py          ─▶ Proc, too: functions of later releases
-    extensions.py     ─▶ Proc and Operator: what extensions bring, named `extension.function`
+    pg_type.json      ─▶ type_name(oid): internal names only; `frontend.types` has everything else about types
 
-Nothing here decides which overload a call means: that is the binder's work.
+`frontend.builtin.newer_functions` adds functions from newer PostgreSQL releases. `frontend.builtin.extensions` adds the functions
+and operators of extensions, under the name `extension.function`. Overload resolution is done by the binder.
 """
 
 from __future__ import annotations
@@ -36,12 +35,13 @@ class Proc(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         kind: f function, a aggregate, w window function, p procedure.
-        variadic: OID of the variadic array's element type (ANY for VARIADIC "any"), 0 where it is not variadic.
+        variadic: OID of the variadic array's element type (ANY for VARIADIC "any"), or 0 if not variadic.
         volatility: i immutable, s stable, v volatile.
-        argument_types: the input arguments' OIDs, what calls are resolved on.
-        all_argument_types, argument_modes: also the output columns (modes i in, o out, b inout, v variadic, t table), or None.
-        source: the C function's name, e.g. for telling two entries with one implementation.
-        default_expressions: pg_get_expr of the defaults of the last `default_count` arguments, or None.
+        argument_types: Type OIDs of the input arguments, used for overload resolution.
+        all_argument_types: Type OIDs of the input and output arguments, or None.
+        argument_modes: Mode of each of those (i in, o out, b inout, v variadic, t table), or None.
+        source: Name of the C function. It identifies entries that share an implementation.
+        default_expressions: pg_get_expr output for the defaults of the last `default_count` arguments, or None.
     """
 
     oid: int
@@ -63,7 +63,7 @@ class Proc(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def output_columns(self) -> list[tuple[str, int]]:
-        """(name, type) of the result columns of a function with OUT arguments, in order; empty where it has none."""
+        """Return (name, type OID) for each OUT argument, in order, or an empty list if there are none."""
         if self.all_argument_types is None or self.argument_modes is None:
             return []
         names = self.argument_names or ("",) * len(self.all_argument_types)
@@ -76,7 +76,11 @@ class Proc(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Operator(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One row of pg_operator. `kind` b is infix, l prefix (left is 0); `function` is pg_proc's OID, 0 for a shell."""
+    """One row of pg_operator.
+
+    `kind` is b for infix or l for prefix, in which case `left` is 0. `function` is a pg_proc OID, or 0 for a shell
+    operator.
+    """
 
     oid: int
     name: str
@@ -92,12 +96,16 @@ class Operator(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def symbol(self) -> str:
-        """As it is written, without the extension that brings it."""
+        """Return the operator as written in SQL, without the extension prefix."""
         return self.name.rpartition(".")[2]
 
 
 class Aggregate(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One row of pg_aggregate. `kind` n normal, o ordered-set, h hypothetical-set; `sort_operator` tells min and max."""
+    """One row of pg_aggregate.
+
+    `kind` is n (normal), o (ordered-set) or h (hypothetical-set). `sort_operator` identifies aggregates such as min and
+    max.
+    """
 
     oid: int
     kind: str
@@ -113,9 +121,9 @@ class Cast(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One row of pg_cast.
 
     Attributes:
-        function: pg_proc's OID, 0 where the value needs none (method b: same representation; i: through text).
-        context: e only explicit, a also in assignments, i also implicit.
-        method: f function, i input/output, b binary coercible.
+        function: pg_proc OID of the cast function, or 0 if the method (b or i) needs no function.
+        context: e explicit only, a also in assignments, i also implicit.
+        method: f function, i input/output through text, b binary coercible.
     """
 
     oid: int
@@ -148,7 +156,7 @@ SYS_PROCS = (
     Proc(15505, "sys.wait_for_job", "f", 0, True, False, "v", 1, 0, 16, (25,), None, None, ("job_id",), "", None),
     Proc(15508, "sys.resume_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
 )  # fmt: skip
-"""Functions of Boreal's own."""
+"""Boreal's own functions, in the `sys` schema."""
 
 QUALIFIED_PROCS = (
     *SYS_PROCS,
@@ -170,12 +178,12 @@ QUALIFIED_PROCS = (
         )
     ],
 )  # fmt: skip
-"""Functions outside of pg_catalog. They are called by their qualified names only, which are their names here."""
+"""Built-in functions outside pg_catalog. They can be called only by qualified name and are indexed by that name."""
 
 
 @cache
 def later_procs() -> tuple[Proc, ...]:
-    """The entries of functions that PostgreSQL 16 does not have."""
+    """Return the pg_proc entries of functions added after PostgreSQL 16."""
     types = {name: oid for oid, name in _type_names().items()}
     procs = []
     for _, oid, signature, result, volatility, names in LATER_FUNCTIONS:
@@ -192,7 +200,10 @@ def later_procs() -> tuple[Proc, ...]:
 
 @cache
 def extension_procs() -> dict[str, tuple[Proc, ...]]:
-    """The functions of each extension that can be installed, named `extension.function`."""
+    """Return the functions of each available extension, keyed by extension name.
+
+    Each entry is named `extension.function`.
+    """
     types = {name: oid for oid, name in _type_names().items()}
     found = {}
     for extension in EXTENSIONS.values():
@@ -214,7 +225,7 @@ def extension_procs() -> dict[str, tuple[Proc, ...]]:
 
 
 def extension_operators() -> Iterator[Operator]:
-    """The operators of extensions, named `extension.operator`."""
+    """Yield the operators of all available extensions, named `extension.operator`."""
     types = {name: oid for oid, name in _type_names().items()}
     for extension in EXTENSIONS.values():
         functions = {(proc.source, proc.argument_types): proc for proc in extension_procs()[extension.name]}
@@ -297,29 +308,34 @@ def _type_names() -> dict[int, str]:
 
 
 def proc_by_oid(oid: int) -> Proc:
-    """The pg_proc entry; KeyError where there is none."""
+    """Return the pg_proc entry with this OID, or raise KeyError."""
     return _procs()[0][oid]
 
 
 def all_procs() -> list[Proc]:
-    """Every entry of pg_catalog, for the catalogue relations."""
+    """Return all functions in pg_catalog, for the system catalogs."""
     return [proc for proc in _procs()[0].values() if "." not in proc.name]
 
 
 def procs_by_name(name: str) -> list[Proc]:
-    """All overloads of a function in pg_catalog, or of schema.name elsewhere (extension.name for what extensions bring); an empty list for an
-    unknown name."""
+    """Return all overloads of a function, or an empty list if the name is unknown.
+
+    `name` is unqualified for pg_catalog, `schema.name` for other schemas, and `extension.name` for extension functions.
+    """
     return _procs()[1].get(name, [])
 
 
 def signature_of(proc: Proc) -> str:
-    """The key of the registry's tables: `name(type,type)` with pg_type's internal names, e.g. "array_length(anyarray,int4)"."""
+    """Return the function's registry key, such as "array_length(anyarray,int4)".
+
+    The format is `name(type,type)`, with the internal type names of pg_type.
+    """
     names = _type_names()
     return f"{proc.name}({','.join([names[oid] for oid in proc.argument_types])})"
 
 
 def proc_by_signature(signature: str) -> Proc | None:
-    """The entry that `signature_of` writes so, or None."""
+    """Return the entry whose `signature_of` equals `signature`, or None."""
     for proc in procs_by_name(signature[: signature.index("(")]):
         if signature_of(proc) == signature:
             return proc
@@ -327,35 +343,35 @@ def proc_by_signature(signature: str) -> Proc | None:
 
 
 def operator_by_oid(oid: int) -> Operator:
-    """The pg_operator entry; KeyError where there is none."""
+    """Return the pg_operator entry with this OID, or raise KeyError."""
     return _operators()[0][oid]
 
 
 def all_operators() -> list[Operator]:
-    """Every pg_operator entry of pg_catalog."""
+    """Return all operators in pg_catalog."""
     return _rows("pg_operator.json", Operator)
 
 
 def operators_by_name(name: str) -> list[Operator]:
-    """All operators spelled so, prefix ones (left = 0) included."""
+    """Return all operators with this name, including prefix operators (`left` is 0)."""
     return _operators()[1].get(name, [])
 
 
 def operator_named(name: str, left: int, right: int) -> Operator | None:
-    """The operator on exactly these types (left 0 for a prefix operator), or None."""
+    """Return the operator with exactly these operand types, or None. `left` is 0 for a prefix operator."""
     return _operators()[2].get((name, left, right))
 
 
 def aggregate_by_oid(oid: int) -> Aggregate:
-    """Facts of the aggregate whose pg_proc OID this is; KeyError where it is none."""
+    """Return the pg_aggregate entry for a pg_proc OID, or raise KeyError if it is not an aggregate."""
     return _aggregates()[oid]
 
 
 def cast_between(source: int, target: int) -> Cast | None:
-    """The pg_cast entry between exactly these types, or None."""
+    """Return the pg_cast entry for exactly these type OIDs, or None."""
     return _casts().get((source, target))
 
 
 def type_name(oid: int) -> str:
-    """pg_type.typname of a built-in type; KeyError where there is none."""
+    """Return pg_type.typname of a built-in type, or raise KeyError."""
     return _type_names()[oid]

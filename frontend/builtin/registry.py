@@ -1,38 +1,41 @@
-"""The one table of what Boreal can compute: Python implementations of PostgreSQL's own pg_proc entries.
+"""The registry that maps PostgreSQL's pg_proc entries to their Python implementations.
 
-Resolution (which overload, which casts) works on PostgreSQL's catalogue facts in `frontend/builtin`; this table says what
-runs. A pg_proc entry without an implementation resolves like any other and is then refused with 0A000.
+Overloads and casts are resolved against PostgreSQL's catalog data in `frontend/builtin`. This registry then supplies
+the code to run. A pg_proc entry without an implementation resolves normally and is then rejected with 0A000.
 
-A scalar function is registered under its signature as PostgreSQL writes it, with internal type names:
+A scalar function is registered under its PostgreSQL signature, with internal type names:
 
     @scalar("int4pl(int4,int4)", inline="int4_checked({0} + {1})", names={"int4_checked": int4_checked})
     def int4pl(left: int, right: int) -> int: ...
 
-`inline` is a Python expression that the plan compiler writes into generated code in place of a call; it may use the
-placeholders several times (the compiler binds a complex argument to a
-local first) and the names in `names`. Strict functions (pg_proc.proisstrict) never see None: the compiler tests before.
+`inline` is a Python expression that the plan compiler emits instead of a call. It may refer to the names in `names`,
+and may use a placeholder more than once, because the compiler first binds a complex argument to a local variable.
+Strict functions (pg_proc.proisstrict) never receive None: the generated code checks for NULL first.
 
-    @aggregate("sum(int8)")   class with add(*args) and result(); `inline` gives init/step/final templates for hot ones
-    @window("row_number()")   function of a WindowPartition giving one value for each of its rows
-    @set_returning("generate_series(int4,int4)")   generator of values (tuples where it returns several columns)
+The other decorators are:
 
-Conventions that compiler and executor keep:
+  * `@aggregate("sum(int8)")`: a class with add(*args) and result(). For hot paths, `inline` gives init, step and final
+    templates.
+  * `@window("row_number()")`: a function that takes a WindowPartition and returns one value per row.
+  * `@set_returning("generate_series(int4,int4)")`: a generator of values, or of tuples for several columns.
 
-  * VARIADIC "any" functions (concat, format, json_build_object, num_nulls …) take their arguments one by one. Called with an
-    explicit VARIADIC array, a NULL array gives NULL, else its elements are spread, and `argument_types` ends with the
-    array's element type once (implementations repeat the last type as needed).
-  * An accumulator may have `remove(*arguments)`, the inverse of `add`, for sliding window frames. Without it the executor
-    computes each frame anew.
-  * Ordered-set aggregates (percentile_*, mode): rows come sorted by WITHIN GROUP's ORDER BY, only the aggregated arguments
-    go to `add`, rows with a NULL in them are left out, and the direct arguments go to `result(*direct)`.
-  * Hypothetical-set aggregates (rank … WITHIN GROUP): rows come sorted; `add(comparison, starts_peers)` for each, where
-    comparison is -1, 0, 1 as the row sorts before, with or after the hypothetical row of the direct arguments, and
-    starts_peers tells whether the row differs from the one before it; then `result()`.
-  * Aggregates keep their input sorted or distinct by the executor's work: an accumulator sees the rows in the order wanted.
+The compiler and the executor follow these conventions:
 
-With `context=True` the implementation's first argument is the `Context`.
-
-What returns void returns "": it is no NULL.
+  * VARIADIC "any" functions (concat, format, json_build_object, num_nulls, ...) receive separate arguments. With an
+    explicit VARIADIC array, a NULL array gives NULL. Otherwise its elements are passed as separate arguments and
+    `argument_types` ends with the element type, once. Implementations repeat the last type as needed.
+  * An accumulator may define `remove(*arguments)`, the inverse of `add`, for sliding window frames. Without it, the
+    executor recomputes each frame.
+  * Ordered-set aggregates (percentile_*, mode) receive rows sorted by the ORDER BY of WITHIN GROUP. Only the aggregated
+    arguments are passed to `add`, and rows with a NULL in them are skipped. The direct arguments are passed to
+    `result(*direct)`.
+  * Hypothetical-set aggregates (rank ... WITHIN GROUP) receive `add(comparison, starts_peers)` for each row in sorted
+    order, then `result()`. `comparison` is -1, 0 or 1 if the row sorts before, equal to or after the hypothetical row
+    formed by the direct arguments. `starts_peers` is True if the row differs from the previous row.
+  * The executor implements ORDER BY and DISTINCT in aggregate calls, so an accumulator receives its rows in the
+    requested order.
+  * With `context=True`, the implementation receives the `Context` as its first argument.
+  * A function that returns void returns "", because void is not NULL.
 """
 
 from __future__ import annotations
@@ -42,36 +45,39 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
 IDENTITY_VALUE = "identity nextval(regclass)"
-"""What an identity column has in place of nextval: PostgreSQL's NextValueExpr, which is no function that anybody could call."""
+"""The pseudo-function that identity columns use instead of nextval.
+
+It corresponds to PostgreSQL's NextValueExpr and cannot be called from SQL.
+"""
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True, slots=True)
 class ScalarImplementation:
-    """`call(*arguments)`, or `call(context, *arguments)` where `context`.
+    """A scalar function, invoked as `call(*arguments)`, or as `call(context, *arguments)` if `context` is set.
 
-    `precompile(*arguments[1:])` gives a function of the first argument that is the same call, for when all the others are
-    constants (and not NULL): the plan compiler makes it once, e.g. the matcher of a LIKE pattern. It may raise what the call
-    would raise; the compiler then leaves the call as it is, so that the error comes at run time or not at all.
+    `precompile(*arguments[1:])` returns an equivalent function of the first argument alone, such as the matcher for a
+    LIKE pattern. The plan compiler calls it once if all other arguments are non-NULL constants. It may raise the errors
+    that `call` would raise. The compiler then emits the ordinary call, so the error is raised only if the call is
+    executed.
 
-    `blocking` marks a function that waits (pg_sleep): it is a generator, which yields how many seconds to wait before it goes
-    on, and returns the value. The executor waits without holding the event loop, and closes it when the statement is cancelled.
+    `blocking` marks a function that waits, such as pg_sleep. Such a function is a generator that yields the number of
+    seconds to wait and returns the result. The executor waits without blocking the event loop and closes the generator
+    if the statement is canceled.
     """
 
     call: Callable[..., Any]
     inline: str | None = None
     names: Mapping[str, object] = field(default_factory=dict)
     context: bool = False
-    typed: bool = (
-        False  # also gets `argument_types` (tuple of OIDs) and `result_type` as keywords: polymorphic functions
-    )
+    typed: bool = False  # For polymorphic functions: also pass the keywords `argument_types` (OIDs) and `result_type`.
     precompile: Callable[..., Callable[[Any], Any]] | None = None
     blocking: bool = False
 
     @property
     def may_return_null(self) -> bool:
-        """Tell whether arguments that are not NULL can give NULL. The return annotation, which mypy checks, says so."""
+        """Check whether non-NULL arguments can produce NULL, based on the mypy-checked return annotation."""
         return "None" in str(getattr(self.call, "__annotations__", {}).get("return", ""))
 
 
@@ -79,18 +85,19 @@ class Accumulator(Protocol):
     """The state of one aggregate over one group."""
 
     def add(self, *arguments: Any) -> None:
-        """Take in one row (strict aggregates are not called for rows with a NULL argument)."""
+        """Accumulate one row. For strict aggregates, rows with a NULL argument are not passed."""
 
     def result(self) -> Any:
-        """The aggregate's value for what was added; callable again after more rows (window frames)."""
+        """Return the aggregate of the rows added so far. Window frames may add more rows and call it again."""
 
 
 @dataclass(frozen=True, slots=True)
 class AggregateImplementation:
-    """`create()` makes the state of a group.
+    """An aggregate function. `create()` returns the accumulator for one group.
 
-    `inline` = (initial expression, step statement, final expression) with {s} for the state and {0}… for arguments, for
-    aggregates whose state is one Python value. `skips_null` tells whether rows with a NULL argument are left out.
+    `inline` is (initial expression, step statement, final expression), for aggregates whose state is a single Python
+    value. In these templates, {s} is the state and {0}, {1}, ... are the arguments. If `skips_null` is set, rows with a
+    NULL argument are skipped.
     """
 
     create: Callable[..., Accumulator]
@@ -103,13 +110,13 @@ class AggregateImplementation:
 
 @dataclass(frozen=True, slots=True)
 class WindowPartition:
-    """One partition, sorted: what a window function may look at.
+    """One sorted partition: the input of a window function.
 
     Attributes:
-        size: number of rows.
-        arguments: one list a function argument, each with `size` values.
-        peer_start, peer_end: for each row, the half-open range of its peers under the window's ORDER BY.
-        frame_start, frame_end: for each row, its half-open frame.
+        size: Number of rows.
+        arguments: One list per function argument, each with `size` values.
+        peer_start, peer_end: For each row, the half-open range of its peers under the window's ORDER BY.
+        frame_start, frame_end: For each row, the half-open range of its frame.
     """
 
     size: int
@@ -125,13 +132,15 @@ WindowFunction = Callable[[WindowPartition], Sequence[Any]]
 
 @dataclass(frozen=True, slots=True)
 class SetReturningImplementation:
-    """`call` yields the rows: values, or tuples where the function has several result columns.
+    """A set-returning function. `call` yields values, or tuples if the function has several result columns.
 
-    With `columns` it also gets `columns`, a tuple of (name, type OID, typmod) of the row that the call's column definition
-    list describes: functions that return "record". Functions that return one record are scalar ones, in FROM, too; those
-    that need its `columns` for that (json_to_record) are here as well, and yield it.
+    `columns` is for functions that return "record". If it is set, `call` also receives `columns`, a tuple of (name,
+    type OID, typmod) from the call's column definition list. A function that returns a single record is registered as a
+    scalar, even for use in FROM, unless it needs `columns` (json_to_record). In that case it is registered here too and
+    yields that record.
 
-    A `blocking` one waits like a scalar function that does: it yields seconds, and returns all rows in the end.
+    A `blocking` function waits in the same way as a blocking scalar: it yields seconds to wait and finally returns all
+    rows.
     """
 
     call: Callable[..., Iterable[Any]]
@@ -161,7 +170,7 @@ def scalar(
     def register(function: Function) -> Function:
         implementation = ScalarImplementation(function, inline, names or {}, context, typed, precompile, blocking)
         for signature in signatures:
-            _claim(SCALARS, signature, implementation)
+            _register_once(SCALARS, signature, implementation)
         return function
 
     return register
@@ -180,18 +189,21 @@ def aggregate(
     def register(factory: Function) -> Function:
         implementation = AggregateImplementation(factory, skips_null, inline, names or {}, typed, context)
         for signature in signatures:
-            _claim(AGGREGATES, signature, implementation)
+            _register_once(AGGREGATES, signature, implementation)
         return factory
 
     return register
 
 
 def window(*signatures: str) -> Callable[[WindowFunction], WindowFunction]:
-    """Register a pure window function (row_number, rank, lag, …). Aggregates work as windows by themselves."""
+    """Register a pure window function, such as row_number, rank or lag.
+
+    Aggregates can be used as window functions without being registered here.
+    """
 
     def register(function: WindowFunction) -> WindowFunction:
         for signature in signatures:
-            _claim(WINDOWS, signature, function)
+            _register_once(WINDOWS, signature, function)
         return function
 
     return register
@@ -205,13 +217,13 @@ def set_returning(
     def register(function: Function) -> Function:
         implementation = SetReturningImplementation(function, context, typed, columns, blocking)
         for signature in signatures:
-            _claim(SET_RETURNING, signature, implementation)
+            _register_once(SET_RETURNING, signature, implementation)
         return function
 
     return register
 
 
-def _claim(table: dict[str, Any], signature: str, implementation: Any) -> None:
+def _register_once(table: dict[str, Any], signature: str, implementation: Any) -> None:
     if signature in table:
         raise ValueError(f"{signature} is registered twice")
     table[signature] = implementation

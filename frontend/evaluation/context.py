@@ -1,8 +1,9 @@
-"""What an expression may ask of the session and transaction that runs it.
+"""The interface through which expressions access the session and transaction that evaluate them.
 
-Compiled plans, type input/output and functions get one `Context`, and through nothing else do they reach the outside: time
-is the transaction's, randomness is the session's, settings are read by name. The session implements it; tests use a small
-fake. A function that needs no context does not get one (see `builtin/registry.py`), so the hot path pays nothing.
+Compiled plans, type input/output, and SQL functions receive one `Context`, which is their only access to external
+state: time comes from the transaction, randomness from the session, and settings are read by name. The session
+implements the interface; tests use a small fake. A function that needs no context does not receive one (see
+`builtin/registry.py`), so the hot path has no overhead.
 """
 
 from __future__ import annotations
@@ -23,54 +24,60 @@ if TYPE_CHECKING:
 
 
 class Context(Protocol):
-    """The session's side of an expression's evaluation. Timestamps are microseconds since 2000-01-01 UTC."""
+    """Session state available during expression evaluation. Timestamps are microseconds since 2000-01-01 UTC."""
 
     @property
     def transaction_timestamp(self) -> int:
-        """now(), current_timestamp: when the transaction began."""
+        """Return the start time of the transaction (now(), current_timestamp)."""
 
     @property
     def statement_timestamp(self) -> int:
-        """When the statement arrived."""
+        """Return the time at which the current statement was received."""
 
     def clock_timestamp(self) -> int:
-        """The time right now."""
+        """Return the current wall-clock time."""
 
     @property
     def catalog(self) -> Catalog:
-        """The catalog that this transaction sees, its own DDL included."""
+        """Return the catalog that this transaction sees, including its own DDL."""
 
     @property
     def principal(self) -> Principal:
-        """The current role over `authority`: what it may do."""
+        """Return the current role bound to the `authority` catalog, for privilege checks."""
 
     @property
     def random(self) -> random.Random:
-        """The session's random source (setseed reseeds it)."""
+        """Return the session's random number generator, which setseed reseeds."""
 
     @property
     def session_user(self) -> str:
-        """Name of the role that the session is for (SET SESSION AUTHORIZATION); 42704 where it was dropped."""
+        """Return the name of the session user (SET SESSION AUTHORIZATION). Raise 42704 if the role was dropped."""
 
     @property
     def current_user(self) -> str:
-        """Name of the role whose rights count now (SET ROLE); 42704 where it was dropped."""
+        """Return the name of the role used for privilege checks (SET ROLE). Raise 42704 if the role was dropped."""
 
     @property
     def role_oid(self) -> int:
-        """OID of the role whose rights count now. It may be no role's any more: then it has PUBLIC's rights only."""
+        """Return the OID of the role used for privilege checks. A dropped role has only PUBLIC's privileges."""
 
     @property
     def session_role_oid(self) -> int:
-        """OID of the role that the session is for."""
+        """Return the OID of the session user."""
 
     @property
     def authority(self) -> Catalog:
-        """The catalog that says who may do what: the newest, also where the transaction reads the past or an older snapshot, with
-        the transaction's own DDL."""
+        """Return the catalog used for privilege checks.
+
+        This is the newest catalog plus the transaction's own DDL, even if the transaction reads AS OF an earlier time
+        or at an older snapshot.
+        """
 
     def acting_as(self, role: int, schema: str) -> AbstractContextManager[None]:
-        """Be another role, whose objects a statement makes, and look for names in a schema before all others."""
+        """Return a context manager that switches to `role` and searches `schema` before all other schemas.
+
+        Objects that a statement creates inside the context belong to `role`.
+        """
 
     @property
     def database_name(self) -> str: ...
@@ -80,48 +87,52 @@ class Context(Protocol):
 
     @property
     def transaction_id(self) -> int:
-        """The transaction's id, assigned when first asked for."""
+        """Return the transaction ID, assigning one on first use."""
 
     @property
     def transaction_id_if_assigned(self) -> int | None:
-        """The id, if the transaction has one or has written; None otherwise."""
+        """Return the transaction ID if the transaction has one or has written; otherwise None."""
 
     @property
     def search_path(self) -> Sequence[str]:
-        """Existing schemas in resolution order, pg_catalog included where it is searched implicitly."""
+        """Return the existing schemas in resolution order, including pg_catalog if it is searched implicitly."""
 
     def get_setting(self, name: str) -> str | None:
-        """The text that SHOW prints; None where there is no such setting. 42501 where the current role may not see it."""
+        """Return a setting's value as SHOW prints it, or None if there is no such setting.
+
+        Raises:
+            SqlError: 42501 if the current role may not read the setting.
+        """
 
     def check_setting(self, name: str, value: str | None) -> None:
-        """Raises SqlError as SET (None: RESET) would, and sets nothing."""
+        """Raise the SqlError that SET (RESET if `value` is None) would raise, without changing the setting."""
 
     def set_setting(self, name: str, value: str, is_local: bool) -> str:
-        """SET [LOCAL]; returns the new value as SHOW prints it. Raises SqlError as SET does."""
+        """Execute SET [LOCAL] and return the new value as SHOW prints it. Raise SqlError as SET does."""
 
     @property
     def time_zone(self) -> str:
-        """The TimeZone setting (an IANA name or a POSIX specification)."""
+        """Return the TimeZone setting: an IANA name or a POSIX specification."""
 
     @property
     def date_style(self) -> tuple[str, str]:
-        """(ISO | SQL | Postgres | German, MDY | DMY | YMD)."""
+        """Return the DateStyle setting as (ISO | SQL | Postgres | German, MDY | DMY | YMD)."""
 
     @property
     def interval_style(self) -> str:
-        """postgres | postgres_verbose | sql_standard | iso_8601."""
+        """Return the IntervalStyle setting: postgres, postgres_verbose, sql_standard, or iso_8601."""
 
     @property
     def extra_float_digits(self) -> int: ...
 
     @property
     def bytea_output(self) -> str:
-        """hex | escape."""
+        """Return the bytea_output setting: hex or escape."""
 
     def next_sequence_value(self, sequence_oid: int) -> int: ...
 
     def next_identity_value(self, sequence_oid: int) -> int:
-        """The same for an identity column, which every role that may insert draws from."""
+        """Return the next value of an identity column's sequence, which any role that may insert can use."""
 
     def current_sequence_value(self, sequence_oid: int) -> int: ...
 
@@ -131,7 +142,7 @@ class Context(Protocol):
 
     @property
     def system(self) -> SystemInformation:
-        """What only the running session can tell the system catalogue: settings, sessions, sizes."""
+        """Return the runtime state that the system catalog shows, such as settings, sessions, and sizes."""
 
     def notice(
         self,
@@ -146,7 +157,7 @@ class Context(Protocol):
 
 
 class _PlainContext:
-    """Settings under which values have forms that every session reads alike."""
+    """A context with fixed settings, which produce text forms that every session parses the same way."""
 
     time_zone = "UTC"
     date_style = ("ISO", "MDY")
@@ -163,13 +174,16 @@ class _PlainContext:
     def __getattr__(self, name: str) -> object:
         if name.startswith("_"):
             raise AttributeError(name)
-        raise SqlError("0A000", f"nothing can depend on the {name.replace('_', ' ')} where there is no session")
+        raise SqlError("0A000", f"the {name.replace('_', ' ')} is not available outside a session")
 
 
 PLAIN_CONTEXT = cast("Context", _PlainContext())
-"""For values where there is no session. What asks for more than these settings gets 0A000."""
+"""The context for converting values outside a session. Accessing anything but its fixed settings raises 0A000."""
 
 
 def plain_context(catalog: Catalog) -> Context:
-    """For stored expressions that are immutable, where there is no session. What asks for more than settings and names gets 0A000."""
+    """Return a context for evaluating immutable stored expressions outside a session.
+
+    It provides fixed settings and name lookup in `catalog`. Accessing anything else raises 0A000.
+    """
     return cast("Context", _PlainContext(catalog))

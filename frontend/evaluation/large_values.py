@@ -1,15 +1,17 @@
-"""The rule for large values: nothing large is made, or worked on, in the loop that serves all sessions.
+"""Size checks that keep large values out of the event loop that serves all sessions.
 
-    heavy(size_bytes)         called by whatever is about to make or take a value of that size
-    heavy_digits(digits)      the same for a number, whose arithmetic costs the square of its length
-      └─ leaves               in the serving loop, above the bound: the statement goes on in a copy of the node, from this very call
-      └─ does nothing         in such a copy, in a thread or tool of its own, and wherever nobody has called `guard_loop`
+    check_value_size(size_bytes)    call before creating or processing a value of that size
+    check_numeric_size(digits)      the same for a number, whose arithmetic is quadratic in its length
 
-A signal handler cannot end C code, and most work on a large value is one call into C (`'x' * 900_000_000`, md5, json, int → str).
-So the size is asked before the call, not while it runs.
+On the event loop, a value above the limit offloads the statement: it continues from that call in a forked worker. The
+checks do nothing in a forked worker, in a separate thread or tool, or if `guard_loop` has not been called.
 
-How a statement leaves is for `frontend.offload` to know. Without it `Heavy` is raised, which is no SqlError and no Exception: no
-handler between the function and the one that started the statement may take it for the statement's result.
+A signal handler cannot interrupt C code, and most work on a large value is a single C call (`'x' * 900_000_000`, md5,
+json, int → str). The size is therefore checked before the call, not while it runs.
+
+`frontend.offload` implements the offloading. Without it, the checks raise `ValueTooLarge`. That is neither an SqlError
+nor an Exception, so no handler between the function and the code that started the statement can mistake it for the
+statement's result.
 """
 
 from __future__ import annotations
@@ -23,76 +25,85 @@ from types import FrameType
 from frontend.errors import unsupported
 
 VALUE_BYTES_MAX = 1 << 20
-"""The largest value that the serving loop makes or takes: a few milliseconds of any linear function."""
+"""The largest value that the event loop creates or processes: a few milliseconds for any linear-time function."""
 
-STAYING_BYTES_MAX = 64 << 20
-"""The largest for what cannot leave: cursors, arguments of EXECUTE and AS OF, commands other than queries and modifications."""
+NON_OFFLOADABLE_BYTES_MAX = 64 << 20
+"""The size limit for work that cannot be offloaded.
 
-_BYTES_PER_DIGIT = 1 << 10  # a number of 1,024 digits weighs as much as a text of VALUE_BYTES_MAX
+This covers cursors, arguments of EXECUTE and AS OF, and commands other than queries and DML.
+"""
+
+_BYTES_PER_DIGIT = 1 << 10  # A 1,024-digit number counts as much as a text of VALUE_BYTES_MAX.
 
 _bytes_max = sys.maxsize
-_leave: Callable[[FrameType], None] | None = None
-_is_given_up: ContextVar[bool] = ContextVar("_is_given_up", default=False)
+_offload: Callable[[FrameType], None] | None = None
+_raises_if_too_large: ContextVar[bool] = ContextVar("_raises_if_too_large", default=False)
 
 
-class Heavy(BaseException):
-    """The statement needs a value that is too large for the serving loop, or takes too long (0)."""
+class ValueTooLarge(BaseException):
+    """The statement needs a value that is too large for the event loop, or (`size_bytes` is 0) it takes too long."""
 
     def __init__(self, size_bytes: int = 0) -> None:
         super().__init__(f"a value of {size_bytes} bytes")
         self.size_bytes = size_bytes
 
 
-def heavy(size_bytes: int) -> None:
-    """Say that a value of this size is about to be made or worked on.
+def check_value_size(size_bytes: int) -> None:
+    """Offload the running statement if a value of this size is too large for the event loop.
+
+    Call this before creating or processing the value.
 
     Raises:
-        BaseException: this process serves all sessions, the value is above its bound, and the statement goes on elsewhere.
-        SqlError: 0A000, it cannot, and the value is far above it.
+        BaseException: `Offloaded` if the statement continues in a forked worker. `ValueTooLarge` if there is no offload
+            callback, or if the statement cannot be offloaded inside `raising_if_too_large`.
+        SqlError: 0A000 if the statement cannot be offloaded and the size exceeds `NON_OFFLOADABLE_BYTES_MAX`.
     """
     if size_bytes > _bytes_max:
-        if _leave is None:
-            raise Heavy(size_bytes)
-        _leave(sys._getframe(1))
+        if _offload is None:
+            raise ValueTooLarge(size_bytes)
+        _offload(sys._getframe(1))
         if size_bytes > _bytes_max:
-            if _is_given_up.get():
-                raise Heavy(size_bytes)
-            if size_bytes > STAYING_BYTES_MAX:
+            if _raises_if_too_large.get():
+                raise ValueTooLarge(size_bytes)
+            if size_bytes > NON_OFFLOADABLE_BYTES_MAX:
                 raise unsupported(
-                    f"a value of more than {STAYING_BYTES_MAX >> 20} MB or {STAYING_BYTES_MAX // _BYTES_PER_DIGIT} digits in a cursor, "
+                    f"a value of more than {NON_OFFLOADABLE_BYTES_MAX >> 20} MB or {NON_OFFLOADABLE_BYTES_MAX // _BYTES_PER_DIGIT} digits in a cursor, "
                     "an argument of EXECUTE or AS OF, or a command"
                 )
 
 
-def heavy_digits(digits: int) -> None:
-    """`heavy` for a number of so many decimal digits."""
+def check_numeric_size(digits: int) -> None:
+    """Apply `check_value_size` to a number with this many decimal digits."""
     if digits * _BYTES_PER_DIGIT > _bytes_max:
-        heavy(digits * _BYTES_PER_DIGIT)
+        check_value_size(digits * _BYTES_PER_DIGIT)
 
 
 @contextmanager
-def giving_up() -> Iterator[None]:
-    """What is called in here and cannot leave raises `Heavy` in the serving loop, so that the caller can do it in another way."""
-    before = _is_given_up.set(True)
+def raising_if_too_large() -> Iterator[None]:
+    """Make size checks on the event loop raise `ValueTooLarge` if the statement cannot be offloaded.
+
+    This lets the caller fall back to another way of doing the work.
+    """
+    before = _raises_if_too_large.set(True)
     try:
         yield
     finally:
-        _is_given_up.reset(before)
+        _raises_if_too_large.reset(before)
 
 
-def guard_loop(bytes_max: int = VALUE_BYTES_MAX, leave: Callable[[FrameType], None] | None = None) -> None:
-    """From now on this process is the serving loop.
+def guard_loop(bytes_max: int = VALUE_BYTES_MAX, offload: Callable[[FrameType], None] | None = None) -> None:
+    """Enable size checks in this process, whose event loop serves all sessions.
 
     Args:
-        bytes_max: the largest value that is made here.
-        leave: called for a larger one, with the frame that is about to make it. It returns where the value is to be made all the same; None:
-            `Heavy` is raised, for who catches it.
+        bytes_max: The size of the largest value that may be created on the event loop.
+        offload: A callback for larger values, which receives the frame that is about to create the value. It returns in
+            the process that is to create the value. If None, `ValueTooLarge` is raised instead.
     """
-    global _bytes_max, _leave
-    _bytes_max, _leave = bytes_max, leave
+    global _bytes_max, _offload
+    _bytes_max, _offload = bytes_max, offload
 
 
 def release_loop() -> None:
-    """From now on this process serves nobody else (a copy of the node, right after the fork): values of any size are made here."""
-    global _bytes_max, _leave
-    _bytes_max, _leave = sys.maxsize, None
+    """Disable size checks in this process. A forked worker calls this on startup, as it serves no other session."""
+    global _bytes_max, _offload
+    _bytes_max, _offload = sys.maxsize, None

@@ -1,7 +1,7 @@
-"""Safepoints: where a statement that takes too long may be halted, given up, or left to a copy of the node.
+"""Safepoints: functions in which a long-running statement may be preempted, abandoned, or offloaded to a worker.
 
-A function says it of itself, once, where it is defined: `PLANNING.add(plan)`. The watchdog and the copies of the node
-(`frontend.offload`) look for these functions on the stack of whatever runs too long.
+Each function is registered once, next to its definition: `PLANNING.add(plan)`. The watchdog and the worker pool
+(`frontend.offload`) look for registered functions on the stack of a callback that runs too long.
 """
 
 from __future__ import annotations
@@ -11,38 +11,53 @@ from types import CodeType
 from typing import Any
 
 PLAN_FILE = "<plan "
-"""What the names of compiled plans begin with, where other code has the name of its file."""
+"""The prefix of the file name (`co_filename`) of compiled plans."""
 
 ROW_ENCODER_FILE = "<row encoder "
-"""The same for the functions that make rows into bytes."""
+"""The prefix of the file name (`co_filename`) of generated row encoders."""
 
 
 class Functions(dict[int, CodeType]):
-    """A set of functions, asked by `id(frame.f_code)`. The stack of a statement that nests deeply has ten thousand frames, and a code object
-    in a set would be compared by all that it consists of."""
+    """A set of functions, looked up by `id(frame.f_code)`.
+
+    Lookup is by identity for speed: a deeply nested statement has ten thousand stack frames, and a set of code objects
+    would compare their entire contents.
+    """
 
     def add(self, *functions: Callable[..., Any]) -> None:
-        """Add functions."""
+        """Register functions in this set."""
         for function in functions:
             self[id(function.__code__)] = function.__code__
 
 
-BOUNDED = Functions()
-"""Methods that run a bounded statement at once, of objects whose attribute `session` says whose it is. Their callers catch `Left`."""
+INLINE_ENTRY_POINTS = Functions()
+"""Methods that run a statement inline, without a task.
 
-ANSWERING = Functions()
-"""Functions that they call to run it, beside compiled plans and row encoders. Whatever else they call cannot be left."""
+Their `self.session` must be the statement's session, and their callers must catch `Offloaded`.
+"""
+
+INLINE_EXECUTORS = Functions()
+"""Functions that `INLINE_ENTRY_POINTS` call to execute the statement, in addition to compiled plans and row encoders.
+
+No other function that the entry points call can be offloaded.
+"""
 
 
 OPTIONAL = Functions()
-"""Functions whose work need not be done: they catch `Heavy` around all that they call, and do without."""
+"""Functions whose work is optional: they catch `ValueTooLarge` from everything they call, and skip the work."""
 
 PLANNING = Functions()
-"""Functions that read statements or their parameters, and make plans. Those that look at a schema have a parameter `context`."""
+"""Functions that parse statements or parameters, or build plans. Those that read the catalog take a `context`."""
 
-FOR_LATER = Functions()
-"""Functions that make plans for another time, at which it is seen whether they still hold, or change their own transaction only."""
+SUSPENDABLE = Functions()
+"""Functions that may be suspended while other sessions run.
 
-FOR_ALL = Functions()
-"""Functions that make what the node keeps for all sessions. They are halted and go on here: what a copy makes is gone with it, and would be made again by each
-statement that wants it."""
+They either build plans that are revalidated before use, or change only their own transaction.
+"""
+
+SHARED_CACHE_BUILDERS = Functions()
+"""Functions that fill caches shared by all sessions of the node.
+
+They are preempted and resumed in the node instead of being offloaded: a result built in a forked worker is lost when
+the worker exits, so every statement that needs it would rebuild it.
+"""

@@ -1,12 +1,16 @@
-"""Strong reads: what a node must do before a transaction may fix its snapshot on the local view.
+"""Strong reads: what a node must do before a transaction takes its snapshot of the local storage view.
 
-A strong read sees every transaction that was acknowledged, anywhere in the cluster, before it began. On a single node, and on a
-leader whose lease holds, the local view has them all: nothing is to be done. On other nodes the view may lag, and the gateway asks
-first (`barrier`): the connection holds the message that would begin the transaction until the answer is there, so that the session
-itself knows nothing of waiting. So it does with a Parse and with the Describe of a statement, which read the catalog: a table that was
-made elsewhere must not be missing. One answer serves a whole statement, as far as its messages had come when it was asked for; a client
-that sends the rest later may know of more by then. Reads AS OF ask nobody, except for a position that is not here yet (`frontend.session.state.as_of`).
-Architecture §3 has the paths; `deploy` implements them over the journal's replica.
+A strong read sees every transaction that was acknowledged anywhere in the cluster before the read began. On a single
+node, and on a leader with a valid lease, the local storage view already contains all of them. On other nodes it may
+lag, so the gateway first requests a read barrier (`barrier`). The connection holds back the message that would begin
+the transaction until the barrier completes, so the session itself never has to wait.
+
+Parse and Describe-statement messages also wait for a barrier, because they read the catalog and must see tables created
+on other nodes. One barrier covers the messages of a statement that had arrived when it was requested. It does not cover
+later messages, because the client may have learned of newer commits by then. AS OF reads need no barrier unless they
+name a position that this node has not reached (`frontend.session.state.as_of`).
+
+Architecture §3 describes the read paths; `deploy` implements them on top of the journal replica.
 """
 
 from __future__ import annotations
@@ -17,40 +21,45 @@ from typing import Protocol
 from frontend.errors import SqlError
 
 BarrierDone = Callable[[SqlError | None], None]
-"""Called once: None, the local view is recent enough now; or why it cannot be known (57P03)."""
+"""A callback that is called once: with None if the storage view is up to date, or with a 57P03 error if unknown."""
 
 
 class StrongReads(Protocol):
-    """How this node makes sure of recency."""
+    """The mechanism by which this node ensures that a snapshot includes all acknowledged commits."""
 
     @property
     def waits(self) -> bool:
-        """Whether `barrier` has to be asked at this moment. HOT: read for every message that may begin a transaction."""
+        """Check whether a strong read currently has to call `barrier`.
+
+        Hot path: read for every message that may begin a transaction.
+        """
         ...
 
     @property
     def path(self) -> str:
-        """Which read path serves: local, index or clock; what SHOW boreal.read_path says."""
+        """Return the read path in use (local, index, or clock), as reported by SHOW boreal.read_path."""
         ...
 
     @property
     def clock_trusted(self) -> bool:
-        """Whether this host's clock is known to be within its error bound."""
+        """Check whether this host's clock is known to be within its error bound."""
         ...
 
     def barrier(self, done: BarrierDone) -> None:
-        """Call `done` when the view holds everything that was acknowledged before this call; bounded in time. Never from within
-        this call."""
+        """Call `done` once the storage view contains every commit that was acknowledged before this call.
+
+        The callback runs within a bounded time, and never synchronously from this call.
+        """
         ...
 
 
 class LocalReads:
-    """A single node: its own view is the newest there is."""
+    """The read path of a single node, whose storage view is always up to date."""
 
     waits = False
     path = "local"
     clock_trusted = False
 
     def barrier(self, done: BarrierDone) -> None:
-        """Nobody need ask."""
+        """Raise RuntimeError: `waits` is always false, so callers never need a barrier."""
         raise RuntimeError("the local read path has no barrier")

@@ -1,7 +1,7 @@
-"""What the catalogue shows beyond the schema: the settings, sessions and sizes that only a running session knows.
+"""Runtime state that the system catalog shows in addition to the schema, such as settings, sessions, and sizes.
 
-The session implements `SystemInformation` and offers it as `Context.system`; tests use a small fake. Everything is asked for
-when a relation is read, never before.
+The session implements `SystemInformation` and exposes it as `Context.system`; tests use a small fake. Each value is
+fetched only when a relation that shows it is read.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ Result = TypeVar("Result")
 
 
 class SettingRow(NamedTuple):
-    """One setting as pg_settings shows it; `setting` without its unit."""
+    """A row of pg_settings. `setting` does not include the unit."""
 
     name: str
     setting: str
@@ -36,10 +36,10 @@ class SettingRow(NamedTuple):
 
 
 class SessionRow(NamedTuple):
-    """One session as pg_stat_activity shows it. Timestamps are microseconds since 2000-01-01 UTC."""
+    """A row of pg_stat_activity. Timestamps are microseconds since 2000-01-01 UTC."""
 
     process_id: int
-    role: int  # OID of who has logged in
+    role: int  # OID of the login role
     database: int  # OID
     application_name: str
     client_address: str | None
@@ -50,11 +50,11 @@ class SessionRow(NamedTuple):
     state_change: int | None
     state: str
     query: str
-    tls: tuple[str | None, str | None, int | None]  # version, cipher, bits of its key; None without TLS
-    is_sender: bool = False  # a replication connection
-    lock_awaited: str = ""  # its kind, as pg_locks calls it
-    certificate: bytes | None = None  # the client's, in DER
-    awaits_worker: bool = False  # its statement waits for a place among the forked workers
+    tls: tuple[str | None, str | None, int | None]  # Version, cipher, and key bits; all None without TLS
+    is_sender: bool = False  # True for a replication connection
+    lock_awaited: str = ""  # Type of the awaited lock, as named in pg_locks
+    certificate: bytes | None = None  # Client certificate in DER format
+    awaits_worker: bool = False  # The statement is waiting for a forked worker slot
 
 
 class WebhookRow(NamedTuple):
@@ -71,7 +71,7 @@ class WebhookRow(NamedTuple):
 
 
 class WebhookFailureRow(NamedTuple):
-    """A row of sys.webhook_failures. `failed_us`: µs since 2000-01-01 UTC."""
+    """A row of sys.webhook_failures. `failed_us` is in microseconds since 2000-01-01 UTC."""
 
     webhook: str
     identifier: str
@@ -83,7 +83,7 @@ class WebhookFailureRow(NamedTuple):
 
 
 class AccessRuleRow(NamedTuple):
-    """A row of pg_hba_file_rules: a rule, or a line with a fault."""
+    """A row of pg_hba_file_rules: a rule, or a line with an error."""
 
     number: int | None
     file: str | None
@@ -99,7 +99,7 @@ class AccessRuleRow(NamedTuple):
 
 
 class NameMappingRow(NamedTuple):
-    """A row of pg_ident_file_mappings: a mapping, or a line with a fault."""
+    """A row of pg_ident_file_mappings: a mapping, or a line with an error."""
 
     number: int | None
     file: str | None
@@ -133,13 +133,16 @@ class CursorRow(NamedTuple):
 
 
 class TableActivity(NamedTuple):
-    """What a node knows of a table's rows and of who has looked at them. Times: µs since the Unix epoch; None: never.
+    """A node's row counts and ANALYZE history for one table.
+
+    Timestamps are microseconds since the Unix epoch; None means never.
 
     Attributes:
-        live: rows that there are.
-        inserted, updated, deleted: by committed transactions of all nodes since this one was started.
-        changed: rows written since somebody has looked at their values.
-        looked_at_count: how often this node has looked by itself since it was started, and `looked_at` when.
+        live: The current number of rows.
+        inserted, updated, deleted: Rows changed by committed transactions of all nodes since this node started.
+        changed: Rows written since the table was last analyzed, manually or automatically.
+        auto_analyzed_at: When this node last analyzed the table automatically.
+        auto_analyze_count: How often this node has analyzed the table automatically since it started.
     """
 
     live: int
@@ -148,20 +151,20 @@ class TableActivity(NamedTuple):
     deleted: int = 0
     changed: int = 0
     analyzed_at: int | None = None
-    looked_at: int | None = None
-    looked_at_count: int = 0
+    auto_analyzed_at: int | None = None
+    auto_analyze_count: int = 0
 
 
 class ColumnValues(NamedTuple):
-    """What is known of the values of a table's column (by attribute number), as pg_stats has it.
+    """Statistics for one column, identified by attribute number, as shown in pg_stats.
 
     Attributes:
-        distinct: how many different ones there are; negative: as a share of the rows, times -1.
-        nulls: the share of rows in which it is NULL.
-        width: average bytes of the others.
-        common, frequencies: the most common values, and the share of rows that each has.
-        bounds: of ranges that have about as many rows each.
-        correlation: between the order of the values and that of the rows; None: they have no order.
+        distinct: The number of distinct values or, if negative, the negated ratio of distinct values to rows.
+        nulls: The fraction of rows in which the column is NULL.
+        width: The average size of the non-null values in bytes.
+        common, frequencies: The most common values, and the fraction of rows that has each of them.
+        bounds: Histogram bounds, which divide the values into ranges with about equal numbers of rows.
+        correlation: The correlation between value order and row order, or None if the values have no order.
     """
 
     number: int
@@ -175,14 +178,14 @@ class ColumnValues(NamedTuple):
 
 
 class DatabaseActivity(NamedTuple):
-    """What has happened in a database since this node was started.
+    """Activity counters for one database since this node started.
 
     Attributes:
-        committed, rolled_back: transactions of this node's sessions, those that only read included.
-        sessions: how many have begun here.
-        deadlocks: among them.
-        temporary_files, temporary_bytes: that statements have needed beside their memory.
-        inserted, updated, deleted: rows, by committed transactions of all nodes.
+        committed, rolled_back: Transactions of this node's sessions, including read-only ones.
+        sessions: Sessions started on this node.
+        deadlocks: Deadlocks among those sessions.
+        temporary_files, temporary_bytes: Temporary files used by statements that exceeded their memory.
+        inserted, updated, deleted: Rows changed by committed transactions of all nodes.
     """
 
     committed: int = 0
@@ -197,10 +200,12 @@ class DatabaseActivity(NamedTuple):
 
 
 class JobRow(NamedTuple):
-    """A row of sys.jobs, and where its index is not complete one of pg_stat_progress_create_index. Times: µs since 2000-01-01 UTC.
+    """A row of sys.jobs and, while the job's index is incomplete, of pg_stat_progress_create_index.
+
+    Timestamps are microseconds since 2000-01-01 UTC.
 
     Attributes:
-        role: OID of whose session has asked for it; process_id: of the session.
+        role, process_id: The role OID and process ID of the session that started the job.
     """
 
     job_id: str
@@ -220,7 +225,7 @@ class JobRow(NamedTuple):
 
 
 class StatementRow(NamedTuple):
-    """How often a statement ran for a role in a database (OIDs), and how long it took. `number` is made of its text."""
+    """Call count and timing of one statement for a role and database (OIDs). `number` is derived from the text."""
 
     role: int
     database: int
@@ -235,7 +240,7 @@ class StatementRow(NamedTuple):
 
 
 class SlotRow(NamedTuple):
-    """One replication slot. LSNs are None where nothing is kept for it any more."""
+    """A replication slot. LSNs are None if the journal is no longer retained for the slot."""
 
     name: str
     plugin: str
@@ -251,7 +256,7 @@ class SlotRow(NamedTuple):
 
 
 class SenderRow(NamedTuple):
-    """One replication connection of this node; without LSNs if it sends nothing now. Lags in microseconds."""
+    """A replication connection of this node. LSNs are None while it is not streaming. Lags are in microseconds."""
 
     session: SessionRow
     state: str
@@ -261,23 +266,23 @@ class SenderRow(NamedTuple):
 
 
 Steps = Generator[float, None, Result]
-"""Yields how many seconds to wait before it goes on."""
+"""A generator that yields the number of seconds to wait before resuming it, and finally returns a result."""
 
 
 class ReplicationSlots(Protocol):
-    """What functions do with replication slots; 42501 unless the current role is for replication."""
+    """Replication slot operations for SQL functions. They raise 42501 unless the current role has REPLICATION."""
 
     def create(self, name: str, plugin: str, *, temporary: bool) -> Steps[int]:
-        """A new slot; its LSN."""
+        """Create a slot and return its LSN."""
 
     def drop(self, name: str) -> Steps[None]:
-        """Remove it."""
+        """Drop a slot."""
 
     def advance(self, name: str, lsn: int) -> Steps[int]:
-        """Skip everything before an LSN, or what there is; where it is then."""
+        """Advance a slot to `lsn`, but not beyond the end of the journal, and return the slot's new LSN."""
 
     def copy(self, source: str, name: str, plugin: str | None, temporary: bool | None) -> Steps[int]:
-        """A new slot where another one is; None: like that."""
+        """Create a slot at the same LSN as `source` and return that LSN. None arguments use the source's value."""
 
     def changes(
         self,
@@ -288,21 +293,24 @@ class ReplicationSlots(Protocol):
         *,
         consumes: bool,
     ) -> Steps[list[tuple[int, int, bytes]]]:
-        """The next changes (LSN, transaction id, message of pgoutput); `consumes`: the slot goes on behind them."""
+        """Return the slot's next changes as (LSN, transaction ID, pgoutput message) tuples.
+
+        If `consumes` is true, the slot advances beyond the returned changes.
+        """
 
     def export_snapshot(self) -> Steps[str]:
-        """A name for what this transaction reads."""
+        """Return a name for this transaction's snapshot, for use with SET TRANSACTION SNAPSHOT."""
 
 
 AdvisoryKey = tuple[int, int, int]
-"""classid, objid and objsubid of an advisory lock, as pg_locks has them."""
+"""The (classid, objid, objsubid) of an advisory lock, as shown in pg_locks."""
 
 
 class LockRow(NamedTuple):
-    """A lock that a session has or waits for; see pg_locks. Times are µs since the Unix epoch.
+    """A row of pg_locks: a lock that a session holds or is waiting for.
 
     Attributes:
-        waits_since: None for a lock that it has.
+        waits_since: The start of the wait in microseconds since the Unix epoch, or None if the lock is held.
     """
 
     locktype: str
@@ -319,11 +327,11 @@ class LockRow(NamedTuple):
 
 
 class Control(NamedTuple):
-    """What a node's journal is, and how far it has come.
+    """The identity and end position of a node's journal.
 
     Attributes:
-        system_identifier: the same at all nodes of a cluster.
-        committed_at: of the last transaction (µs since 2000-01-01 UTC).
+        system_identifier: An identifier that is the same on all nodes of a cluster.
+        committed_at: The commit time of the last transaction, in microseconds since 2000-01-01 UTC.
     """
 
     system_identifier: int
@@ -333,12 +341,12 @@ class Control(NamedTuple):
 
 
 class JournalRange(NamedTuple):
-    """Which changes somebody wants to know: those that meet all of it. Both ends of each range belong to it.
+    """A filter on journal changes. A change must meet all conditions, and ranges include both bounds.
 
     Attributes:
-        positions, lsns: from, to.
-        times: likewise, µs since the Unix epoch.
-        schemas, tables: names of that time; None: all.
+        positions, lsns: (first, last).
+        times: (first, last), in microseconds since the Unix epoch.
+        schemas, tables: Names as of the time of the change. None matches all.
     """
 
     positions: tuple[int, int]
@@ -368,152 +376,166 @@ class JournalColumn(enum.IntEnum):
 
 
 class SystemInformation(Protocol):
-    """The session's side of the catalogue."""
+    """The runtime state and operations that a session provides to system views and functions.
+
+    Methods that may have to wait are generators, which yield the number of seconds to wait before resuming them.
+    """
 
     def settings(self) -> Iterable[SettingRow]:
-        """All settings that the current role may see, by name."""
+        """Return all settings that the current role may read, ordered by name."""
 
     def access_rules(self) -> Iterable[AccessRuleRow]:
-        """What the file with the access rules says at this moment."""
+        """Return the current contents of the host-based authentication file (pg_hba_file_rules)."""
 
     def name_mappings(self) -> Iterable[NameMappingRow]:
-        """What the file with the maps says at this moment."""
+        """Return the current contents of the user name map file (pg_ident_file_mappings)."""
 
     def sessions(self) -> Iterable[SessionRow]:
-        """The sessions of this node."""
+        """Return the sessions of this node."""
 
     def other_nodes_in(self, database: int) -> int:
-        """How many other nodes have sessions in a database, by its OID, as far as is known here."""
+        """Return how many other nodes are known to have sessions in the database with this OID."""
 
     def webhooks(self) -> Iterable[WebhookRow]:
-        """All webhooks, by name."""
+        """Return all webhooks, ordered by name."""
 
     def webhook_failures(self) -> Iterable[WebhookFailureRow]:
-        """What could not be delivered."""
+        """Return the failed webhook deliveries."""
 
     def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
-        """Run a webhook function (`frontend.session.system.webhook_functions`). Yields like `transaction_status`."""
+        """Run a webhook function (see `frontend.session.system.webhook_functions`), yielding seconds to wait."""
 
     def role_of(self, process_id: int) -> int | None:
-        """OID of the role that a session of this node logged in as; None where there is no such session."""
+        """Return the OID of the login role of a session on this node, or None if there is no such session."""
 
     def cancel(self, process_id: int) -> None:
-        """Stop what a session of this node runs, if it runs something. 57014 where it is the asking one."""
+        """Cancel the running statement, if any, of a session on this node. Raise 57014 if it is the calling session."""
 
     def terminate(self, process_id: int) -> None:
-        """End a session of this node."""
+        """Terminate a session on this node."""
 
     def replication_slots(self) -> Iterable[SlotRow]:
-        """All of the database, by name."""
+        """Return all replication slots, ordered by name."""
 
     def http_streams(self) -> Iterable[SenderRow]:
-        """List the open change streams of this node's HTTP port."""
+        """Return the open change streams on this node's HTTP port."""
 
     def senders(self) -> Iterable[SenderRow]:
-        """The replication connections of this node."""
+        """Return the replication connections of this node."""
 
     @property
     def slots(self) -> ReplicationSlots:
-        """For functions."""
+        """Return the replication slot operations that SQL functions use."""
 
     def prepared_statements(self) -> Iterable[PreparedStatementRow]:
-        """PREPAREd and Parse-d named statements of this session."""
+        """Return this session's named prepared statements, created by PREPARE or by a Parse message."""
 
     def cursors(self) -> Iterable[CursorRow]:
-        """Open cursors and portals of this session."""
+        """Return this session's open cursors and portals."""
 
     def started_us(self) -> int:
-        """When this node was started, µs since 2000."""
+        """Return this node's start time in microseconds since 2000-01-01 UTC."""
 
     def current_query(self) -> str:
-        """What the client has sent last."""
+        """Return the query text that the client sent most recently."""
 
     def row_count(self, table: Table) -> float:
-        """Rows at the last ANALYZE, -1 where there was none."""
+        """Return the table's row count at the last ANALYZE, or -1 if it has never been analyzed."""
 
     def jobs(self) -> Iterable[JobRow]:
-        """Indexes that are built beside writers, at whatever node, and those that were lately."""
+        """Return the running and recently finished concurrent index builds of all nodes."""
 
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
-        """Return when a job is complete, raise why it has failed. Yields like `transaction_status`."""
+        """Wait for a job to complete, yielding seconds to wait. Raise the job's error if it failed."""
 
     def statements(self) -> Iterable[StatementRow]:
-        """What pg_stat_statements shows."""
+        """Return the rows of pg_stat_statements."""
 
     def reset_statements(self, role: int, database: int, number: int) -> None:
-        """Forget those of a role, in a database, with this number; 0: of all."""
+        """Discard the statement statistics that match a role, database, and statement number. 0 matches all."""
 
     def table_activity(self, table: Table) -> TableActivity:
-        """What has happened to its rows."""
+        """Return the table's row counts and ANALYZE history."""
 
     def column_values(self, table: Table) -> Iterable[ColumnValues]:
-        """What is known of its columns' values; nothing where nobody has looked."""
+        """Return the statistics of the table's columns, or no rows if the table has not been analyzed."""
 
     def relation_bytes(self, storage_id: int, index_id: int | None) -> int:
-        """Approximate bytes of a table's rows (index 0), one index, or all of a storage id (None)."""
+        """Return the approximate size of a table's rows (`index_id` 0), of one index, or of rows and indexes (None)."""
 
     def database_bytes(self, database: int) -> int:
-        """The same for all tables of a database, by its OID."""
+        """Return the approximate size of all tables in the database with this OID."""
 
     def sequence_position(self, sequence: SequenceRecord) -> tuple[int, bool]:
-        """What the sequence relation shows: last_value, and whether nextval goes on behind it (is_called)."""
+        """Return (last_value, is_called) of a sequence. If is_called is true, nextval continues after last_value."""
 
     def transaction_status(self, txid: int) -> Generator[float, None, str]:
-        """committed, aborted, in progress, unknown; yields how many seconds to wait before it goes on."""
+        """Return "committed", "aborted", "in progress", or "unknown" for a transaction, yielding seconds to wait."""
 
     def control(self) -> Control:
-        """About this node's journal."""
+        """Return the identity and end position of this node's journal."""
 
     def oldest_position(self) -> int:
-        """The first transaction that this node's journal still has."""
+        """Return the position of the oldest transaction that this node's journal retains."""
 
     def changes(
         self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
     ) -> Iterator[list[tuple[Any, ...]]]:
-        """Rows of sys.journal that the transaction sees and the role may see, in order of their transactions; a list after some milliseconds' work.
+        """Yield the rows of sys.journal that are visible to the transaction and the role, in commit order.
+
+        Each yielded batch takes a few milliseconds to produce.
 
         Args:
-            columns: of `JournalColumn`; the others are None.
-            is_reversed: the latest transaction first.
+            columns: The `JournalColumn` values to fill in. All other columns are None.
+            is_reversed: Start with the newest transaction.
         """
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
-        """Rows of sys.conflicts that the role may see, in the same way."""
+        """Yield the rows of sys.conflicts that the role may see, in batches like `changes`."""
 
     def end_lsn(self) -> Generator[float, None, int]:
-        """Where this node's journal ends; everything that the session has seen lies before. Yields like `transaction_status`."""
+        """Return the end LSN of this node's journal, yielding seconds to wait.
+
+        Everything that the session has seen precedes this LSN.
+        """
 
     def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Generator[float, None, int]:
-        """Tell those who follow the journal something, with this transaction or at once. Returns `end_lsn`, and yields like it."""
+        """Write a logical decoding message to the journal and return `end_lsn`, yielding seconds to wait.
+
+        A transactional message commits with this transaction; any other is written immediately.
+        """
 
     def notify(self, channel: str, payload: str) -> None:
-        """Tell those who listen, with the COMMIT of this transaction. 22023 for what cannot be sent."""
+        """Queue a notification that listeners receive when this transaction commits. Raise 22023 if it is invalid."""
 
     def channels(self) -> list[str]:
-        """What this session listens to."""
+        """Return the channels that this session listens on."""
 
     def notifications_used(self) -> float:
-        """How much of the room for notifications the session has used for which most wait, from 0 to 1."""
+        """Return the used fraction, from 0 to 1, of the fullest notification queue of any session."""
 
     def database_activity(self, database: int) -> DatabaseActivity:
-        """What has happened in the database with this OID."""
+        """Return the activity counters of the database with this OID."""
 
     def locks(self) -> Iterable[LockRow]:
-        """Whatever a session has locked, or waits for."""
+        """Return all locks that sessions hold or are waiting for."""
 
     def blocking(self, process_id: int) -> list[int]:
-        """The sessions that one waits for."""
+        """Return the process IDs of the sessions that block the given session."""
 
     def take_lock(
         self, key: AdvisoryKey, is_shared: bool, in_transaction: bool, waits: bool
     ) -> Generator[float, None, bool]:
-        """Take an advisory lock, for the session or the transaction; False: it cannot be had without waiting. Yields like `transaction_status`."""
+        """Acquire a session-level or transaction-level advisory lock, yielding seconds to wait.
+
+        Return False if `waits` is false and the lock is not available.
+        """
 
     def give_lock_back(self, key: AdvisoryKey, is_shared: bool) -> Generator[float, None, bool]:
-        """Once what was taken for the session; False: there is nothing."""
+        """Release one acquisition of a session-level advisory lock. Return False if the session does not hold it."""
 
     def give_locks_back(self) -> Generator[float, None, None]:
-        """All that were taken for the session."""
+        """Release all session-level advisory locks of this session."""
 
     def sequence_last_value(self, sequence: SequenceRecord) -> int | None:
-        """The last value that any session may have been given; None before the first."""
+        """Return the last sequence value that any session may have received, or None if the sequence is unused."""

@@ -1,10 +1,11 @@
-"""Advisory locks: which sessions have one, or wait for it, in order of arrival.
+"""Advisory locks: a first-in, first-out queue per lock of the sessions that hold it or wait for it.
 
     session ──enter──▶ queue of the lock: [Ticket, Ticket, …] ◀──leave── session
-                         └─ a ticket has the lock as soon as no other session's before it excludes it
+                         └─ a ticket is granted when no earlier ticket of another session conflicts with it
 
-Here: the locks of a node that has no others beside it. They are in memory, since its sessions end with it. Where other nodes have the same journal,
-the tickets are in that (`frontend.gateway.cluster_locks`), and each node derives the same queues from it.
+This module implements the locks of a single-node deployment. They are kept in memory, because the sessions that hold
+them do not outlive the node. In a cluster, the tickets are stored in the journal (`frontend.gateway.cluster_locks`),
+from which every node derives the same queues.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ COMMITTED = Verdict(Outcome.COMMITTED)
 
 
 class LockKey(NamedTuple):
-    """What is locked, as pg_locks has it: one bigint in two halves (`objsubid` 1), or two ints (2)."""
+    """The identity of an advisory lock, as in pg_locks.
+
+    `classid` and `objid` are the halves of one bigint key (`objsubid` 1) or two int keys (`objsubid` 2).
+    """
 
     database: int
     classid: int
@@ -33,19 +37,19 @@ class LockKey(NamedTuple):
 
 
 class Ticket:
-    """A session's place in the queue of a lock.
+    """A session's request for an advisory lock, granted or waiting.
 
     Attributes:
-        number: of this ticket alone, for ever.
-        node, process_id: the session.
-        is_shared: it excludes only those that are not.
-        entered_us: when, µs since the Unix epoch.
-        version: commit timestamp of its entry in the journal, if it is there.
-        on_turn: called when it has the lock; from within anything, so it must return at once.
-        on_lost: called when the lock was taken from it; likewise.
+        number: Unique id of the ticket, never reused.
+        node, process_id: The node id and process id of the requesting session.
+        is_shared: Whether the request is for a shared lock, which conflicts only with exclusive requests.
+        entered_us: Time of the request in microseconds since the Unix epoch.
+        version: Commit timestamp of the ticket's row in the journal, or 0 if it has none.
+        on_granted: Callback for when the lock is granted. It can be called from any context and must not block.
+        on_lost: Callback for when the lock has been revoked, with the same restrictions.
     """
 
-    __slots__ = ("entered_us", "is_shared", "key", "node", "number", "on_lost", "on_turn", "process_id", "version")
+    __slots__ = ("entered_us", "is_shared", "key", "node", "number", "on_lost", "on_granted", "process_id", "version")
 
     def __init__(self, number: int, key: LockKey, node: int, process_id: int, is_shared: bool, entered_us: int) -> None:
         self.number = number
@@ -55,12 +59,12 @@ class Ticket:
         self.is_shared = is_shared
         self.entered_us = entered_us
         self.version = 0
-        self.on_turn: Callable[[], object] = lambda: None
+        self.on_granted: Callable[[], object] = lambda: None
         self.on_lost: Callable[[], object] = lambda: None
 
 
 class Queues:
-    """All tickets that a node knows of."""
+    """The queues of all advisory locks known to a node."""
 
     def __init__(self) -> None:
         self._queues: dict[LockKey, list[Ticket]] = {}
@@ -73,22 +77,25 @@ class Queues:
         return bool(self._queues)
 
     def add(self, ticket: Ticket) -> None:
-        """At the end."""
+        """Append the ticket to the queue of its lock."""
         self._queues.setdefault(ticket.key, []).append(ticket)
 
     def remove(self, ticket: Ticket) -> None:
-        """Whose turn it is now is told."""
+        """Remove the ticket and call `on_granted` on each later ticket that is not blocked."""
         queue = self._queues[ticket.key]
         place = queue.index(ticket)
         del queue[place]
         if not queue:
             del self._queues[ticket.key]
         for other in queue[place:]:
-            if not self.before(other):
-                other.on_turn()
+            if not self.blockers(other):
+                other.on_granted()
 
-    def before(self, ticket: Ticket) -> list[Ticket]:
-        """Those that keep it from the lock; none: it has it. For a ticket that has not entered: those that would."""
+    def blockers(self, ticket: Ticket) -> list[Ticket]:
+        """Return the earlier tickets that conflict with `ticket`; an empty list means it is granted.
+
+        For a ticket that is not queued yet, return the tickets that would block it.
+        """
         found = []
         for other in self._queues.get(ticket.key, ()):
             if other is ticket:
@@ -97,9 +104,12 @@ class Queues:
                 found.append(other)
         return found
 
-    def circle(self, start: Ticket) -> list[Ticket]:
-        """The tickets of the deadlock that this one has closed by entering, each of which waits for the next one's session; none where there is
-        none. A session enters nothing while it waits, so whoever enters last sees all of it, and nobody else has to look."""
+    def deadlock_cycle(self, start: Ticket) -> list[Ticket]:
+        """Return the deadlock cycle that queuing `start` has completed, or an empty list if there is none.
+
+        Each ticket in the result waits for the session of the next one. A waiting session requests no further locks, so
+        the session that queues last sees the whole cycle and no other session needs to check.
+        """
         newest: dict[int, Ticket] = {}
         for ticket in self:
             if (known := newest.get(ticket.process_id)) is None or known.number < ticket.number:
@@ -108,7 +118,7 @@ class Queues:
         todo = [start]
         while todo:
             ticket = todo.pop()
-            for other in self.before(ticket):
+            for other in self.blockers(ticket):
                 if other.process_id == start.process_id:
                     path = [ticket]
                     while path[-1] is not start:
@@ -122,10 +132,10 @@ class Queues:
 
 
 class AdvisoryLocks:
-    """Of a node.
+    """The in-memory advisory lock manager of one node.
 
     Attributes:
-        node_id: its number.
+        node_id: The id of this node.
     """
 
     def __init__(self, node_id: int, next_number: Callable[[], int]) -> None:
@@ -134,26 +144,32 @@ class AdvisoryLocks:
         self._queues = Queues()
 
     def ticket(self, key: LockKey, process_id: int, *, is_shared: bool) -> Ticket:
-        """A new one for a session of this node, which has not entered."""
+        """Create a ticket for a session of this node without queuing it."""
         return Ticket(self._next_number(), key, self.node_id, process_id, is_shared, time.time_ns() // 1000)
 
     def queues(self) -> Queues:
-        """All tickets, as far as this node knows."""
+        """Return the queues of all locks, as currently known to this node."""
         return self._queues
 
     def would_wait(self, ticket: Ticket) -> bool:
-        """Whether somebody else's ticket keeps this one from the lock, or would if it entered now."""
-        return bool(self._queues.before(ticket))
+        """Check whether another session's ticket blocks `ticket`, or would block it if it were queued now."""
+        return bool(self._queues.blockers(ticket))
 
     def enter(self, ticket: Ticket, done: Done) -> None:
-        """Join the queue; `done` hears when that is so, or why it cannot be."""
+        """Queue the ticket, then call `done` with the verdict, or with the error that prevented queuing.
+
+        A queued ticket is not necessarily granted.
+        """
         self._queues.add(ticket)
         done(COMMITTED)
 
     def leave(self, ticket: Ticket, done: Done) -> None:
-        """Give up the lock, or the place in the queue. It is never refused; `done` hears when others know."""
+        """Release the lock or withdraw the request, then call `done` once other sessions can see that.
+
+        This never fails.
+        """
         self._queues.remove(ticket)
         done(COMMITTED)
 
-    def settle(self) -> None:
-        """Called once a second. Nothing is left behind where all is in memory."""
+    def maintain(self) -> None:
+        """Run periodic maintenance; called once a second. In-memory locks need none."""

@@ -1,11 +1,12 @@
-"""ANALYZE by itself: a node looks at the values of its tables when much has changed, while nobody needs it.
+"""Automatic ANALYZE: a background job that samples a table after many of its rows have changed.
 
-    look, every few seconds ──▶ a table is due, and rests ──▶ read some hundred rows, let others go on, read on ──▶ Statistics.note
+    poll every few seconds ──▶ table is due and idle ──▶ read a chunk of rows, yield, repeat ──▶ Statistics.note
 
-What it finds is this node's own, and is looked for again after a restart. Reading costs a third of a microsecond a row, which is far less than it
-cost to write the fifth of them that makes a table due.
+The statistics are local to the node and are collected again after a restart. Reading costs a third of a microsecond per
+row, far less than it cost to write the fifth of the rows that makes a table due.
 
-A table that is being loaded is left alone. To read it meanwhile takes several times as long, and for nothing: more rows come, or it is written anew for its primary key.
+A table is not analyzed while it is being loaded. Reading it then takes several times as long, and the work is wasted
+because more rows arrive or the table is rewritten for its primary key.
 """
 
 from __future__ import annotations
@@ -20,54 +21,62 @@ from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.sql.planner.statistics import Statistics
-    from storage.view import View
+    from storage.view import StorageView
 
 CHUNK_ROWS = 1024
 
-RESTING_LOOKS = 5
-"""So often nothing may have come since the look before: primary keys and indexes follow some seconds after the rows."""
+IDLE_POLLS = 5
+"""Consecutive polls without a write before a table counts as idle.
 
-LOOKS_MAX = 30
-"""So often a table that is due may turn out not to rest. Then it is analyzed nevertheless."""
+A bulk load often adds primary keys and indexes a few seconds after the rows.
+"""
+
+POLLS_MAX = 30
+"""Number of polls after which a table that is due is analyzed even if it is not idle."""
 
 logger = logging.getLogger(__name__)
 
 
-class Analyst:
-    """Keeps the statistics of one node's tables.
+class AutoAnalyze:
+    """The background job that keeps the planner statistics of one node up to date.
 
     Args:
-        at_leisure: calls a function when there is time (`journal.pacing`).
+        run_in_background: Schedules a callback with background pacing (`journal.pacing`).
     """
 
-    def __init__(self, view: View, statistics: Statistics, at_leisure: Callable[[Callable[[], None]], None]) -> None:
+    def __init__(
+        self, view: StorageView, statistics: Statistics, run_in_background: Callable[[Callable[[], None]], None]
+    ) -> None:
         self._view = view
         self._statistics = statistics
-        self._at_leisure = at_leisure
+        self._run_in_background = run_in_background
         self._work: Iterator[None] | None = None
-        # By storage: its changes at the last look, how many looks there were, and how many of them in a row have found nothing new.
-        self._restless: dict[int, tuple[int, int, int]] = {}
+        # By storage id: (change count at the last poll, number of polls, consecutive polls without a change).
+        self._busy_tables: dict[int, tuple[int, int, int]] = {}
 
-    def look(self) -> None:
-        """Begin with what there is to do, unless there is something that goes on."""
-        self._statistics.look()
+    def poll(self) -> None:
+        """Start analyzing the tables that are due and idle, unless an analysis is already running."""
+        self._statistics.check_row_count_drift()
         if self._work is None:
             tables = list(self._view.catalogs.tables())
             self._statistics.forget({table.storage for table in tables})
             due = [table for table in tables if self._statistics.is_due(table)]
-            seen, self._restless = self._restless, {}
-            due = [table for table in due if self._rests(table, *seen.get(table.storage, (-1, 0, 0)))]
+            seen, self._busy_tables = self._busy_tables, {}
+            due = [table for table in due if self._is_idle(table, *seen.get(table.storage, (-1, 0, 0)))]
             if due:
                 self._work = self.analyze(due)
-                self._at_leisure(self._step)
+                self._run_in_background(self._step)
 
-    def _rests(self, table: Table, changes_before: int, looks: int, quiet_looks: int) -> bool:
-        """Whether nothing has been written to a table for some seconds, and all rows are in their place."""
+    def _is_idle(self, table: Table, changes_before: int, polls: int, quiet_polls: int) -> bool:
+        """Check whether the table has had no recent writes and no staged writes remain in the store.
+
+        Also return True after `POLLS_MAX` polls. If the result is False, record the counters for the next poll.
+        """
         changes = self._view.row_count(table.storage).changes
-        quiet_looks = quiet_looks + 1 if changes == changes_before and not self._view.store.layers else 0
-        if quiet_looks >= RESTING_LOOKS or looks >= LOOKS_MAX:
+        quiet_polls = quiet_polls + 1 if changes == changes_before and not self._view.store.layers else 0
+        if quiet_polls >= IDLE_POLLS or polls >= POLLS_MAX:
             return True
-        self._restless[table.storage] = changes, looks + 1, quiet_looks
+        self._busy_tables[table.storage] = changes, polls + 1, quiet_polls
         return False
 
     def _step(self) -> None:
@@ -75,10 +84,10 @@ class Analyst:
         if next(self._work, self) is self:
             self._work = None
         else:
-            self._at_leisure(self._step)
+            self._run_in_background(self._step)
 
     def analyze(self, tables: list[Table]) -> Iterator[None]:
-        """Look at these tables, some hundred rows a step."""
+        """Analyze the tables, yielding after every `CHUNK_ROWS` rows."""
         for table in tables:
             changes = self._view.row_count(table.storage).changes
             low = keys.prefix(table.storage, 0)
@@ -89,16 +98,16 @@ class Analyst:
             while not scan.done and self._storage(table) == storage:
                 sampler.take(scan.fetch(CHUNK_ROWS))
                 yield
-            if self._storage(table) != storage:  # dropped, truncated, or written anew
+            if self._storage(table) != storage:  # dropped, truncated or rewritten
                 continue
             try:
                 analysis = yield from sampler.analyze()
-            except Exception:  # values that nobody has thought of: plans are worse, and nothing else is
+            except Exception:  # unforeseen values; the only consequence is worse plans
                 logger.exception('table "%s" cannot be analyzed', table.name)
                 analysis = Analysis(sampler.rows)
             self._statistics.note(table, analysis, changes)
 
     def _storage(self, table: Table) -> int:
-        """Where the table has its rows now; 0: it has none."""
+        """Return the table's current storage id, or 0 if the table no longer exists."""
         now = self._view.catalogs.find(table.oid)
         return now.storage if isinstance(now, Table) else 0

@@ -1,7 +1,8 @@
-"""Statements with thousands of rows in VALUES: what their rows are, as their plan wants them.
+"""Fast path for statements with thousands of rows in VALUES: converts the rows to the form that the plan expects.
 
-The plan is that of one row (`frontend.sql.parser.bulk_values`), and runs over a list of rows in place of a list of parameters. Whatever cannot be done in this way, or
-has an error in it, gives None: the ordinary way then says what is wrong, and where.
+The statement is planned for a single row (`frontend.sql.parser.bulk_values`), and the plan runs over a list of rows
+instead of one list of parameters. If a statement does not fit this form or contains an error, these functions return
+None. The caller then uses the regular path, which reports the error and its position.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ _INTEGERS = (oids.INT2, oids.INT4, oids.INT8)
 
 
 class PreparedRows(NamedTuple):
-    """A prepared statement with a long list of rows.
+    """A prepared statement with a long VALUES list.
 
     Attributes:
-        parameters: the types of all its parameters.
+        parameters: The type OIDs of all parameters of the statement.
     """
 
     planned: PlannedStatement
@@ -37,22 +38,22 @@ class PreparedRows(NamedTuple):
 
 
 def find_values(sql: str) -> LongValues | None:
-    """The long list of rows in a text."""
+    """Return the long VALUES list in `sql`, or None if there is none or the optimization is disabled."""
     return (read(sql) or read_expressions(sql)) if ENABLED.bulk_values else None
 
 
 def literal_rows(context: Context, values: LongValues, planned: PlannedStatement) -> list[tuple[Any, ...]] | None:
-    """The rows of an unprepared statement; None where a literal is wrong."""
+    """Return the rows of an unprepared statement, or None if a literal is invalid for its type."""
     return _rows(context, values, planned, ())
 
 
 def parameter_rows(
     context: Context, values: LongValues, planned: PlannedStatement, given: Sequence[Any]
 ) -> list[tuple[Any, ...]]:
-    """The rows of a prepared statement.
+    """Return the rows of a prepared statement.
 
     Args:
-        given: the values of its parameters $1, $2 …
+        given: The values of the parameters $1, $2, ...
     """
     rows = _rows(context, values, planned, given)
     assert rows is not None, "its literals were read when it was prepared"
@@ -78,17 +79,18 @@ def _rows(
 def plan_prepared(
     gateway: Gateway, context: PlanningContext, values: LongValues, declared: Sequence[int]
 ) -> PreparedRows | None:
-    """The plan of a prepared statement, for as many rows as there may be.
+    """Plan a prepared statement independently of its row count; return None to use the regular path.
 
     Args:
-        declared: the types of its parameters as the client declares them; 0 is unspecified, and the list may be short.
+        declared: The parameter type OIDs declared by the client. 0 means unspecified, and the list may be shorter than
+            the number of parameters.
     """
     count = sum([len(column.numbers) for column in values.columns])
     if len(declared) > count or len({number for column in values.columns for number in column.numbers}) != count:
         return None
     declared = (*declared, *(0,) * (count - len(declared)))
     types: list[int] = []
-    unsure: list[int] = []  # where some have a type, and that of others is the context's
+    unsure: list[int] = []  # columns in which only some parameters have a declared type
     for place, column in enumerate(values.columns):
         found = _type_of(column, declared)
         if found is None:
@@ -109,7 +111,7 @@ def plan_prepared(
         for place in unsure:
             wanted[place] = free.parameters[place]
             if types[place] != wanted[place] and not (types[place] in _INTEGERS and wanted[place] in _INTEGERS):
-                return None  # they are different values
+                return None  # the declared and inferred types represent values differently
     parameters = list(declared)
     for column, oid in zip(values.columns, wanted, strict=True):
         for number in column.numbers:
@@ -118,9 +120,11 @@ def plan_prepared(
 
 
 def _type_of(column: Column, declared: Sequence[int]) -> tuple[int, bool] | None:
-    """The type of a column's values, and whether that of some is open; None where they have no type in common.
+    """Return (type OID of a column, whether only some of its parameters have a declared type).
 
-    Drivers declare an integer as the smallest type that holds it, and leave NULL open."""
+    Return None if the values have no common type. Drivers declare an integer as the smallest type that holds it, and
+    leave the type of NULL unspecified.
+    """
     if not column.numbers:
         return column.type_oid, False
     found = {declared[number - 1] for number in column.numbers}

@@ -1,21 +1,24 @@
-"""Advisory locks of a cluster: the tickets are rows of a reserved storage, so that every node sees the same queues.
+"""Cluster-wide advisory locks: tickets are rows of a reserved storage, so every node sees the same queues.
 
-    enter ── a tiny transaction: one row ──▶ journal ──▶ each node's view ──▶ `_applied`: the same queue everywhere
-    leave ── another one: the row is deleted ─────────────────────────────▶ whose turn it is now is told at its node
+    enter ── transaction inserts one row ──▶ journal ──▶ each storage view ──▶ `_applied`: same queue everywhere
+    leave ── transaction deletes the row ──▶ journal ──▶ each storage view ──▶ the next session is woken on its node
 
-The order of the journal is the order of the queue, and whoever is first has the lock: no node ever decides by itself. These transactions belong to no
-session's, so they are committed whatever becomes of that.
+Journal order is queue order, and the first ticket holds the lock, so no node ever grants a lock on its own. These
+transactions are separate from the session's transaction and commit regardless of its outcome.
 
-**Who looks.** A node follows the queues while it has a ticket itself, and a little longer. Otherwise it reads them when it is asked.
+**Tracking.** A node keeps the queues in memory while it has a ticket, and for a short time afterward. Otherwise it
+reads them from the storage view on demand.
 
-**A node that is gone.** A node with tickets writes a sign of life every `RENEWAL_SECONDS`. Where none has come for `GONE_SECONDS`, any other node
-takes its tickets away. But a node that has not got through with a sign for `CUT_OFF_SECONDS`, which is less, has ended the sessions that had them
-before. Both are counted by clocks that only measure how long something takes.
+**Node failure.** A node with tickets writes a heartbeat every `RENEWAL_SECONDS`. If none arrives for `GONE_SECONDS`,
+any other node revokes its tickets. A node that has been unable to commit a heartbeat for `CUT_OFF_SECONDS`, which is
+shorter, has terminated the sessions that held them by then. Both intervals are measured with monotonic clocks.
 
-Should it all be late, because a machine stood still, the journal decides: the event that takes a ticket away names its number among the objects that
-it changes, and every transaction of a session names its tickets among those that it relies on. So what such a session still commits is refused.
+**Fencing.** If the timeouts fire late because a machine was paused, the journal decides. The event that revokes a
+ticket lists the ticket number among its catalog changes, and every transaction of a session lists the session's tickets
+among its dependencies. A transaction that commits after the revocation is therefore aborted.
 
-**What is left behind** by a crash, or by a request whose answer was lost, the node itself removes when it looks the next time.
+**Orphaned tickets**, left by a crash or by a request whose response was lost, are removed by the node that owns them
+during its next periodic maintenance.
 """
 
 from __future__ import annotations
@@ -36,17 +39,17 @@ from storage.encoding.messages import LOCKS_STORAGE_ID
 
 if TYPE_CHECKING:
     from journal.event import Event
-    from storage.view import View
+    from storage.view import StorageView
 
 RENEWAL_SECONDS = 2.0
 CUT_OFF_SECONDS = 6.0
 GONE_SECONDS = 10.0
 FOLLOWING_SECONDS = 5.0
-"""How long a node goes on following the queues when its sessions have no lock any more: to begin takes longer than to go on."""
+"""How long a node keeps tracking the queues after its last lock request. Reloading costs more than tracking."""
 
 _TICKETS = keys.prefix(LOCKS_STORAGE_ID, 0)
-_SIGNS = keys.prefix(LOCKS_STORAGE_ID, 1)
-"""Of life, by node."""
+_HEARTBEATS = keys.prefix(LOCKS_STORAGE_ID, 1)
+"""Key prefix of the heartbeat rows, one per node."""
 _KEY = struct.Struct(">IIIBQ")
 _NODE = struct.Struct(">I")
 _INSERT = int(WriteKind.INSERT)
@@ -58,7 +61,7 @@ logger = logging.getLogger(__name__)
 
 
 class Entry(NamedTuple):
-    """What a ticket's row says beside its key."""
+    """The value of a ticket's row."""
 
     node: int
     process_id: int
@@ -71,14 +74,14 @@ _decode = msgspec.msgpack.Decoder(Entry).decode
 
 
 class Journal(Protocol):
-    """The way to the journal."""
+    """The interface for submitting proposals to the journal."""
 
     def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Order the proposal; the callback comes when this node's view has applied its event."""
+        """Submit the proposal. If it commits, `callback` runs after this node's storage view has applied it."""
 
 
-class _Sign(NamedTuple):
-    """The latest that was seen of another node: the commit timestamp of what it wrote, and when that was noticed here."""
+class _Heartbeat(NamedTuple):
+    """The latest activity seen from another node: its commit timestamp, and the local monotonic time it was seen."""
 
     commit_ts: int
     seen_at: float
@@ -97,18 +100,18 @@ def _ticket_of(key: bytes, value: bytes, commit_ts: int) -> Ticket:
 
 
 class JournalledLocks(AdvisoryLocks):
-    """See the module's text.
+    """An advisory lock manager that stores its tickets in the journal.
 
     Args:
-        next_number: ids of transactions.
-        monotonic: seconds.
+        next_number: Returns a new transaction id; these also serve as ticket numbers.
+        monotonic: A monotonic clock, in seconds.
     """
 
     def __init__(
         self,
         node_id: int,
         next_number: Callable[[], int],
-        view: View,
+        view: StorageView,
         journal: Journal,
         monotonic: Callable[[], float],
     ) -> None:
@@ -116,19 +119,19 @@ class JournalledLocks(AdvisoryLocks):
         self._view = view
         self._journal = journal
         self._monotonic = monotonic
-        self._own: dict[int, Ticket] = {}  # that sessions of this node want, by number
-        self._leaving: set[int] = set()  # that they want no more, and the journal still has
-        self._known: dict[int, Ticket] = {}  # all in the queues, while they are followed
+        self._own: dict[int, Ticket] = {}  # tickets of this node's sessions, by number
+        self._leaving: set[int] = set()  # released tickets whose deletion is not committed yet
+        self._known: dict[int, Ticket] = {}  # all queued tickets, while the queues are tracked
         self._is_following = False
-        self._signs: dict[int, _Sign] = {}  # of other nodes
-        self._alive_at = 0.0  # when the latest of its signs and tickets that are committed was sent
-        self._sign_at = 0.0  # when it sent the last sign
-        self._entered_at = 0.0  # when a session here last wanted a lock
+        self._heartbeats: dict[int, _Heartbeat] = {}  # by id of the other node
+        self._alive_at = 0.0  # send time of this node's latest committed heartbeat or ticket
+        self._heartbeat_at = 0.0  # send time of the last heartbeat
+        self._entered_at = 0.0  # time of the last lock request on this node
 
     # ── the queues ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def queues(self) -> Queues:
-        """See `AdvisoryLocks`."""
+        """Return the tracked queues, or read them from the storage view if they are not being tracked."""
         if self._is_following:
             return self._queues
         queues = Queues()
@@ -137,7 +140,7 @@ class JournalledLocks(AdvisoryLocks):
         return queues
 
     def _stored(self) -> list[Ticket]:
-        """All tickets in the view, in the order of their commits."""
+        """Return all tickets in the storage view, in commit order."""
         view = self._view
         scan = view.store.scan(_TICKETS, keys.successor(_TICKETS), view.snapshot)
         found = []
@@ -149,7 +152,7 @@ class JournalledLocks(AdvisoryLocks):
         return sorted(found, key=lambda ticket: (ticket.version, ticket.number))
 
     def _follow(self) -> None:
-        """From now on the queues are kept."""
+        """Load the queues and keep them up to date from applied events."""
         if self._is_following:
             return
         self._queues = Queues()
@@ -160,8 +163,8 @@ class JournalledLocks(AdvisoryLocks):
         self._is_following = True
         self._view.observers = (*self._view.observers, self._applied)
 
-    def _rest(self) -> None:
-        """Nobody here has or wants a lock any more."""
+    def _stop_following(self) -> None:
+        """Stop tracking the queues, once no session of this node holds or awaits a lock."""
         self._is_following = False
         self._view.observers = tuple([each for each in self._view.observers if each != self._applied])
 
@@ -188,14 +191,14 @@ class JournalledLocks(AdvisoryLocks):
     # ── sessions ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def would_wait(self, ticket: Ticket) -> bool:
-        """See `AdvisoryLocks`. What sessions of this node have given up is as good as gone."""
-        return any(other.number not in self._leaving for other in self.queues().before(ticket))
+        """Check whether `ticket` is blocked, ignoring tickets that this node is already deleting."""
+        return any(other.number not in self._leaving for other in self.queues().blockers(ticket))
 
     def enter(self, ticket: Ticket, done: Done) -> None:
-        """See `AdvisoryLocks`."""
+        """Commit the ticket's row, then call `done` with the verdict, or with an error if the commit failed."""
         self._entered_at = sent_at = self._monotonic()
         if not self._own:
-            self._alive_at = self._sign_at = sent_at
+            self._alive_at = self._heartbeat_at = sent_at
         self._follow()
         self._own[ticket.number] = ticket
         entry = Entry(self.node_id, ticket.process_id, ticket.is_shared, ticket.entered_us)
@@ -211,9 +214,9 @@ class JournalledLocks(AdvisoryLocks):
         self._propose([(_row_key(ticket), _encode(entry), _INSERT)], decided, number=ticket.number)
 
     def leave(self, ticket: Ticket, done: Done) -> None:
-        """See `AdvisoryLocks`. What cannot be committed now `settle` tries again."""
+        """Delete the ticket's row, then call `done`. If the commit fails, `maintain` retries it."""
         if self._own.pop(ticket.number, None) is None:
-            done(COMMITTED)  # it was lost
+            done(COMMITTED)  # the ticket was already revoked
             return
         self._remove(ticket, done)
 
@@ -240,62 +243,65 @@ class JournalledLocks(AdvisoryLocks):
         )
         self._journal.propose(proposal, decided)
 
-    # ── once a second ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── periodic maintenance ───────────────────────────────────────────────────────────────────────────────────────
 
-    def settle(self) -> None:
-        """Give a sign of life, if one is due; remove what this node has left behind, and what belongs to nodes that are gone."""
+    def maintain(self) -> None:
+        """Send a heartbeat if one is due, and remove orphaned tickets and the tickets of failed nodes."""
         now = self._monotonic()
         if self._own:
             if now - self._alive_at > CUT_OFF_SECONDS:
                 self._give_up()
-            elif now - self._sign_at > RENEWAL_SECONDS:
+            elif now - self._heartbeat_at > RENEWAL_SECONDS:
                 self._renew(now)
         elif self._is_following and not self._leaving and now - self._entered_at > FOLLOWING_SECONDS:
-            self._rest()
+            self._stop_following()
         others: defaultdict[int, list[Ticket]] = defaultdict(list)
         for ticket in list(self.queues()):
             if ticket.node != self.node_id:
                 others[ticket.node].append(ticket)
             elif ticket.number not in self._own and ticket.number not in self._leaving:
                 self._remove(ticket, lambda _: None)
-        for node in self._signs.keys() - others.keys():
-            del self._signs[node]
+        for node in self._heartbeats.keys() - others.keys():
+            del self._heartbeats[node]
         for node, tickets in others.items():
             self._watch(node, tickets, now)
 
     def _renew(self, now: float) -> None:
-        self._sign_at = now
+        self._heartbeat_at = now
 
         def decided(verdict: Verdict) -> None:
             if verdict.committed:
                 self._alive_at = max(self._alive_at, now)
 
-        self._propose([(_SIGNS + _NODE.pack(self.node_id), b"alive", _UPDATE)], decided)
+        self._propose([(_HEARTBEATS + _NODE.pack(self.node_id), b"alive", _UPDATE)], decided)
 
     def _give_up(self) -> None:
-        """Others may believe that this node is gone."""
-        logger.warning("this node has reached no majority for %g s: sessions with advisory locks end", CUT_OFF_SECONDS)
+        """Revoke this node's committed tickets locally, because other nodes may soon consider it failed."""
+        logger.warning(
+            "this node has not reached a quorum for %g s: terminating sessions that hold advisory locks",
+            CUT_OFF_SECONDS,
+        )
         for ticket in [ticket for ticket in self._own.values() if ticket.version]:
             del self._own[ticket.number]
             ticket.on_lost()
 
     def _watch(self, node: int, tickets: list[Ticket], now: float) -> None:
-        """Take another node's tickets away, if nothing has been heard of it for long enough."""
+        """Revoke another node's tickets if it has committed no heartbeat or ticket for `GONE_SECONDS`."""
         view = self._view
-        key = _SIGNS + _NODE.pack(node)
-        sign = view.store.get_version(key, view.snapshot)
-        latest = max([ticket.version for ticket in tickets] + [sign[0] if sign is not None else 0])
-        known = self._signs.get(node)
+        key = _HEARTBEATS + _NODE.pack(node)
+        heartbeat = view.store.get_version(key, view.snapshot)
+        latest = max([ticket.version for ticket in tickets] + [heartbeat[0] if heartbeat is not None else 0])
+        known = self._heartbeats.get(node)
         if known is None or known.commit_ts != latest:
-            self._signs[node] = _Sign(latest, now)
+            self._heartbeats[node] = _Heartbeat(latest, now)
         elif now - known.seen_at > GONE_SECONDS:
-            logger.warning("node %d is gone: its %d advisory locks are taken away", node, len(tickets))
-            self._signs[node] = _Sign(latest, now)  # not again at once, should that fail
+            logger.warning("node %d has stopped sending heartbeats: revoking its %d advisory locks", node, len(tickets))
+            self._heartbeats[node] = _Heartbeat(latest, now)  # delay the retry in case the proposal fails
             writes: list[Write] = [(_row_key(ticket), b"", _UNCHECKED) for ticket in tickets]
-            # A sign of life that this node has not seen yet is a conflict.
+            # Lock the heartbeat row, so that a heartbeat this node has not seen yet aborts the revocation.
             numbers = [ticket.number for ticket in tickets]
             self._propose(writes, _ignore, locks=[(key, _EXCLUSIVE)], takes=numbers)
 
 
 def _ignore(verdict: Verdict) -> None:
-    """It is tried again if need be."""
+    """Ignore the verdict; the next maintenance runs retry if necessary."""

@@ -1,9 +1,10 @@
-"""Which nodes of a cluster have sessions in which databases, so that nobody drops a database in which others work.
+"""Tracks which nodes have sessions in which databases, so that DROP DATABASE can reject a database in use.
 
-Each node has one row, and writes it anew when that has changed, a second or two later. So nothing of this is exact, and logging in costs nothing. What slips
-through is ended behind the drop (`frontend.session.protocol.dropped_databases`). The row of a node that has crashed stays until it is back, or the drop is forced.
+Each node has one row, which it rewrites a second or two after its set of databases changes. The information is
+therefore approximate, but connecting has no extra cost. Sessions that the check misses are terminated after the drop
+(`frontend.session.protocol.dropped_databases`). The row of a crashed node remains until the node restarts or the drop is forced.
 
-Nobody can drop `postgres`, and who is there is not told.
+The `postgres` database cannot be dropped, so sessions in it are not recorded.
 """
 
 from __future__ import annotations
@@ -19,10 +20,13 @@ from storage.encoding import keys
 from storage.encoding.messages import PRESENCE_STORAGE_ID
 
 if TYPE_CHECKING:
-    from storage.view import View
+    from storage.view import StorageView
 
-LINGERING_LOOKS = 2
-"""So many looks, a second apart, a database stays among those in use when nobody is there: clients without a pool come again and again."""
+LINGERING_POLLS = 2
+"""Number of one-second polls for which a database counts as in use after its last session ends.
+
+This avoids repeated writes for clients that have no connection pool and reconnect constantly.
+"""
 
 _PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 0)
 _encode = msgspec.msgpack.Encoder().encode
@@ -30,42 +34,42 @@ _decode = msgspec.msgpack.Decoder(list[int]).decode
 
 
 class Journal(Protocol):
-    """The way to the journal."""
+    """The interface for submitting proposals to the journal."""
 
     def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Order the proposal; the callback comes when this node's view has applied its event."""
+        """Submit the proposal. If it commits, `callback` runs after this node's storage view has applied it."""
 
 
 class Presence:
-    """Of one node. Alone it knows all sessions itself."""
+    """One node's record of the databases in use. A single node knows all sessions and publishes nothing."""
 
     def __init__(
-        self, node_id: int, next_number: Callable[[], int], view: View, journal: Journal, *, is_alone: bool
+        self, node_id: int, next_number: Callable[[], int], view: StorageView, journal: Journal, *, is_alone: bool
     ) -> None:
         self._key = _PREFIX + node_id.to_bytes(4, "big")
         self._next_number = next_number
         self._view = view
         self._journal = journal
         self._is_alone = is_alone
-        self._used: dict[int, int] = {}  # for how many looks more, by database
+        self._used: dict[int, int] = {}  # by database OID: polls left until the entry expires
         self._is_writing = False
 
-    def settle(self, used: Set[int]) -> None:
-        """Once a second: this node's sessions are in these databases."""
+    def update(self, used: Set[int]) -> None:
+        """Publish the OIDs of the databases in which this node has sessions. Called once a second."""
         if self._is_alone:
             return
         lingering = {database: looks - 1 for database, looks in self._used.items() if looks > 1}
-        self._used = {**lingering, **dict.fromkeys(used - {DATABASE_OID}, LINGERING_LOOKS)}
-        self._tell()
+        self._used = {**lingering, **dict.fromkeys(used - {DATABASE_OID}, LINGERING_POLLS)}
+        self._publish()
 
     def leave(self, done: Callable[[], None]) -> None:
-        """The node stops, and its sessions have ended. `done` is called when others know."""
+        """Clear this node's row at shutdown, after its sessions have ended, and then call `done`."""
         self._used = {}
-        if self._is_alone or not self._tell(done):
+        if self._is_alone or not self._publish(done):
             done()
 
-    def _tell(self, done: Callable[[], None] = lambda: None) -> bool:
-        """Write the row, if it is another one; whether that has begun."""
+    def _publish(self, done: Callable[[], None] = lambda: None) -> bool:
+        """Propose a new row if it differs from the stored one, and return whether a write was started."""
         view = self._view
         stored = view.store.get(self._key, view.snapshot)
         now = sorted(self._used)
@@ -75,14 +79,14 @@ class Presence:
         write = (self._key, _encode(now) if now else b"", int(WriteKind.UNCHECKED))
 
         def decided(verdict: Verdict) -> None:
-            self._is_writing = False  # whatever has become of it: the next look says what is to be told then
+            self._is_writing = False  # on failure too: the next poll compares with the stored row again
             done()
 
         self._journal.propose(Proposal(self._next_number(), view.snapshot, [write]), decided)
         return True
 
     def others(self, database: int) -> int:
-        """How many other nodes have sessions in a database."""
+        """Return the number of other nodes that have sessions in the database."""
         view, count = self._view, 0
         scan = view.store.scan(_PREFIX, keys.successor(_PREFIX), view.snapshot)
         while not scan.done:

@@ -1,19 +1,25 @@
-"""Indexes that are built beside writers: a node enters the rows that were there before, some hundred at a time.
+"""Online index builds: a node backfills the entries of existing rows in small batches, concurrently with writers.
 
-    job ──▶ rows behind the last batch, at the newest snapshot ──▶ their entries ──▶ COMMIT ──▶ the next batch, at once or after a pause
-                                                                                       └─ a row has been changed meanwhile: again, with fewer rows
+    job ──▶ next rows, at the newest snapshot ──▶ index entries ──▶ COMMIT ──▶ next batch, possibly after a pause
+                                                                      └─ a row has changed: retry with fewer rows
 
-Writers have kept the index's entries since the job was submitted (`frontend.sql.ddl.index_jobs`). So a batch relies on nothing but that nobody changes its rows between its
-snapshot and its COMMIT: the keys of these rows are among what it has read (`Transaction.reads`). That costs others nothing: if they are faster, the batch loses, and they never do because of it.
-Only the keys of a unique index are checked both ways, as they have to be. No batch is older than a moment, however long the whole takes.
+Writers maintain the index from the time the job is submitted (`frontend.sql.ddl.index_jobs`). A batch therefore only
+requires that its rows do not change between its snapshot and its COMMIT, and it adds their keys to its read set
+(`Transaction.reads`). This costs writers nothing: a writer that commits first aborts the batch, and the read set never
+aborts a writer. Only the keys of a unique index can conflict in both directions, as they must. Every batch is a short
+transaction, however long the whole build takes.
 
-**A row that is changed all the time** would never be entered. When a batch of one row has lost, the next one claims the row, stands in line for it as a client's UPDATE does, and has its turn.
+**Hot rows.** A row that is updated constantly would never be indexed. After a conflict, a batch of one row therefore
+takes a row lock, and queues for it like a client's UPDATE.
 
-**Who builds.** The leader: it orders the transactions of all nodes, so that nobody else's batch is as short a way from its snapshot to its COMMIT. Where the leader does not (a witness has no
-tables, an older release knows no jobs), a job stands still, and after `GONE_SECONDS` any node takes it up. Should two do so, each batch of theirs writes the same row, and one of them is refused:
-nothing happens twice, and who was refused leaves the job to the other.
+**Which node builds.** The leader builds, because it orders the transactions of all nodes and so has the shortest
+interval between snapshot and COMMIT. If the leader cannot (a witness has no tables, and an older release does not
+support jobs), the job stalls, and any node takes it over after `GONE_SECONDS`. If two nodes do so, their batches write
+the same job row and one of them is aborted. No batch is applied twice, and the aborted node leaves the job to the
+other.
 
-**Manners.** A batch is bounded in rows and bytes, its steps are work at leisure (`journal.pacing`), and so is its COMMIT small enough to hold up nobody's.
+**Pacing.** A batch is limited in rows and bytes, its steps run with background pacing (`journal.pacing`), and its
+COMMIT is small enough not to delay other commits.
 """
 
 from __future__ import annotations
@@ -30,7 +36,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.ddl import table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
-from frontend.transaction.locks import SHARE, KeyIsBusy
+from frontend.transaction.locks import SHARE, LockConflict
 from frontend.transaction.locks import UPDATE as EXCLUSIVE
 from frontend.transaction.transaction import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE, Transaction
 from journal.errors import NodeFatal
@@ -42,46 +48,49 @@ from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_j
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.transaction.locks import Claims
-    from storage.view import View
+    from frontend.transaction.locks import LockTable
+    from storage.view import StorageView
 
 ROWS_MAX = 1024
-"""Of a batch. Judging and applying it takes a millisecond or two, in which nobody else commits."""
+"""Maximum rows per batch. Adjudicating and applying a batch delays other commits by one or two milliseconds."""
 
 BYTES_MAX = 256 << 10
 CHUNK_ROWS = 128
-"""Entered in one step."""
+"""Rows indexed in one step, between two yields."""
 
 RUNNING_MAX = 8
 GONE_SECONDS = 10.0
 PENDING_SECONDS_MAX = 600.0
-"""After that any node starts a pending job, since its own node may be gone. Writers that are still open there get 40001."""
+"""Time after which any node starts a pending job, because the node that submitted it may be down.
+
+Write transactions that are still open on that node then fail with 40001.
+"""
 
 QUEUED_SECONDS = 0.05
-"""How long a pending job queues for its table at a time. New writers wait behind it meanwhile."""
+"""How long a pending job waits for its table lock per attempt. New writers queue behind it during that time."""
 
 UNAVAILABLE_SECONDS = 0.5
-"""Before the next try, where the journal takes nothing."""
+"""Delay before the next attempt when the journal does not accept proposals."""
 
 KEPT_US = 30 * 60 * 1_000_000
-"""For so long it is told what has become of a job."""
+"""How long the outcome of a finished job is retained."""
 
-_LOST = (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT, Outcome.TOO_OLD)
+_RETRYABLE_OUTCOMES = (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT, Outcome.TOO_OLD)
 
 Steps = Generator[float | None, None, Any]
-"""Yields how many seconds it waits, 0: until there is time; None: until it is woken."""
+"""A generator that yields how long to wait: seconds, 0 for the next background slot, or None until it is woken."""
 
 Entries = Callable[[list[Any], bytes], list[tuple[bytes, bytes, bool]]]
-"""(row, its key) → key, value, and whether it must be unique, of each entry."""
+"""A function from (row, row key) to the row's index entries, each as (key, value, must be unique)."""
 
 logger = logging.getLogger(__name__)
 
 
 class Node(Protocol):
-    """What the work needs of the gateway."""
+    """The part of the gateway that index builds use."""
 
-    view: View
-    claims: Claims
+    view: StorageView
+    row_locks: LockTable
     identifiers: IdentifierAllocator
     node_id: int
     next_transaction_id: Callable[[], int]
@@ -89,11 +98,11 @@ class Node(Protocol):
     def propose(
         self, transaction: Transaction, provenance: Provenance, metadata: bytes, callback: Callable[[Verdict], None]
     ) -> None:
-        """Submit a transaction."""
+        """Submit the transaction to the journal and pass the verdict to `callback`."""
 
 
 class _Environment(NamedTuple):
-    """A `DdlEnvironment` where there is no session."""
+    """A minimal `DdlEnvironment` for use without a session."""
 
     transaction: Transaction
     draft: CatalogDraft
@@ -101,7 +110,7 @@ class _Environment(NamedTuple):
 
 
 class _Work:
-    """A job that this node works on."""
+    """The state of a job that this node is running."""
 
     __slots__ = ("batch_rows_max", "entries", "index", "is_cancelled", "is_parked", "made_for", "steps", "transaction")
 
@@ -112,48 +121,53 @@ class _Work:
         self.is_cancelled = False
         self.transaction: Transaction | None = None
         self.batch_rows_max = ROWS_MAX
-        self.made_for: tuple[Table, Index] | None = None  # what `entries` was made for
+        self.made_for: tuple[Table, Index] | None = None  # the table and index versions that `entries` was compiled for
         self.entries: Entries | None = None
 
 
 class IndexBuilds:
-    """Of one node.
+    """The runner of index build jobs on one node.
 
     Args:
-        monotonic: seconds.
+        monotonic: A monotonic clock, in seconds.
 
     Attributes:
-        leads: whether this node is the leader.
-        at_leisure: calls a function when there is time; later: after some seconds.
+        leads: Returns whether this node is the leader.
+        run_in_background: Schedules a callback with background pacing.
+        later: Schedules a callback after a number of seconds.
     """
 
     def __init__(self, node: Node, monotonic: Callable[[], float]) -> None:
         self._node = node
         self._monotonic = monotonic
-        self._works: dict[int, _Work] = {}  # by the index's OID
-        self._seen: dict[int, tuple[int, float]] = {}  # when a job was written last, and when that was noticed
+        self._works: dict[int, _Work] = {}  # by index OID
+        # by index OID: (commit timestamp of the job row, monotonic time when first seen)
+        self._seen: dict[int, tuple[int, float]] = {}
         self.leads: Callable[[], bool] = lambda: True
-        self.at_leisure: Callable[[Callable[[], None]], object] = _soon
+        self.run_in_background: Callable[[Callable[[], None]], object] = _soon
         self.later: Callable[[float, Callable[[], None]], object] = _later
 
     @property
     def oldest_snapshot(self) -> int | None:
-        """What a batch still reads at. One that waits has nothing more to read."""
+        """Return the oldest snapshot that a batch is reading, or None. Parked batches have finished reading."""
         reading = [work.transaction for work in self._works.values() if not work.is_parked]
         return min([transaction.snapshot for transaction in reading if transaction is not None], default=None)
 
     def find(self, index: int) -> StoredJob | None:
-        """The latest job of an index."""
+        """Return the latest job for the index with this OID, or None if there is none."""
         view = self._node.view
         return find_job(view.store, view.snapshot, index)
 
     def jobs(self) -> Iterator[StoredJob]:
-        """All that are known."""
+        """Iterate over all stored jobs, including finished ones that are still retained."""
         view = self._node.view
         return all_jobs(view.store, view.snapshot)
 
-    def look(self) -> None:
-        """Begin with what there is to do. Called about once a second, and by who waits for a job."""
+    def poll(self) -> None:
+        """Start the jobs that this node should run and delete the records of expired ones.
+
+        Called about once a second, and by sessions that wait for a job.
+        """
         for job, commit_ts in list(self.jobs()):
             seen = self._seen.get(job.index)
             if seen is None or seen[0] != commit_ts:
@@ -166,7 +180,7 @@ class IndexBuilds:
                 self._begin(job.index)
 
     def cancel(self, index: int) -> None:
-        """End the job of an index, whoever works on it."""
+        """Cancel the job for the index with this OID, regardless of which node is running it."""
         work = self._works.get(index) or self._begin(index)
         work.is_cancelled = True
         self._wake(work)
@@ -184,17 +198,18 @@ class IndexBuilds:
         if not self.leads() or view.snapshot - commit_ts < KEPT_US:
             return
         transaction = self._transaction()
-        transaction.patient = False
+        transaction.takes_locks = False
         transaction.put(job_key(job.index), b"", DELETE)
         self._seen.pop(job.index, None)
-        self._node.propose(transaction, self._provenance(job), b"", lambda _: None)  # refused: there is a newer job
+        # a conflict means that there is a newer job
+        self._node.propose(transaction, self._provenance(job), b"", lambda _: None)
 
-    # ── steps ──────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── scheduling ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _begin(self, index: int) -> _Work:
         work = self._works[index] = _Work(index)
         work.steps = self._build(work)
-        self.at_leisure(partial(self._step, work))
+        self.run_in_background(partial(self._step, work))
         return work
 
     def _step(self, work: _Work) -> None:
@@ -209,17 +224,17 @@ class IndexBuilds:
         elif seconds:
             self.later(seconds, partial(self._step, work))
         else:
-            self.at_leisure(partial(self._step, work))
+            self.run_in_background(partial(self._step, work))
 
     def _wake(self, work: _Work) -> None:
         if work.is_parked:
             work.is_parked = False
-            self.at_leisure(partial(self._step, work))
+            self.run_in_background(partial(self._step, work))
 
-    # ── the work ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── building ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _build(self, work: _Work) -> Steps:
-        """One batch after the other, as long as the job is this node's."""
+        """Run batches until the job ends or is no longer this node's responsibility."""
         while True:
             found = self.find(work.index)
             if found is None or found.job.is_over or not (work.is_cancelled or self._is_mine(found.job)):
@@ -228,7 +243,7 @@ class IndexBuilds:
             if work.transaction is None:
                 work.transaction = self._transaction()
             else:
-                work.transaction.begin_again(self._node.view.snapshot)
+                work.transaction.restart(self._node.view.snapshot)
             transaction = work.transaction
             try:
                 job = yield from self._advance(job, transaction, work)
@@ -236,53 +251,61 @@ class IndexBuilds:
                     transaction.put(job_key(work.index, is_pending=True), b"", DELETE)
                 stored = encode_job(msgspec.structs.replace(job, is_pending=False))
                 transaction.put(job_key(work.index), stored, INSERT if job.is_pending else UPDATE)
-            except KeyIsBusy as busy:
+            except LockConflict as busy:
                 yield from (self._wait_briefly if job.is_pending else self._wait)(busy, work)
                 continue
             verdict = yield from self._commit(transaction, job, work)
             if verdict.committed:
                 work.batch_rows_max = min(2 * work.batch_rows_max, ROWS_MAX)
-            elif verdict.outcome in _LOST:
+            elif verdict.outcome in _RETRYABLE_OUTCOMES:
                 work.batch_rows_max = max(work.batch_rows_max // 4, 1)
-                continue  # with what has been claimed
+                continue  # keep the locks for the retry
             else:
                 logger.info("the index %s is built later: %s", job.name, verdict.reason or verdict.outcome.name)
-            self._let_go(work)
+            self._release_transaction(work)
             if not verdict.committed:
                 yield UNAVAILABLE_SECONDS
-        self._let_go(work)
+        self._release_transaction(work)
 
     def _transaction(self) -> Transaction:
         node = self._node
         view = node.view
-        return Transaction(view.store, view.snapshot, node.next_transaction_id, movable=True, claims=node.claims)
+        return Transaction(
+            view.store, view.snapshot, node.next_transaction_id, is_read_committed=True, lock_manager=node.row_locks
+        )
 
-    def _let_go(self, work: _Work) -> None:
+    def _release_transaction(self, work: _Work) -> None:
         if work.transaction is not None:
-            self._node.claims.release(work.transaction)
+            self._node.row_locks.release(work.transaction)
             work.transaction = None
 
-    def _wait(self, busy: KeyIsBusy, work: _Work) -> Steps:
-        """Stand in line for what another transaction of this node has. Nobody waits for this one meanwhile."""
-        claims, transaction = self._node.claims, work.transaction
+    def _wait(self, busy: LockConflict, work: _Work) -> Steps:
+        """Wait for a lock that another transaction of this node holds.
+
+        The batch releases its own locks first, so that it blocks no other transaction while it waits.
+        """
+        row_locks, transaction = self._node.row_locks, work.transaction
         assert transaction is not None
-        claims.release(transaction)
-        waiter = claims.wait(busy, transaction, partial(self._wake, work))
+        row_locks.release(transaction)
+        waiter = row_locks.wait(busy, transaction, partial(self._wake, work))
         while not (waiter.is_granted or work.is_cancelled):
             yield None
         if not waiter.is_granted:
-            claims.leave(waiter)
+            row_locks.cancel_wait(waiter)
 
-    def _wait_briefly(self, busy: KeyIsBusy, work: _Work) -> Steps:
-        """Queue for a moment only, so that new writers do not wait for as long as an open transaction lasts."""
-        claims, transaction = self._node.claims, work.transaction
+    def _wait_briefly(self, busy: LockConflict, work: _Work) -> Steps:
+        """Wait for a lock for at most `QUEUED_SECONDS`, and back off if it is not granted.
+
+        Otherwise new writers would queue behind the job for as long as an open transaction lasts.
+        """
+        row_locks, transaction = self._node.row_locks, work.transaction
         assert transaction is not None
-        claims.release(transaction)
-        waiter = claims.wait(busy, transaction, lambda: None)
+        row_locks.release(transaction)
+        waiter = row_locks.wait(busy, transaction, lambda: None)
         yield QUEUED_SECONDS
         if not waiter.is_granted:
-            claims.leave(waiter)
-            self._let_go(work)
+            row_locks.cancel_wait(waiter)
+            self._release_transaction(work)
             yield UNAVAILABLE_SECONDS
 
     def _commit(self, transaction: Transaction, job: Job, work: _Work) -> Generator[float | None, None, Verdict]:
@@ -302,25 +325,27 @@ class IndexBuilds:
         return self._node.node_id, role.name if isinstance(role, Role) else "", job.command
 
     def _advance(self, job: Job, transaction: Transaction, work: _Work) -> Generator[float, None, Job]:
-        """Write the next batch into the transaction, and with the last one that the index is valid. Returns what is to be known of the job.
+        """Write the next batch into the transaction and return the updated job.
+
+        The last batch also marks the index as valid.
 
         Raises:
-            KeyIsBusy: another transaction of this node decides first, and there is nothing to commit before.
+            KeyIsBusy: Another transaction of this node holds a required lock, and the batch has nothing to commit yet.
         """
         node = self._node
         catalog = node.view.catalogs.of(job.database)
         index = catalog.objects.get(job.index) if catalog is not None else None
         if catalog is None or not isinstance(index, Index):
             return _failed(job, SqlError("42704", f'index "{job.name}" was dropped before it was complete'))
-        if index.valid:  # it was written anew, with its table
+        if index.valid:  # a table rewrite has rebuilt the index
             return msgspec.structs.replace(job, status="completed", rows_done=job.rows_total)
         table = catalog.table(index.table)
         transaction.depend(((table.oid, table.version), (index.oid, index.version)))
         draft = CatalogDraft(catalog, transaction, node.identifiers)
         if work.is_cancelled:
-            return _given_up(draft, index, msgspec.structs.replace(job, status="cancelled"))
+            return _abandon_index(draft, index, msgspec.structs.replace(job, status="cancelled"))
         if job.is_pending:  # from this commit on every writer maintains the index
-            node.claims.require(table.oid, transaction, EXCLUSIVE)
+            node.row_locks.require(table.oid, transaction, EXCLUSIVE)
             draft.hold(table)
             draft.put(msgspec.structs.replace(index, immediate=True))
             return msgspec.structs.replace(job, storage=table.storage, index_id=index.index_id, node=0)
@@ -328,25 +353,23 @@ class IndexBuilds:
         is_done = table.storage != job.storage
         if not is_done:
             try:
-                job, is_done = yield from self._enter(environment, table, index, job, work)
+                job, is_done = yield from self._backfill(environment, table, index, job, work)
             except SqlError as error:
-                return _given_up(draft, index, _failed(job, error))
-            except (KeyIsBusy, NodeFatal):
+                return _abandon_index(draft, index, _failed(job, error))
+            except (LockConflict, NodeFatal):
                 raise
-            except (
-                Exception
-            ) as error:  # values that nobody has thought of: the index is not built, and all else goes on
+            except Exception as error:  # unforeseen values fail the build, but must not stop the node
                 logger.exception("the index %s cannot be built", job.name)
-                return _given_up(draft, index, _failed(job, SqlError("XX000", f"{type(error).__name__}: {error}")))
+                return _abandon_index(draft, index, _failed(job, SqlError("XX000", f"{type(error).__name__}: {error}")))
         if is_done:
             draft.put(msgspec.structs.replace(index, valid=True))
         return msgspec.structs.replace(job, status="completed" if is_done else "processing", node=node.node_id)
 
-    def _enter(
+    def _backfill(
         self, environment: DdlEnvironment, table: Table, index: Index, job: Job, work: _Work
     ) -> Generator[float, None, tuple[Job, bool]]:
-        """The entries of the rows that follow. Returns how far the job is then, and whether that was all."""
-        transaction, claims = environment.transaction, self._node.claims
+        """Write the index entries of the next rows and return (updated job, whether the scan is complete)."""
+        transaction, row_locks = environment.transaction, self._node.row_locks
         entries_of = _entries_of(environment, table, index, work)
         decode = table_decoder(table.columns)
         low = keys.prefix(table.storage, 0)
@@ -358,26 +381,26 @@ class IndexBuilds:
                     continue
                 row = decode(value)
                 try:
-                    if rows_max == 1:  # it has lost before
-                        claims.require(key, transaction, SHARE)
+                    if rows_max == 1:  # earlier batches have conflicted
+                        row_locks.require(key, transaction, SHARE)
                     for entry, suffix, is_unique in entries_of(row, key):
-                        there = transaction.get(entry)  # since a writer may have changed the row
+                        there = transaction.get(entry)  # a writer that changed the row may have added the entry
                         if there is None:
                             transaction.put(entry, suffix, UNIQUE_PUT if is_unique else ENTRY_PUT)
                         elif there != suffix:
                             raise table_rewrite.not_unique(environment, table, index, row)
-                except KeyIsBusy:
+                except LockConflict:
                     if not count:
                         raise
-                    return _entered(job, last, count), False
+                    return _with_progress(job, last, count), False
                 transaction.reads.append(key)
                 last = key
                 count += 1
             yield 0
-        return _entered(job, last, count), scan.done
+        return _with_progress(job, last, count), scan.done
 
 
-def _entered(job: Job, last: bytes, count: int) -> Job:
+def _with_progress(job: Job, last: bytes, count: int) -> Job:
     return msgspec.structs.replace(job, after=last, rows_done=job.rows_done + count)
 
 
@@ -387,14 +410,14 @@ def _failed(job: Job, error: SqlError) -> Job:
     )
 
 
-def _given_up(draft: CatalogDraft, index: Index, job: Job) -> Job:
-    """Writers keep the index no more. It is there, and not valid, until somebody drops it or has it built again."""
+def _abandon_index(draft: CatalogDraft, index: Index, job: Job) -> Job:
+    """Make writers stop maintaining the index, which remains invalid until it is dropped or rebuilt."""
     draft.put(msgspec.structs.replace(index, immediate=False))
     return job
 
 
 def _entries_of(environment: DdlEnvironment, table: Table, index: Index, work: _Work) -> Entries:
-    """Made once for a version of the table."""
+    """Return the function that computes index entries, cached per version of the table and the index."""
     made_for = work.made_for
     if work.entries is None or made_for is None or made_for[0] is not table or made_for[1] is not index:
         work.entries = table_rewrite.entries_maker(environment, table, index)

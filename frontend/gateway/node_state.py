@@ -1,4 +1,4 @@
-"""What the sessions of one process share: the view, the way to the journal, plans, identifiers.
+"""The state that the sessions of one node share: storage view, journal access, plan caches and id allocators.
 
 Gateway ── view ─────── reads at a snapshot
         ── propose ──▶  journal replica ──verdict──▶ session
@@ -29,7 +29,7 @@ from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, Boun
 from frontend.gateway.plan_variants import plan_statement
 from frontend.gateway.statement_statistics import StatementStatistics
 from frontend.offload.watchdog import Watchdog
-from frontend.offload.worker_pool import Copies
+from frontend.offload.worker_pool import WorkerPool
 from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.binder.types import Types
@@ -41,7 +41,7 @@ from frontend.sql.parser.bulk_values import LongValues, parse_template
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.sql.plan.logical import ApplyTypmod
-from frontend.sql.plan.required_privileges import Snapshot, history_refusal, refusal
+from frontend.sql.plan.required_privileges import Snapshot, denial_message, history_denial
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.statistics import Statistics
@@ -49,9 +49,9 @@ from frontend.sql.system_catalog import registry as system_registry
 from frontend.stream.slots import Slots
 from frontend.stream.tail import Tail
 from frontend.transaction.conflict_log import Conflicts
-from frontend.transaction.locks import Claims
+from frontend.transaction.locks import LockTable
 from frontend.transaction.transaction import Transaction
-from frontend.transaction.write_only_buffer import keep_few
+from frontend.transaction.write_only_buffer import merge_if_small
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
 from frontend.wire.auth.hba import AccessRule, FaultyLine, NameMapping
@@ -71,19 +71,25 @@ if TYPE_CHECKING:
     from frontend.stream.retention import SlotRetention
     from frontend.wire.session_contract import TransactionStatus
     from storage.catalog.objects import Catalog, Relation
-    from storage.view import View
+    from storage.view import StorageView
 
 PARSED_TEXT_MAX = 2000
-"""Longer texts are not remembered by the parse cache."""
+"""Maximum length, in characters, of a SQL text in the parse cache."""
 
 LARGE_TRANSACTION_BYTES = 512 << 10
-"""From here on a transaction travels as fragments."""
+"""Size above which a transaction is submitted in fragments."""
 
 LARGE_TRANSACTION_WRITES = 10_000
-"""The same for many small writes, such as a DELETE's: judging and applying them is not to be one step."""
+"""Number of writes above which a transaction is submitted in fragments, even if each write is small.
+
+This spreads the adjudication and application of a large DELETE, for example, over several steps.
+"""
 
 OLD_US = 20_000_000
-"""The same for one whose snapshot is so much older than the newest: its COMMIT looks again before it is ordered, and none is too old for that."""
+"""Snapshot age, relative to the newest snapshot, from which a transaction is submitted in fragments.
+
+That commit path rechecks for conflicts before the transaction is ordered, so no snapshot is too old for it.
+"""
 
 FRAGMENT_BYTES = 512 << 10
 
@@ -102,93 +108,104 @@ Foresee = Callable[
 
 
 class Journal(Protocol):
-    """What the gateway needs of `journal.runtime.replica.Replica`."""
+    """The part of `journal.runtime.replica.Replica` that the gateway uses."""
 
     def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Order the proposal; the callback comes after its event was applied by the subscribers."""
+        """Submit the proposal. If it commits, `callback` runs after the subscribers have applied its event."""
 
     def propose_large(self, proposal: Proposal, chunks: Iterator[Chunk], callback: Callable[[Verdict], None]) -> None:
-        """The same for a transaction that does not fit one block."""
+        """Submit a transaction that is too large for one journal batch; otherwise like `propose`."""
 
     @property
     def foresee(self) -> Foresee:
-        """`journal.adjudication.adjudicator.Adjudicator.foresee` of this node. To be asked for each time: after catching up it is another one."""
+        """Return this node's `journal.adjudication.adjudicator.Adjudicator.foresee`, the early conflict check.
+
+        Do not cache the result: catching up replaces the adjudicator.
+        """
 
     def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
-        """What became of a transaction: committed, aborted, in progress, unknown. The question decides it."""
+        """Pass the status of a transaction to `callback`: committed, aborted, in progress or unknown.
+
+        The request itself forces a decision on an outcome that is still open.
+        """
 
 
 class History(Protocol):
-    """What reads in the past need to know of the journal."""
+    """The journal information that AS OF reads need."""
 
     def commit_ts(self, position: int) -> int | None:
-        """The commit timestamp (µs since the Unix epoch) of the event at a position; None where the journal no longer retains it.
+        """Return the commit timestamp of the event at `position`, or None if it is no longer retained.
+
+        The timestamp is in microseconds since the Unix epoch.
 
         Args:
-            position: from 1 to the view's frontier.
+            position: Between 1 and the storage view's frontier.
         """
 
     def closed_us(self) -> int | None:
-        """The time up to which no event can be added to the view any more; None where this node cannot tell."""
+        """Return the timestamp up to which the storage view can receive no more events, or None if unknown."""
 
 
 class PlanningContext(Context, Protocol):
-    """What plans are made for."""
+    """The session state that planning depends on."""
 
     def scope(self) -> int:
-        """A number that is the same exactly for sessions that resolve names alike and may do the same."""
+        """Return a number that is equal exactly for sessions with the same name resolution and privileges."""
 
     @property
     def has_snapshot(self) -> bool:
-        """Whether the schema that a plan is made for stays: then planning may stand still while others run."""
+        """Check whether the snapshot, and thus the schema, is fixed, so that planning can be preempted."""
 
     @property
     def reads_past(self) -> bool:
-        """Whether the transaction reads at a moment that the client chose, which takes further privileges."""
+        """Check whether the transaction reads at a client-chosen timestamp, which needs extra privileges."""
 
 
 class OpenBlock(Protocol):
-    """The transaction of a session."""
+    """The transaction state of a session, as the gateway sees it."""
 
     @property
     def status(self) -> TransactionStatus:
-        """Idle, in a block, in a failed one."""
+        """Return the transaction status: idle, in a transaction block, or in a failed transaction block."""
 
     @property
     def transaction(self) -> Transaction | None:
-        """Once its snapshot is fixed."""
+        """Return the current transaction, or None until its snapshot is fixed."""
 
     @property
     def oldest_snapshot(self) -> int:
-        """The oldest that it, or a cursor in it, still reads at."""
+        """Return the oldest snapshot that the transaction or one of its cursors still reads."""
 
     @property
     def exported(self) -> tuple[tuple[int, int], ...]:
-        """(database OID, journal position) of each snapshot that it has exported."""
+        """Return (database OID, journal position) for each snapshot that the transaction has exported."""
 
 
 class OpenSession(Protocol):
-    """What the node knows of a session."""
+    """A session, as the gateway sees it."""
 
     @property
     def block(self) -> OpenBlock: ...
 
 
 class HttpStream(Protocol):
-    """What sessions know of an open `/v1/stream`."""
+    """An open `/v1/stream` request, as sessions see it."""
 
     def row(self) -> SenderRow:
-        """Describe it for the statistics views."""
+        """Return the stream's row for the statistics views."""
 
     def cancel(self) -> None:
-        """End it with 57014."""
+        """Cancel the stream with SQLSTATE 57014."""
 
     def terminate(self, error: SqlError) -> None:
-        """End it with this error."""
+        """End the stream with `error`."""
 
 
 class DatabaseCounts:
-    """What a node's sessions have done in a database. They count by themselves: one addition for each transaction, or temporary file."""
+    """Activity counters of one database on this node.
+
+    Sessions increment them directly, with one addition per transaction or temporary file.
+    """
 
     __slots__ = ("committed", "rolled_back", "sessions", "temporary_bytes", "temporary_files")
 
@@ -197,35 +214,36 @@ class DatabaseCounts:
 
 
 class Gateway:
-    """Shared state of a node's sessions.
+    """The state shared by all sessions of a node.
 
     Args:
-        view: the view that sessions read.
-        journal: where COMMIT submits.
-        history: for AS OF.
-        next_transaction_id: unique ids, 63 bits.
-        several_ids: as many of them at once as it is asked for; None: one by one.
-        node_id: number of the node, part of row ids.
-        transaction_bytes_max: post-images of one transaction (54000 above); with `overflow`, those of them that are in memory.
-        overflow: takes the rest.
-        temporary_bytes_max: memory of all temporary tables (53400 above).
-        temporary_directory: where statements keep what is too much for memory; None: where the system has its own.
-        reads: how strong reads make sure of recency.
-        monotonic: seconds; the simulation's are virtual.
-        copies: where long and heavy statements go on; None: nowhere but here.
-        facts: parameters that the node's own settings decide, by lower-case name, as SHOW prints them.
-        stream: what follows the journal at this node; None: nothing can.
-        cluster: its name, from which its system identifier is made.
-        is_alone: no other node has this journal, nor will have before this one is started again.
+        view: The storage view that sessions read.
+        journal: Receives the proposals submitted at COMMIT.
+        history: Journal lookups for AS OF reads.
+        next_transaction_id: Returns a unique 63-bit id.
+        several_ids: Returns the requested number of ids in one call. None: call `next_transaction_id` repeatedly.
+        node_id: The id of this node, which is part of row ids.
+        transaction_bytes_max: Limit on the post-images of one transaction (54000 if exceeded). With `overflow`, it
+            limits only the part kept in memory.
+        overflow: Spill storage for post-images beyond that limit.
+        temporary_bytes_max: Memory limit for all temporary tables together (53400 if exceeded).
+        temporary_directory: Directory for the spill files of statements. None: the system's default.
+        reads: The method by which strong reads ensure a recent snapshot.
+        monotonic: A monotonic clock, in seconds; virtual in simulations.
+        workers: The pool of forked workers for long or expensive statements. None: never offload.
+        facts: Parameters determined by the node's settings, keyed by lowercase name and formatted as by SHOW.
+        stream: The journal tail that serves change streams. None: change streams are unavailable.
+        cluster: The cluster name, from which the system identifier is derived.
+        is_alone: Whether no other node shares this journal, or will before this node restarts.
 
     Attributes:
-        commits: how long sessions have waited for the journal at COMMIT.
-        counts: by the databases' OIDs; see `counts_of`.
+        commits: Histogram of the time that sessions have waited for the journal at COMMIT.
+        counts: Activity counters by database OID; see `counts_of`.
     """
 
     def __init__(
         self,
-        view: View,
+        view: StorageView,
         journal: Journal,
         history: History,
         next_transaction_id: Callable[[], int],
@@ -238,7 +256,7 @@ class Gateway:
         temporary_directory: Path | None = None,
         reads: StrongReads | None = None,
         monotonic: Callable[[], float] = time.monotonic,
-        copies: Copies | None = None,
+        workers: WorkerPool | None = None,
         facts: Mapping[str, str] = MappingProxyType({}),
         stream: Tail | None = None,
         cluster: str = "",
@@ -258,11 +276,11 @@ class Gateway:
         self.temporary = TemporaryStore(view.store, temporary_bytes_max)
         self.sessions: set[OpenSession] = set()
         self.http_streams: dict[int, HttpStream] = {}  # by process id
-        self.claims = Claims()
+        self.row_locks = LockTable()
         self.conflicts = Conflicts()
         self.commits = Histogram()
         self.counts: dict[int, DatabaseCounts] = {}
-        self.copies = copies or Copies()
+        self.workers = workers or WorkerPool()
         self.watchdog: Watchdog | None = None
         self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX)
         self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX)
@@ -286,7 +304,7 @@ class Gateway:
         self.presence = Presence(node_id, next_transaction_id, view, journal, is_alone=is_alone)
         self.slot_retention: SlotRetention | None = None
         self.started_us = time.time_ns() // 1000
-        # What the files say at this moment, for the catalogue.
+        # These return the current contents of pg_hba.conf and pg_ident.conf, for the system catalog.
         self.access_rules: Callable[[], list[AccessRule | FaultyLine]] = list
         self.name_mappings: Callable[[], list[NameMapping | FaultyLine]] = list
         self.system_identifier = int.from_bytes(hashlib.sha256(cluster.encode()).digest()[:8], "big") >> 1
@@ -294,17 +312,17 @@ class Gateway:
 
     @property
     def timelines(self) -> Timelines:
-        """The restores that led to this database."""
+        """Return the timeline history: the restores from which this database descends."""
         return self.stream.log.timelines if self.stream is not None else Timelines()
 
     def counts_of(self, database: int) -> DatabaseCounts:
-        """Of one database, by its OID."""
+        """Return the activity counters of the database with this OID, creating them if necessary."""
         return self.counts.setdefault(database, DatabaseCounts())
 
     # ── parsing and planning ───────────────────────────────────────────────────────────────────────────────────────
 
     def parse(self, sql: str) -> list[Parsed]:
-        """All statements of a text, remembered for short texts."""
+        """Parse all statements in `sql`. Results for short texts are cached."""
         found = self.parsed.get(sql)
         if found is None:
             found = parse(sql)
@@ -321,12 +339,12 @@ class Gateway:
         settings: Any,
         is_past: bool,
     ) -> int:
-        """A number for everything beside the text that a plan depends on.
+        """Return a number that identifies all inputs of a plan other than the SQL text, for use in cache keys.
 
         Args:
-            authority_version: of the catalog that decides what the role may do.
+            authority_version: Version of the catalog that determines the role's privileges.
             role: OID of the current role.
-            is_past: see `PlanningContext.reads_past`.
+            is_past: See `PlanningContext.reads_past`.
         """
         key = (
             self.statistics.version,
@@ -344,36 +362,36 @@ class Gateway:
         )
         found = self._scopes.get(key)
         if found is None:
-            found = next(self._scope_numbers)  # in one step: a session's planning may stand still between any two
+            found = next(self._scope_numbers)  # atomic, because planning can be preempted between any two steps
             self._scopes.put(key, found)
         return found
 
     def is_planned(self, sql: str, parameter_types: Sequence[int], scope: int) -> bool:
-        """Whether `parse` and `plan` of a prepared statement's text have nothing to do."""
+        """Check whether `parse` and `plan` can serve a prepared statement's text from their caches."""
         return len(sql) <= PARSED_TEXT_MAX and (sql, tuple(parameter_types), scope) in self.prepared_plans.entries
 
     def plan(
         self, context: PlanningContext, node: syntax.Statement, sql: str, parameter_types: Sequence[int]
     ) -> PlannedStatement:
-        """The plan of a prepared statement's text, shared by sessions that resolve names alike."""
+        """Return the plan of a prepared statement, which is shared by all sessions with the same scope."""
         key = (sql, tuple(parameter_types), context.scope())
         found = self.prepared_plans.get(key)
         if found is None:
             found = self._plan(context, node, parameter_types, lifted=False)
-            if not found.bound.momentary and ENABLED.plan_cache:
+            if not found.bound.depends_on_bind_time and ENABLED.plan_cache:
                 self.prepared_plans.put(key, found)
         return found
 
     def plan_text(
         self, context: PlanningContext, parsed: Parsed, whole: str | None
     ) -> tuple[PlannedStatement, Sequence[Any]]:
-        """The plan of an unprepared statement and its literals as parameters.
+        """Return the plan of an unprepared statement, and its literals converted to parameter values.
 
         Args:
-            whole: the whole text where the statement is alone in it, else None.
+            whole: The complete query text if it contains only this statement, otherwise None.
         """
         text = parsed.source if whole is None else whole
-        if whole is not None and len(whole) > LIFTED_CHARACTERS_MAX:  # read once, planned as it is, and not kept
+        if whole is not None and len(whole) > LIFTED_CHARACTERS_MAX:  # parse once, keep the literals, do not cache
             return self._plan_literally(context, parsed.statement), ()
         if not ENABLED.literal_lifting:
             return self._plan_literally(context, parsed.statement), ()
@@ -395,15 +413,18 @@ class Gateway:
     def literal_values(
         self, context: PlanningContext, lifted: LiftedPlan, text: str, literals: Sequence[Any]
     ) -> Sequence[Any]:
-        """The literals of a text as its plan wants them. Input errors get the position of their literal."""
+        """Convert the literals of `text` to the plan's parameter types.
+
+        An input error is reported with the position of its literal.
+        """
         try:
             return lifted.parameters(literals, context)
         except SqlError:
-            self._plan_as_written(context, text)  # raises the same, at its position
+            self._plan_as_written(context, text)  # raises the same error, with a position
             raise
 
     def _plan_as_written(self, context: PlanningContext, text: str) -> PlannedStatement:
-        """The plan of an unprepared statement with its literals in place; 42P02 where it asks for parameters."""
+        """Plan an unprepared statement with its literals in place; raise 42P02 if it has parameters."""
         return self._plan_literally(context, parse(text)[0].statement)
 
     def _plan_literally(self, context: PlanningContext, statement: syntax.Statement) -> PlannedStatement:
@@ -420,11 +441,11 @@ class Gateway:
         try:
             planned = self._plan(context, again.statement, (), lifted=True)
         except SqlError:
-            # Where the tree must know a literal's value, and for errors at the right position: the text as it is.
+            # Plan the original text: either binding needs a literal's value, or the error needs its position.
             planned = self._plan_as_written(context, text)
             again.fixed = list(range(len(literals)))
         lifted = LiftedPlan(planned, again.lifted, again.fixed)
-        if planned.bound.momentary or not ENABLED.plan_cache:
+        if planned.bound.depends_on_bind_time or not ENABLED.plan_cache:
             return lifted
         if lifted.fixed:
             self.plans.put((key, scope, lifted.fixed_values(literals)), lifted)
@@ -453,15 +474,15 @@ class Gateway:
         )
         for notice in bound.notices:
             context.notice("00000", notice)
-        refused = refusal(context.principal, bound.rights, bound.functions)
+        refused = denial_message(context.principal, bound.required_privileges, bound.functions)
         if refused is not None:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
         snapshot = Snapshot(catalog, context.reads_past, self.view.last_known)
-        error = history_refusal(context.principal, bound.rights, bound.functions, snapshot)
+        error = history_denial(context.principal, bound.required_privileges, bound.functions, snapshot)
         if error is not None:
             refusing = refuse(plan(bound, catalog, self.statistics), error.message, "42501", error.hint)
             return PlannedStatement(bound, refusing, error.message)
-        empty = next((one.relation.name for one in bound.rights if _is_unpopulated(one.relation)), None)
+        empty = next((one.relation.name for one in bound.required_privileges if _is_unpopulated(one.relation)), None)
         if empty is not None:
             reason = f'materialized view "{empty}" has not been populated'
             hint = "Use the REFRESH MATERIALIZED VIEW command."
@@ -471,12 +492,15 @@ class Gateway:
     def plan_node(
         self, context: PlanningContext, node: syntax.Statement, parameter_types: Sequence[int] = ()
     ) -> PlannedStatement:
-        """A plan of its own for a statement inside another one."""
+        """Plan a statement that is nested in another one, without caching the plan."""
         return self._plan(context, node, parameter_types, lifted=False)
 
     def plan_inner(self, context: PlanningContext, node: syntax.Statement, arguments: Arguments) -> PlannedStatement:
-        """The same for one that runs at once (DECLARE, EXPLAIN, CREATE TABLE AS, COPY); 42P02 where it asks for parameters that
-        nobody gave."""
+        """Plan a nested statement that runs immediately (DECLARE, EXPLAIN, CREATE TABLE AS, COPY).
+
+        Raises:
+            SqlError: 42P02 if the statement uses a parameter for which `arguments` has no value.
+        """
         planned = self.plan_node(context, node, arguments.types)
         _check_given(planned, node, len(arguments.values))
         return planned
@@ -484,10 +508,12 @@ class Gateway:
     def plan_long_values(
         self, context: PlanningContext, values: LongValues, types: Sequence[int]
     ) -> PlannedStatement | None:
-        """The plan of a text with a long list of rows, which runs over rows of parameters; None where it is to be planned as any other.
+        """Plan a statement with a long VALUES list so that it runs over rows of parameters.
+
+        Return None if the statement must be planned the regular way.
 
         Args:
-            types: what the columns' values are; 0 is unspecified.
+            types: The type OID of each column of the list; 0 means unspecified.
         """
         key = (values.template, values.values_at, tuple(types), context.scope())
         found = self.prepared_plans.get(key)
@@ -498,22 +524,26 @@ class Gateway:
                     return None
                 found = self._plan(context, node, types, lifted=False)
             except SqlError:
-                return None  # the text as it is has the same error, at its position
+                return None  # regular planning reports the same error, with a position
             if oids.INTERVAL in found.parameters and any(
                 isinstance(item, ApplyTypmod) and item.type == oids.INTERVAL for item in walk(found.bound.plan)
             ):
-                return None  # '5' is five days as an interval day, and a parameter is read without that
-            if not found.bound.momentary:
+                return None  # '5' as INTERVAL DAY is five days, but parameter input ignores the typmod
+            if not found.bound.depends_on_bind_time:
                 self.prepared_plans.put(key, found)
         return found
 
     def plan_stored(self, context: PlanningContext, node: syntax.Statement) -> PlannedStatement:
-        """The plan of a query that the catalog keeps, whose names have their schemas."""
+        """Plan a query stored in the catalog, whose names are schema-qualified."""
         return self._plan(context, node, (), lifted=False, stored=True)
 
     def resolve_relation(self, context: PlanningContext, name: syntax.RelationName) -> Relation:
-        """The user relation that a command's name means along the search path; 42P01, without a position as PostgreSQL has
-        it for commands, where there is none."""
+        """Resolve the relation name in a utility command to a user relation, using the search path.
+
+        Raises:
+            SqlError: 42P01 if there is none, without a position, as in PostgreSQL's utility commands; 0A000 for a
+                system catalog.
+        """
         catalog = context.catalog
         for schema in (name.schema,) if name.schema is not None else context.search_path:
             if system_registry.find(schema, name.name) is not None:
@@ -526,17 +556,17 @@ class Gateway:
         raise SqlError("42P01", f'relation "{shown}" does not exist')
 
     def resolve_type(self, context: PlanningContext, name: syntax.TypeName) -> tuple[int, int]:
-        """(OID, typmod) of a type as written; 42704 where it does not exist."""
+        """Return (OID, typmod) for a type name; raise 42704 if the type does not exist."""
         return Types(context.catalog).resolve(name, context.search_path)
 
     def is_type(self, context: PlanningContext, oid: int) -> bool:
-        """Whether there is a type of this OID: built in, made by users, or the row type of a relation."""
+        """Check whether `oid` is a built-in type, a user-defined type, or the row type of a relation."""
         if is_known_type(oid) or context.catalog.user_type(oid) is not None:
             return True
         return Types(context.catalog).row_relation(oid) is not None
 
     def plan_cast(self, context: PlanningContext, expression: syntax.Expression, type_oid: int) -> PlannedStatement:
-        """The plan of an expression without columns, cast to a type: an argument of EXECUTE."""
+        """Plan a column-free expression that is cast to a type, as needed for an argument of EXECUTE."""
         is_builtin = is_known_type(type_oid)
         names = (
             ["pg_catalog", type_by_oid(type_oid).name]
@@ -547,10 +577,10 @@ class Gateway:
         return self.plan_inner(context, syntax.Select(targets=[syntax.Target(expression=cast)]), NO_ARGUMENTS)
 
     def oldest_snapshot(self) -> int:
-        """The oldest snapshot that a session still reads at; garbage collection stays behind it.
+        """Return the oldest snapshot that is still being read, which is the horizon for garbage collection.
 
-        Whatever runs in slices has its transaction in its session's block from its first slice to its last, a single
-        statement as well as a block; what runs inline is over before anybody can ask.
+        A statement that runs in time slices keeps its transaction in the session's `block` from the first slice to the
+        last, even outside a transaction block. An inline statement finishes before this method can be called.
         """
         oldest = self.index_builds.oldest_snapshot or self.view.snapshot
         for session in self.sessions:
@@ -558,7 +588,10 @@ class Gateway:
         return oldest
 
     def oldest_changing_snapshot(self) -> int:
-        """The oldest snapshot of a transaction that may still change something: COMMIT has to know what others have changed since."""
+        """Return the oldest snapshot of any transaction that may still write.
+
+        The COMMIT of that transaction needs to know about all changes made since.
+        """
         oldest = self.view.snapshot
         for session in self.sessions:
             transaction = session.block.transaction
@@ -571,11 +604,14 @@ class Gateway:
     def propose(
         self, transaction: Transaction, provenance: Provenance, metadata: bytes, callback: Callable[[Verdict], None]
     ) -> None:
-        """Submit a transaction; the callback gets the verdict when this node's view has applied the event."""
+        """Submit a transaction to the journal and pass the verdict to `callback`.
+
+        If the transaction commits, the callback runs after this node's storage view has applied the event.
+        """
         transaction.proposed = True
-        keep_few(transaction)
+        merge_if_small(transaction)
         if (
-            transaction.unread is None
+            transaction.write_only is None
             and transaction.bytes <= LARGE_TRANSACTION_BYTES
             and len(transaction.writes) <= LARGE_TRANSACTION_WRITES
             and self.view.snapshot - transaction.snapshot < OLD_US
@@ -591,7 +627,7 @@ def _is_unpopulated(relation: object) -> bool:
 
 
 def _check_given(planned: PlannedStatement, statement: syntax.Statement, given: int) -> None:
-    """42P02 for the first parameter that has no value."""
+    """Raise 42P02 for the first parameter that has no value."""
     if len(planned.parameters) > given:
         parameters = (node for node in syntax.nodes(statement) if isinstance(node, syntax.Parameter))
         first = next(node for node in parameters if node.number > given)

@@ -1,9 +1,10 @@
-"""Who listens to what at this node, and how it hears what was notified at any.
+"""LISTEN/NOTIFY: delivers notifications sent on any node to the listening sessions of this node.
 
-    NOTIFY ──▶ the transaction's event ──▶ each node's view ──▶ `Notifications` ──▶ the inboxes of its sessions that listen
+    NOTIFY ──▶ the transaction's event ──▶ each storage view ──▶ `Notifications` ──▶ inboxes of listening sessions
 
-A notification is part of the transaction that sends it, so that it comes after the COMMIT, in the journal's order, at every node, and once: when a
-session hears it, what the transaction wrote can be read there. A node where nobody listens looks for none.
+A notification is part of the transaction that sends it. It is therefore delivered after COMMIT, in journal order, once
+on every node, and a session that receives it can already read the transaction's writes. A node without listeners does
+not scan events for notifications.
 """
 
 from __future__ import annotations
@@ -16,50 +17,50 @@ from storage.encoding.messages import NOTIFICATIONS_PREFIX, decode_notification
 
 if TYPE_CHECKING:
     from journal.event import Event
-    from storage.view import View
+    from storage.view import StorageView
 
 
 class Notification(NamedTuple):
-    """What all who listen to the channel get. `channel` is its name."""
+    """A notification for all listeners of the channel named `channel`."""
 
     channel: str
     message: bytes
-    """For the client."""
+    """The encoded NotificationResponse message."""
 
 
 class Channel(NamedTuple):
-    """Each database has its own ones."""
+    """A notification channel. Channel names are scoped to a database."""
 
     database: int
     name: str
 
 
 class Inbox(Protocol):
-    """Where a session's notifications wait for it."""
+    """A session's queue of undelivered notifications."""
 
     @property
     def used(self) -> float:
-        """How full it is, from 0 to 1."""
+        """Return the fraction of the inbox's capacity that is in use, from 0 to 1."""
 
     def take(self, notification: Notification) -> None:
-        """One more. Called in the middle of applying an event: it must not raise, nor take long."""
+        """Queue a notification. This runs while an event is being applied, so it must be fast and not raise."""
 
 
 class Notifications:
-    """Of one node."""
+    """The registry of listening sessions on one node."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: StorageView) -> None:
         self._view = view
         self._inboxes: dict[Channel, dict[Inbox, None]] = {}
 
     def listen(self, channel: Channel, inbox: Inbox) -> None:
-        """What is committed from now on comes to this inbox, too."""
+        """Deliver to `inbox` the notifications on `channel` that are committed from now on."""
         if not self._inboxes:
             self._view.observers = (*self._view.observers, self._applied)
         self._inboxes.setdefault(channel, {})[inbox] = None
 
     def unlisten(self, channel: Channel, inbox: Inbox) -> None:
-        """No more does."""
+        """Stop delivering notifications on `channel` to `inbox`."""
         inboxes = self._inboxes[channel]
         del inboxes[inbox]
         if not inboxes:
@@ -69,17 +70,21 @@ class Notifications:
 
     @property
     def used(self) -> float:
-        """How full the fullest inbox is, from 0 to 1."""
+        """Return the fraction of capacity in use in the fullest inbox, from 0 to 1."""
         return max([inbox.used for inboxes in self._inboxes.values() for inbox in inboxes], default=0.0)
 
     def _applied(self, events: Sequence[Event]) -> None:
-        """A large transaction has its notifications in the last part of its event (`Transaction.header`). HOT."""
+        """Deliver the notifications in the applied events.
+
+        A large transaction has its notifications in the last part of its event (`Transaction.header`). Hot path: runs
+        for every event while any session listens.
+        """
         for event in events:
             for key, value, _ in event.writes:
                 if key.startswith(NOTIFICATIONS_PREFIX):
-                    self._hand_on(value)
+                    self._deliver(value)
 
-    def _hand_on(self, value: bytes) -> None:
+    def _deliver(self, value: bytes) -> None:
         sent = decode_notification(value)
         inboxes = self._inboxes.get(Channel(sent.database, sent.channel))
         if inboxes:

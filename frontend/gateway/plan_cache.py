@@ -1,10 +1,11 @@
-"""Plans, as the sessions of a node share them.
+"""Planned statements and the cache through which the sessions of a node share them.
 
-    text ──parse──▶ syntax node ──┬─ query or data modification ──bind, plan, compile──▶ PlannedStatement (cached, shared)
-                                  └─ anything else: a command, nothing to plan
+    text ──parse──▶ syntax node ──┬─ query or DML ──bind, plan, compile──▶ PlannedStatement (cached, shared)
+                                  └─ utility command: nothing to plan
 
-A `PlannedStatement` belongs to no session: it knows types and code, not settings. It is valid for one catalog version and
-one search path; the gateway's caches key on those, so DDL simply makes old plans unreachable.
+A `PlannedStatement` is independent of any session: it holds types and code, but no settings. It is valid for one
+catalog version and one search path. Both are part of the gateway's cache keys, so DDL invalidates old plans by making
+them unreachable.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError
-from frontend.sql.compiler.plan import is_bounded
+from frontend.sql.compiler.plan import can_run_inline
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import syntax
 from frontend.sql.plan.logical import Call, Constant, Insert, OneRow
@@ -34,16 +35,19 @@ if TYPE_CHECKING:
 PLANS_MAX = 2000
 TRIES = 3
 SKIPS_MAX = 63
-"""Executions that go the long way before a plan that has used up its tries gets another one."""
+"""Number of regular executions after which a plan that has used up its optimistic attempts gets another one."""
 
-_DRAWING = ("nextval(", "setval(", IDENTITY_VALUE)
+_SEQUENCE_FUNCTIONS = ("nextval(", "setval(", IDENTITY_VALUE)
 
 PLANNABLE = (syntax.Select, syntax.Insert, syntax.Update, syntax.Delete, syntax.Merge)
-"""Statements that are bound and compiled; all others are commands."""
+"""Statement types that are bound and compiled. All others are utility commands."""
 
 
 class Arguments(NamedTuple):
-    """What Bind gave for $1, $2 … of a command whose query is planned when it runs (DECLARE, EXPLAIN, CREATE TABLE AS)."""
+    """Parameter values and type OIDs from Bind, for a command that plans its query at execution time.
+
+    These commands are DECLARE, EXPLAIN and CREATE TABLE AS.
+    """
 
     values: Sequence[Any] = ()
     types: Sequence[int] = ()
@@ -53,21 +57,24 @@ NO_ARGUMENTS = Arguments()
 
 
 class PlannedStatement:
-    """A query or data modification, ready to run.
+    """A query or DML statement that is ready to run.
 
     Attributes:
-        bound: what the binder said: columns, parameters, relations, whether it writes.
-        compiled: the code.
-        choose: gives the variant of it that an execution runs (`plan_variants`); None where there is only one.
-        returns_rows: a query, or RETURNING; a query's rows may have no columns.
-        refusal: why the role that it was planned for may not run it; its code says so, too. None where it may.
-        tag: "SELECT", "INSERT 0", "UPDATE" or "DELETE"; the row count follows.
-        draws: it may call nextval or setval, which may have to wait, so that it has to run in a task.
-        changes_shared: it changes or locks rows of a table that is not temporary, which no read-only transaction may.
-        drawn: OIDs of the sequences of which it draws one value each, where that is known: if the node has these, nothing waits.
-        lasting: it writes or draws: what it does stays, and an implicit transaction must be there for it.
-        tries: how often it may still turn out long where it was run as a short one (`frontend.session.state.runner.Runner.briefly`); 0: it is not tried.
-        skips: how many executions go the long way before it is tried again; None: it never runs as a short one.
+        bound: The binder's output: columns, parameters, relations, and whether the statement writes.
+        compiled: The executable plan.
+        choose: Returns the plan variant for an execution (`plan_variants`); None if there is only one plan.
+        returns_rows: True for a query or a statement with RETURNING. A query's rows may have no columns.
+        refusal: The permission error for the role it was planned for, or None. The compiled code raises it too.
+        tag: The command tag without the row count: "SELECT", "INSERT 0", "UPDATE" or "DELETE".
+        uses_sequences: Whether it may call nextval or setval. These can wait, so the statement must run in a task.
+        changes_shared: Whether it changes or locks rows of a non-temporary table, which a read-only transaction must
+            not.
+        nextval_sequences: OIDs of the sequences from which it takes exactly one value each, if known. It does not wait
+            if the node has those values cached.
+        has_side_effects: Whether it writes or uses sequences, and therefore needs an implicit transaction.
+        tries: How many more optimistic executions (`frontend.session.state.runner.Runner.briefly`) may turn out too slow. At
+            0, the statement is not run optimistically.
+        skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
     """
 
     __slots__ = (
@@ -77,9 +84,9 @@ class PlannedStatement:
         "choose",
         "columns",
         "compiled",
-        "drawn",
-        "draws",
-        "lasting",
+        "nextval_sequences",
+        "uses_sequences",
+        "has_side_effects",
         "parameters",
         "refusal",
         "relations",
@@ -107,22 +114,22 @@ class PlannedStatement:
         self.relations = bound.relations
         self.writes = bound.writes
         self.changes_shared = bound.writes and any(
-            one.letters != {"r"} and not is_temporary(one.relation.oid) for one in bound.rights
+            one.privilege_codes != {"r"} and not is_temporary(one.relation.oid) for one in bound.required_privileges
         )
-        draws = [item for item in walk(bound.plan) if _is_draw(item)] if bound.volatile else []
-        self.draws = bool(draws)
-        self.drawn = _drawn_by_one_row(bound.plan, len(draws)) if draws else ()
-        self.lasting = bound.writes or self.draws
+        sequence_calls = [item for item in walk(bound.plan) if _is_sequence_call(item)] if bound.volatile else []
+        self.uses_sequences = bool(sequence_calls)
+        self.nextval_sequences = _single_row_sequences(bound.plan, len(sequence_calls)) if sequence_calls else ()
+        self.has_side_effects = bound.writes or self.uses_sequences
         self.returns_rows = bool(bound.columns) or bound.command == "SELECT"
         self.tag = "INSERT 0" if bound.command == "INSERT" else bound.command
         self.refusal = refusal
-        is_short = not compiled.inline and not bound.volatile and is_bounded(bound.plan, but_for_scans=True)
+        is_short = not compiled.inline and not bound.volatile and can_run_inline(bound.plan, ignore_scans=True)
         self.tries = TRIES if is_short and ENABLED.optimistic_execution else 0
         self.skips = SKIPS_MAX if self.tries else None
         self._descriptions: dict[tuple[int, ...], bytes] = {}
 
     def may_retry(self) -> bool:
-        """Count an execution of a plan without `tries`, and return whether it has been given another try."""
+        """Count an execution of a plan with no `tries` left, and return whether it gets another attempt."""
         if self.skips is None:
             return False
         if self.skips:
@@ -132,23 +139,27 @@ class PlannedStatement:
         return True
 
     def renew_tries(self) -> None:
-        """Allow a statement that is still tried as a short one all of its tries again, and one for planning."""
+        """Reset `tries`, with one extra for planning, if the statement is still run optimistically."""
         if self.tries:
             self.tries = TRIES + 1
 
-    def check_rights(self) -> None:
-        """42501 where the role may not run it: for what tells the client something before the code runs."""
+    def check_privileges(self) -> None:
+        """Raise 42501 if the role lacks the privileges to run the statement.
+
+        This is for callers that send something to the client before the compiled code, which also checks, runs.
+        """
         if self.refusal is not None:
             raise SqlError("42501", self.refusal)
 
     def steps(self, state: ExecutionState) -> Iterable[Any]:
-        """Run the code: batches of rows (lists), and between them signals for the task that runs it."""
+        """Return an iterable that runs the plan, yielding row batches (lists) and signals for the task."""
         if self.compiled.inline:
-            return (self.compiled.run_inline(state) for _ in (0,))  # it begins when it is asked for rows
+            # lazy: execution starts when the first batch is requested
+            return (self.compiled.run_inline(state) for _ in (0,))
         return self.compiled.run(state)
 
     def description(self, formats: tuple[int, ...]) -> bytes:
-        """RowDescription for these result formats (one each), NoData where there are no columns."""
+        """Return the RowDescription for these format codes (one per column), or NoData if no rows are returned."""
         found = self._descriptions.get(formats)
         if found is None:
             found = messages.row_description(()) if self.returns_rows else messages.NO_DATA
@@ -158,25 +169,28 @@ class PlannedStatement:
         return found
 
 
-def _is_draw(item: object) -> bool:
-    return isinstance(item, Call) and item.signature.startswith(_DRAWING)
+def _is_sequence_call(item: object) -> bool:
+    return isinstance(item, Call) and item.signature.startswith(_SEQUENCE_FUNCTIONS)
 
 
-def _drawn_by_one_row(plan: Plan, draws_count: int) -> tuple[int, ...]:
-    """The sequences that an INSERT of one row draws from, in the values of its columns and nowhere else; () for any other statement."""
+def _single_row_sequences(plan: Plan, calls_count: int) -> tuple[int, ...]:
+    """Return the OIDs of the sequences that a single-row INSERT uses in its column values.
+
+    Return () if the statement also uses sequences elsewhere, or is any other kind of statement.
+    """
     if not isinstance(plan, Insert) or not isinstance(plan.source, OneRow):
         return ()
-    found = [item for item in walk_local(plan.values) if isinstance(item, Call) and _is_draw(item)]
+    found = [item for item in walk_local(plan.values) if isinstance(item, Call) and _is_sequence_call(item)]
     sequences = [
         call.arguments[0].value
         for call in found
         if isinstance(call.arguments[0], Constant) and len(call.arguments) == 1
     ]
-    return tuple(sequences) if len(sequences) == draws_count else ()
+    return tuple(sequences) if len(sequences) == calls_count else ()
 
 
 def describe(columns: Sequence[Column], formats: Sequence[int]) -> bytes:
-    """RowDescription of bound columns; NoData where there are none."""
+    """Return the RowDescription message for bound columns, or NoData if there are none."""
     if not columns:
         return messages.NO_DATA
     return messages.row_description(
@@ -194,12 +208,12 @@ def describe(columns: Sequence[Column], formats: Sequence[int]) -> bytes:
 
 
 class LiftedPlan:
-    """A plan that serves all texts with one fingerprint.
+    """A plan with its literals replaced by parameters, shared by all statement texts with the same fingerprint.
 
     Attributes:
-        fixed: indexes of literals whose values are part of the plan; such a plan is found under those values too.
-        converters: for each literal a type's input function where it is a string of another type, else None; None as a
-            whole where no literal needs any.
+        fixed: Indexes of the literals whose values are built into the plan. These values are part of the cache key.
+        converters: For each literal, the type's input function if the literal is a string that needs conversion,
+            otherwise None. The attribute itself is None if no literal needs conversion.
     """
 
     __slots__ = ("converters", "fixed", "planned")
@@ -214,11 +228,11 @@ class LiftedPlan:
         self.converters = tuple(converters) if any(converters) else None
 
     def fixed_values(self, literals: Sequence[Any]) -> tuple[Any, ...]:
-        """The part of the literals that the plan depends on, as a key in which 1, 1.0 and 1.00 differ."""
+        """Return the literals that the plan depends on, as a cache key that distinguishes 1, 1.0 and 1.00."""
         return tuple([identity(literals[index]) for index in self.fixed])
 
     def parameters(self, literals: Sequence[Any], context: Context) -> Sequence[Any]:
-        """Literal values as the plan wants them; raises what the type's input function raises."""
+        """Convert literals to the plan's parameter types. Errors of the input functions propagate."""
         if self.converters is None:
             return literals
         return [
@@ -234,7 +248,7 @@ Value = TypeVar("Value")
 
 
 class BoundedCache(Generic[Key, Value]):
-    """A dict that forgets its oldest half when it is full: look-ups cost nothing beyond the dict's own."""
+    """A cache that evicts its oldest half when full, so that a lookup costs no more than a dict lookup."""
 
     __slots__ = ("entries", "entries_max", "get")
 
@@ -244,13 +258,13 @@ class BoundedCache(Generic[Key, Value]):
         self.get = self.entries.get
 
     def put(self, key: Key, value: Value) -> None:
-        """Remember; may forget older entries."""
+        """Store an entry, first evicting the oldest half if the cache is full."""
         entries = self.entries
         if len(entries) >= self.entries_max:
             for old in list(entries)[: self.entries_max // 2]:
-                entries.pop(old, None)  # another session's planning may stand still right here
+                entries.pop(old, None)  # another session's planning may have been preempted in this loop
         entries[key] = value
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Remove all entries."""
         self.entries.clear()

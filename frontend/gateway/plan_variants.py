@@ -1,10 +1,10 @@
-"""Choosing, when a statement starts, the plan that fits its values.
+"""Selection of a plan variant at execution time, based on the statement's parameter values.
 
-    generic plan ──outcomes of its probes──▶ variant ──outcomes of the variant's probes──▶ … ──▶ custom plan, if costly
+    generic plan ──probe outcomes──▶ variant ──the variant's probe outcomes──▶ … ──▶ custom plan, if costly
 
-A variant is planned the first time that its outcomes occur, and is then shared by all sessions
-(`frontend.sql.planner.probes`). Only a statement that is still estimated to take long gets a custom plan, in which its
-parameters are constants. Inline statements (reads and writes by a unique key) are never probed and pay nothing.
+A variant is planned the first time its probe outcomes occur, and is then shared by all sessions
+(`frontend.sql.planner.probes`). Only a statement whose estimated cost is still high gets a custom plan, in which its
+parameters are constants. Inline statements (reads and writes by a unique key) are never probed and have no overhead.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import Heavy
+from frontend.evaluation.large_values import ValueTooLarge
 from frontend.evaluation.safepoints import OPTIONAL, PLANNING
 from frontend.gateway.plan_cache import BoundedCache, PlannedStatement
 from frontend.sql.compiler.plan import CompiledPlan, compile_plan
@@ -31,20 +31,20 @@ if TYPE_CHECKING:
     from storage.catalog.objects import Catalog
 
 CUSTOM_COST_MIN = 100_000.0
-"""Estimated µs from which a statement gets a custom plan; making one takes some milliseconds."""
+"""Estimated cost in microseconds above which a statement gets a custom plan. Planning takes a few milliseconds."""
 
 VARIANTS_MAX = 32
 CUSTOM_PLANS_MAX = 4
-"""Both per statement; beyond them the older half is forgotten."""
+"""Both limits are per statement. When one is reached, the older half of the cached plans is evicted."""
 
 CUSTOM_PARAMETER_BYTES_MAX = 64 << 10
 
 DEPTH_MAX = 3
-"""How often a variant may lead to another one: a folded condition can expose a range that is worth a probe."""
+"""Maximum length of a chain of variants. Folding a condition can expose a range that is worth another probe."""
 
 
 class _Variant:
-    """A compiled plan, the outcomes that it was made for, and the probes that may lead to a better one."""
+    """A compiled plan, the probe outcomes it was planned for, and the probes that may lead to a better plan."""
 
     __slots__ = ("bound", "compiled", "depth", "is_costly", "outcomes", "probes", "tests")
 
@@ -68,7 +68,10 @@ class _Variant:
 
 
 def plan_statement(bound: logical.BoundStatement, catalog: Catalog, statistics: TableStatistics) -> PlannedStatement:
-    """Plan and compile a statement. Where values matter, running it chooses among variants of the plan."""
+    """Plan and compile a statement.
+
+    If the best plan depends on parameter values, the result chooses among plan variants on each execution.
+    """
     generic = _Variant(bound, catalog, statistics, {}, 0)
     if not (generic.probes or generic.is_costly) or _has_parameter_rows(bound.plan):
         return PlannedStatement(bound, generic.compiled)
@@ -76,7 +79,7 @@ def plan_statement(bound: logical.BoundStatement, catalog: Catalog, statistics: 
 
 
 class _Variants:
-    """The plans of one statement."""
+    """The generic plan, variants and custom plans of one statement."""
 
     def __init__(self, generic: _Variant, catalog: Catalog, statistics: TableStatistics) -> None:
         self._generic = generic
@@ -105,10 +108,10 @@ class _Variants:
         if custom is None:
             custom = self._replanned(_with_constants(found.bound, state.parameters), catalog, {}, 0) or self._generic
             self._custom.put(key, custom)
-        return self._probed(custom, state, catalog).compiled  # its stable expressions are still unknown
+        return self._probed(custom, state, catalog).compiled  # the values of stable expressions are still unknown
 
     def _probed(self, found: _Variant, state: ExecutionState, catalog: Catalog) -> _Variant:
-        """Follow the outcomes of the probes from a plan to the variant that has none left."""
+        """Evaluate the probes of a plan and follow their outcomes to the most specific variant."""
         outcomes = tuple([_outcome(values, classify, state) for values, classify in found.tests])
         if outcomes.count(None) == len(outcomes):
             return found
@@ -122,7 +125,7 @@ class _Variants:
     def _replanned(
         self, bound: logical.BoundStatement, catalog: Catalog, outcomes: Mapping[Probe, Hashable], depth: int
     ) -> _Variant | None:
-        """Return another plan of the statement; None if it cannot be compiled, so that the one at hand has to do."""
+        """Plan the statement again; return None if that fails, so that the caller keeps its current plan."""
         self.planned.renew_tries()  # planning time says nothing about how long the statement runs
         try:
             return _Variant(bound, catalog, self._statistics, outcomes, depth)
@@ -138,10 +141,10 @@ def _outcome(
 
 
 def _evaluated(values: Callable[[ExecutionState], Sequence[Any]], state: ExecutionState) -> Sequence[Any] | None:
-    """Return the values of a probe's arguments; None after an error, which only the statement itself may raise."""
+    """Return the values of a probe's arguments, or None on an error, which only the statement may raise."""
     try:
         return values(state)
-    except (SqlError, Heavy):
+    except (SqlError, ValueTooLarge):
         return None
 
 

@@ -1,7 +1,8 @@
-"""How often each statement ran, and how long it took: pg_stat_statements.
+"""Call counts and execution times per statement, for pg_stat_statements.
 
-Statements that differ only in their literals are one. Of more than `STATEMENTS_MAX` those that ran least often are forgotten, a twentieth at a time, as in PostgreSQL.
-Sessions tell of their statements only where `pg_stat_statements.track` asks for it (`frontend.session.protocol.statement_timer`).
+Statements that differ only in their literals share an entry. When there are `STATEMENTS_MAX` entries, the least
+executed 5% are evicted, as in PostgreSQL. Sessions report their statements only if `pg_stat_statements.track` is
+enabled (`frontend.session.protocol.statement_timer`).
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.redaction import normalized
 
 STATEMENTS_MAX = 5000
-_FORGOTTEN_COUNT = STATEMENTS_MAX // 20
+_EVICTION_COUNT = STATEMENTS_MAX // 20
 
 LATEST_MAX = 1000
-"""Runs of a statement that wait to be put into its numbers. More are put there by `StatementStatistics.add`."""
+"""Maximum number of buffered timings per statement. At this size, `StatementStatistics.add` aggregates them."""
 
 KNOWN_MAX = 1000
 KNOWN_CHARACTERS_MAX = 4000
-"""Texts of a role in a database that are found at once."""
+"""Limits of the cache from SQL text to entry, per role and database: number of texts and length of a text."""
 
 
 class _Key(NamedTuple):
@@ -33,10 +34,10 @@ class _Key(NamedTuple):
 
 
 class Times:
-    """Of one statement, in milliseconds.
+    """Execution time statistics of one statement, in milliseconds.
 
     Attributes:
-        latest: seconds of its latest runs, which are not yet in the other numbers. Sessions put them here themselves, as long as there is room.
+        latest: Recent execution times in seconds, not yet aggregated. Sessions append directly until the list is full.
     """
 
     __slots__ = ("calls", "latest", "longest", "mean", "shortest", "squares", "text")
@@ -49,7 +50,11 @@ class Times:
         self.shortest = math.inf
 
     def gather(self) -> None:
-        """Put the latest runs into the numbers. Squares are of distances from the mean, and two sets of them are joined by Chan's formula, which stays exact."""
+        """Merge the buffered timings into the aggregates.
+
+        `squares` is the sum of squared deviations from the mean. Two such sums are merged with Chan's formula, which is
+        numerically stable.
+        """
         runs, count = self.latest, len(self.latest)
         if not count:
             return
@@ -64,26 +69,29 @@ class Times:
         runs.clear()
 
     def close(self) -> None:
-        """These numbers are forgotten. Sessions that still have `latest` find it full, and ask anew."""
+        """Invalidate the entry by filling `latest`, so that sessions that hold it look the statement up again."""
         self.latest[:] = [0.0] * LATEST_MAX
 
 
 class StatementStatistics:
-    """Of one node, since it was started or since they were reset."""
+    """The statement statistics of one node since its start or the last reset."""
 
     def __init__(self) -> None:
         self._times: dict[_Key, Times] = {}
         self._known: dict[tuple[int, int], dict[str, Times]] = {}
 
     def add(self, role: int, database: int, sql: str, seconds: float) -> None:
-        """One more run of a statement."""
+        """Record one execution of a statement."""
         times = self.times(role, database, sql)
         times.latest.append(seconds)
         if len(times.latest) >= LATEST_MAX:
             times.gather()
 
     def times(self, role: int, database: int, sql: str) -> Times:
-        """Where a statement is counted. Finding that out takes longer than to run a short one: so it is kept."""
+        """Return the entry for a statement.
+
+        The result is cached by SQL text, because fingerprinting takes longer than running a short statement.
+        """
         known = self._known.setdefault((role, database), {})
         times = known.get(sql)
         if times is None:
@@ -100,19 +108,19 @@ class StatementStatistics:
         times = self._times.get(key)
         if times is None:
             if len(self._times) >= STATEMENTS_MAX:
-                self._forget()
+                self._evict()
             times = Times(normalized(sql, text))
-            # Long texts would fill the memory: those that begin alike are one.
+            # To bound memory, long texts are truncated, and those with the same prefix share an entry.
             times = self._times.setdefault(key._replace(text=times.text) if len(text) > len(times.text) else key, times)
         return times
 
-    def _forget(self) -> None:
+    def _evict(self) -> None:
         self._gather()
-        for key in sorted(self._times, key=lambda each: self._times[each].calls)[:_FORGOTTEN_COUNT]:
+        for key in sorted(self._times, key=lambda each: self._times[each].calls)[:_EVICTION_COUNT]:
             self._times.pop(key).close()
-        self._ask_again()
+        self._clear_text_cache()
 
-    def _ask_again(self) -> None:
+    def _clear_text_cache(self) -> None:
         for known in self._known.values():
             known.clear()
 
@@ -121,7 +129,7 @@ class StatementStatistics:
             times.gather()
 
     def rows(self) -> Iterator[StatementRow]:
-        """All there are."""
+        """Yield one pg_stat_statements row per entry."""
         self._gather()
         for key, times in list(self._times.items()):
             number = int.from_bytes(blake2b(times.text.encode(), digest_size=8).digest(), signed=True)
@@ -140,8 +148,8 @@ class StatementStatistics:
             )
 
     def reset(self, role: int, database: int, number: int) -> None:
-        """Forget those of a role, in a database, with this number; 0: of all."""
+        """Discard the entries that match a role OID, database OID and query id; 0 matches any."""
         for key, row in zip(list(self._times), list(self.rows()), strict=True):
             if role in (0, row.role) and database in (0, row.database) and number in (0, row.number):
                 self._times.pop(key).close()
-        self._ask_again()
+        self._clear_text_cache()

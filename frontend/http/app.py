@@ -1,10 +1,12 @@
-"""The node's HTTP side: liveness, readiness and metrics.
+"""The node's HTTP server: liveness, readiness, status and metrics.
 
-GET /health   200 while the process runs
-GET /ready    200 when clients are served; 503 while draining or while no majority can be reached
-GET /status   the same and more as one JSON object: what `boreal status` prints; off loopback after a login (auth.py)
-GET /metrics  Prometheus text; deploy/monitoring/metrics.py has the list; likewise
-GET /v1/stream    the change stream, for who has logged in; see streams.py
+    GET /health     200 while the process is running
+    GET /ready      200 if the node serves clients; 503 while it is draining or cannot reach a quorum
+    GET /status     the detailed status that `boreal status` prints, as one JSON object
+    GET /metrics    Prometheus text format; the metrics are listed in deploy/monitoring/metrics.py
+    GET /v1/stream  the change stream (CDC), for authenticated clients; see `frontend.http.streams`
+
+/status and /metrics require authentication (`frontend.http.auth`) unless the request comes from a loopback address.
 """
 
 from __future__ import annotations
@@ -24,25 +26,25 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.registry import Collector
 
 from frontend.http.auth import Login
-from frontend.http.connections import VISITORS, Visitors
+from frontend.http.connections import CONNECTIONS, HttpConnections
 from frontend.http.errors import Refusal
 from frontend.http.lazy_listener import BACKLOG
 from frontend.wire.tls import ServerTls
 
 
 class NodeState(Protocol):
-    """What the node tells of itself."""
+    """The node state that the HTTP endpoints report."""
 
     @property
     def is_ready(self) -> bool:
-        """Whether clients are served, and what they write can be committed."""
+        """Check whether the node serves clients and can commit their writes."""
 
     def status(self) -> msgspec.Struct:
-        """For operators; its fields are the JSON object's."""
+        """Return the status for operators. The struct's fields become the keys of the JSON object."""
 
 
-class _OwnFaults(logging.Filter):
-    """Lets through everything but requests that were no HTTP: a stranger must not be able to fill the log."""
+class _MalformedRequestFilter(logging.Filter):
+    """Drops log records about malformed HTTP requests, so that unauthenticated clients cannot flood the log."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
@@ -50,7 +52,7 @@ class _OwnFaults(logging.Filter):
 
 def _request_logger() -> logging.Logger:
     requests = logging.getLogger(f"{__name__}.requests")
-    requests.addFilter(_OwnFaults())
+    requests.addFilter(_MalformedRequestFilter())
     return requests
 
 
@@ -64,12 +66,12 @@ _READ_HEADERS = (
     "sec-websocket-",
     "upgrade",
 )
-"""Prefixes of the names of the request headers that are read here. All their valid values are ASCII."""
+"""Name prefixes of the request headers that the server reads. All valid values of these headers are ASCII."""
 
 
 @web.middleware
 async def _refuse_malformed(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Answer 400 to a header that handlers could neither parse nor quote in an error."""
+    """Respond with 400 to a header or URL that handlers could neither parse nor quote in an error."""
     for name, value in request.headers.items():
         if not _is_well_formed(name.lower(), value):
             return Refusal("22023", f"the header {ascii(name)} is malformed: {ascii(value[:100])}").response()
@@ -88,7 +90,7 @@ def _is_well_formed(name: str, value: str) -> bool:
 
 
 def _is_text(text: str) -> bool:
-    """aiohttp turns bytes that are not UTF-8 into surrogates."""
+    """Check whether `text` was valid UTF-8. aiohttp decodes invalid bytes as surrogates."""
     return not any("\ud800" <= character <= "\udfff" for character in text)
 
 
@@ -96,10 +98,10 @@ class HttpServer:
     """The aiohttp application of a node.
 
     Args:
-        node: tells whether the node is ready, and how it is.
-        login: says who may hear how it is.
-        metrics: what /metrics shows.
-        routes: what else is served here.
+        node: Provides readiness and status.
+        login: Authorizes requests for /status and /metrics.
+        metrics: The collector behind /metrics.
+        routes: Additional routes to serve.
     """
 
     def __init__(self, node: NodeState, login: Login, metrics: Collector, routes: Sequence[web.RouteDef] = ()) -> None:
@@ -110,18 +112,20 @@ class HttpServer:
         self._registry.register(metrics)
         self._runner: web.AppRunner | None = None
         self._listeners: list[asyncio.AbstractServer] = []
-        self._visitors: Visitors | None = None
+        self._connections: HttpConnections | None = None
 
     def set_tls(self, tls: ServerTls | None) -> None:
-        """For connections that begin from now on."""
-        if self._visitors is not None:
-            self._visitors.tls = tls
+        """Set the TLS configuration for new connections."""
+        if self._connections is not None:
+            self._connections.tls = tls
 
     async def start(self, sockets: Sequence[socket.socket], tls: ServerTls | None = None) -> None:
-        """Serve who comes to these. Clients choose whether they begin with TLS, if there is any."""
-        self._visitors = visitors = Visitors(tls)
-        application = web.Application(client_max_size=1 << 20, middlewares=[visitors.notice, _refuse_malformed])
-        application[VISITORS] = visitors
+        """Start serving on the listening `sockets`. If `tls` is set, clients can use either TLS or plain HTTP."""
+        self._connections = connections = HttpConnections(tls)
+        application = web.Application(
+            client_max_size=1 << 20, middlewares=[connections.track_request, _refuse_malformed]
+        )
+        application[CONNECTIONS] = connections
         application.router.add_get("/health", self._health)
         application.router.add_get("/ready", self._ready)
         application.router.add_get("/status", self._status)
@@ -130,11 +134,11 @@ class HttpServer:
         self._runner = web.AppRunner(application, access_log=None, logger=_request_logger())
         await self._runner.setup()
         handlers = self._runner.server
-        assert handlers is not None  # setup has made it
+        assert handlers is not None  # created by setup()
         loop = asyncio.get_running_loop()
         for each in sockets:
             self._listeners.append(
-                await loop.create_server(lambda: visitors.admit(handlers()), sock=each, backlog=BACKLOG)
+                await loop.create_server(lambda: connections.admit(handlers()), sock=each, backlog=BACKLOG)
             )
 
     async def stop(self) -> None:

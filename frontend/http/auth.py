@@ -1,17 +1,18 @@
-"""Who asks over HTTP: the same roles, passwords and access rules as at the PostgreSQL port, by HTTP Basic (RFC 7617).
+"""HTTP authentication with HTTP Basic (RFC 7617), using the roles, passwords and access rules of the PostgreSQL port.
 
-    access rule ──trust──────────────────▶ the user's name is enough, `postgres` where there is none
-                ├─cert───────────────────▶ TLS has verified the client's certificate; without a name the one in it
-                └─scram, password, token─▶ name and password, or name and token
+    access rule ──trust──────────────────▶ the user name is enough; the default is `postgres`
+                ├─cert───────────────────▶ a client certificate verified by TLS; it supplies the default user name
+                └─scram, password, token─▶ user name and password, or user name and token
 
-Basic sends the password itself. So one that comes from another machine has to come over TLS.
+HTTP Basic sends the password in clear text, so remote clients must use TLS.
 
-**Without a login** everybody may ask whether the node is alive and ready, which load balancers do; and who is on this machine, how it is. From elsewhere
-metrics and status are for superusers and members of `pg_monitor`. A witness knows no roles: there a certificate or a token is enough.
+**Without authentication**, any client can check liveness and readiness, as load balancers do, and loopback clients can
+read status and metrics. Remote access to status and metrics is limited to superusers and members of `pg_monitor`. A
+witness has no roles, so a certificate or a token is sufficient there.
 
-**Browsers.** A page from anywhere can have the reader's browser ask a port of the reader's machine, where `trust` lets everybody in. A browser says
-so: a request from another origin is refused, and `trust` counts only where the server is called by an address or as localhost, so that
-no foreign name can be pointed here.
+**Browsers.** Any web page can make a browser send requests to a port on the user's machine, where `trust` accepts all
+clients. Two checks prevent this. Cross-origin requests are rejected. And `trust` applies only if the Host header is an
+IP address or localhost, which defeats DNS rebinding.
 """
 
 from __future__ import annotations
@@ -36,29 +37,35 @@ from frontend.wire.auth.hba import Caller, parse_address
 from frontend.wire.session_contract import Startup
 from journal.pending_connections import network_of
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
-from storage.view import View
+from storage.view import StorageView
 
 USER = "postgres"
 
 
 class Login:
-    """The door.
+    """Authenticates and authorizes HTTP requests.
 
     Args:
-        view: None on a witness.
-        others: all sessions, for their limits.
+        view: The storage view, or None on a witness.
+        others: Returns all current sessions, for enforcing connection limits.
     """
 
-    def __init__(self, admission: Admission, view: View | None, others: Callable[[], Collection[LoggedIn]]) -> None:
+    def __init__(
+        self, admission: Admission, view: StorageView | None, others: Callable[[], Collection[LoggedIn]]
+    ) -> None:
         self._admission = admission
         self._view = view
         self._others = others
 
     async def enter(self, request: web.Request, database: str | None) -> tuple[LoggedIn, Startup]:
-        """Return who it is and how it has connected. `database` is the one to read; None: the first one, which is `postgres` unless it was renamed.
+        """Authenticate the request and return the logged-in role and its connection parameters.
+
+        Args:
+            database: The database to read. None selects the first database, which is `postgres` unless it was renamed.
 
         Raises:
-            Refusal: 28P01, 28000: nobody, or nobody who may; 3D000: there is no such database; 53300: not once more.
+            Refusal: Authentication failed or the role may not connect (28P01, 28000), the database does not exist
+                (3D000), or a connection limit was reached (53300).
         """
         assert self._view is not None
         if database is None:
@@ -70,10 +77,10 @@ class Login:
             raise _refused(request, error) from error
 
     async def require_monitor(self, request: web.Request) -> None:
-        """Who asks may see how the node is.
+        """Require that the client may read the node's status and metrics.
 
         Raises:
-            Refusal: he may not.
+            Refusal: A remote client failed authentication or lacks the monitoring privilege (42501).
         """
         if parse_address(_address(request)).is_loopback:
             return
@@ -85,7 +92,7 @@ class Login:
             return
         who, _ = await self.enter(request, None)
         if not has_privileges_of(self._view.catalogs.first, who.role, READ_ALL_STATS_ROLE_OID):
-            raise Refusal("42501", "this is for superusers and members of the role pg_monitor")
+            raise Refusal("42501", "only superusers and members of the role pg_monitor can access this endpoint")
 
     async def _identify(self, request: web.Request, database: str) -> Startup:
         """Authenticate the client."""
@@ -108,21 +115,21 @@ class Login:
         if rule.method == "cert" or (rule.method == "trust" and _is_called_by_address(request)):
             return startup
         if password is None:
-            raise Refusal("28P01", "this needs the name and password of a role, by HTTP Basic")
+            raise Refusal("28P01", "authentication required: send a role name and password with HTTP Basic")
         if not request.secure and not parse_address(address).is_loopback:
-            raise Refusal("28000", "passwords are taken over TLS only, but from this machine", "Use https://")
+            raise Refusal("28000", "password authentication from another machine requires TLS", "Use https://")
         return replace(startup, is_revoked=await self._admission.prove(rule, caller, network_of(address), password))
 
 
 def _refused(request: web.Request, error: SqlError) -> Refusal:
-    """What the client is told, and the audit log."""
+    """Write a failed login to the audit log and return the error for the client."""
     role = _credentials(request)[0] or None
     note("login refused", refused=True, role=role, address=_address(request), method="http", reason=error.message)
     return Refusal.of(error)
 
 
 def _credentials(request: web.Request) -> tuple[str, str | None]:
-    """Name and password; "" and None where the client has said nothing."""
+    """Return (user name, password) from the Authorization header, or ("", None) if there is no header."""
     header = request.headers.get("Authorization")
     if header is None:
         return "", None
@@ -131,10 +138,10 @@ def _credentials(request: web.Request) -> tuple[str, str | None]:
         if scheme.lower() != "basic":
             raise ValueError
         name, colon, password = base64.b64decode(encoded.strip(), validate=True).decode().partition(":")
-    except (binascii.Error, ValueError):  # UnicodeDecodeError is one
-        raise Refusal("28P01", "the header Authorization is not that of HTTP Basic") from None
+    except (binascii.Error, ValueError):  # UnicodeDecodeError is a ValueError
+        raise Refusal("28P01", "the Authorization header is not valid HTTP Basic authentication") from None
     if not colon or not name or "\0" in name:
-        raise Refusal("28P01", "the header Authorization names no role")
+        raise Refusal("28P01", "the Authorization header contains no role name")
     return name, password
 
 
@@ -146,7 +153,9 @@ def _address(request: web.Request) -> str:
 def _require_own_origin(request: web.Request) -> None:
     origin = request.headers.get("Origin")
     if origin is not None and urlsplit(origin).netloc.lower() != request.host.lower():
-        raise Refusal("28000", f"pages from {origin} may not read this database: ask from your own server instead")
+        raise Refusal(
+            "28000", f"pages from {origin} may not read this database: send the request from your own server instead"
+        )
 
 
 def _is_called_by_address(request: web.Request) -> bool:

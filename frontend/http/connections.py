@@ -1,8 +1,9 @@
-"""The HTTP port's connections, few enough that none keeps others out.
+"""Tracks and limits HTTP connections, so that no client can lock out the others.
 
-Everybody is a stranger (`journal.pending_connections`) from accept on, and is heard of with each request. Most stay one to the end; who has logged in to
-follow the change stream is `welcome`, and may be silent for as long as he likes. aiohttp itself bounds neither how many connections there are nor
-how long one may take for its first request.
+Every accepted connection counts as a pending connection (`journal.pending_connections`), and each request resets its idle
+timeout. Most connections stay pending until they close. A connection that has authenticated for the change stream is
+exempted by `mark_authenticated` and can stay idle indefinitely. This is needed because aiohttp limits neither the
+number of connections nor the time until the first request.
 """
 
 from __future__ import annotations
@@ -21,59 +22,63 @@ from frontend.http.tls import TlsTransport
 from frontend.wire.handshakes import Handshakes
 from frontend.wire.keepalive import watch
 from frontend.wire.tls import FIRST_BYTE, ServerTls, TlsChannel
-from journal.pending_connections import Strangers
+from journal.pending_connections import PendingConnections
 
 logger = logging.getLogger(__name__)
 
 ADDRESS_COUNT_MAX = 16
 SILENT_SECONDS_MAX = 120.0
-"""Prometheus keeps its connection between two looks, which by default are a minute apart."""
+"""Idle timeout. Prometheus keeps its connection open between scrapes, which are a minute apart by default."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-class Visitors:
-    """Who is at the port.
+class HttpConnections:
+    """The open connections of the HTTP port.
 
     Attributes:
-        tls: for connections that begin with it; None: there is none. Plain ones are served in any case.
+        tls: Configuration for connections that start with a TLS handshake, or None if TLS is disabled. Plain HTTP is
+            always served.
     """
 
     def __init__(self, tls: ServerTls | None = None) -> None:
         self.tls = tls
-        self.strangers = Strangers(COUNT_MAX, ADDRESS_COUNT_MAX, SILENT_SECONDS_MAX)
+        self.pending = PendingConnections(COUNT_MAX, ADDRESS_COUNT_MAX, SILENT_SECONDS_MAX)
         self.handshakes = Handshakes()
-        self.present: dict[asyncio.Protocol, Visitor] = {}
+        self.present: dict[asyncio.Protocol, HttpConnection] = {}
 
-    def admit(self, handler: asyncio.Protocol) -> Visitor:
-        """The protocol of a connection that `handler` is to serve."""
-        return Visitor(handler, self)
+    def admit(self, handler: asyncio.Protocol) -> HttpConnection:
+        """Return the protocol for a new connection, wrapping the aiohttp `handler`."""
+        return HttpConnection(handler, self)
 
-    def welcome(self, request: web.Request, on_lost: Callable[[], object]) -> None:
-        """Who asks is no stranger any more. `on_lost` is called when the connection ends."""
-        visitor = self.present.get(request.protocol)
-        if visitor is None:
+    def mark_authenticated(self, request: web.Request, on_lost: Callable[[], object]) -> None:
+        """Exempt the request's connection from the limits on pending connections.
+
+        `on_lost` is called when the connection closes, or immediately if it has already closed.
+        """
+        connection = self.present.get(request.protocol)
+        if connection is None:
             on_lost()
         else:
-            visitor.welcome(on_lost)
+            connection.mark_authenticated(on_lost)
 
     @web.middleware
-    async def notice(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """A middleware: a request has come."""
-        visitor = self.present.get(request.protocol)
-        if visitor is not None:
-            visitor.advance()
+    async def track_request(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Reset the connection's idle timeout on each request (aiohttp middleware)."""
+        connection = self.present.get(request.protocol)
+        if connection is not None:
+            connection.advance()
         return await handler(request)
 
 
-VISITORS = web.AppKey("visitors", Visitors)
+CONNECTIONS = web.AppKey("connections", HttpConnections)
 
 
-class Visitor(asyncio.Protocol):
-    """One connection: has a place from its beginning to its end, takes TLS off, and leaves the rest to aiohttp."""
+class HttpConnection(asyncio.Protocol):
+    """One HTTP connection. It counts against the connection limits, terminates TLS and passes requests to aiohttp."""
 
-    def __init__(self, handler: asyncio.Protocol, visitors: Visitors) -> None:
-        self._visitors = visitors
+    def __init__(self, handler: asyncio.Protocol, connections: HttpConnections) -> None:
+        self._connections = connections
         self._handler = handler
         self._transport: asyncio.Transport | None = None
         self._channel: TlsChannel | None = None
@@ -81,38 +86,38 @@ class Visitor(asyncio.Protocol):
         self._on_lost: Callable[[], object] | None = None
 
     def advance(self) -> None:
-        """A request has come."""
+        """Reset the idle timeout because a request has arrived."""
         if self._transport is not None:
-            self._visitors.strangers.advance(self._transport)
+            self._connections.pending.advance(self._transport)
 
-    def welcome(self, on_lost: Callable[[], object]) -> None:
-        """See `Visitors.welcome`."""
+    def mark_authenticated(self, on_lost: Callable[[], object]) -> None:
+        """Exempt this connection from the pending-connection limits, and call `on_lost` when it closes."""
         assert self._transport is not None
-        self._visitors.strangers.leave(self._transport)
+        self._connections.pending.leave(self._transport)
         self._on_lost = on_lost
         watch(self._transport)
 
-    # ── the transport's callbacks ──────────────────────────────────────────────────────────────────────────────────
+    # ── Transport callbacks ──────────────────────────────────────────────────────────────────────────────────────────
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Somebody has connected. The first byte tells whether in TLS."""
+        """Register the new connection as pending. Its first byte will show whether it uses TLS."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
-        self._visitors.strangers.enter(self._transport, transport.get_extra_info("peername")[0])
+        self._connections.pending.enter(self._transport, transport.get_extra_info("peername")[0])
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Gone, or sent away."""
+        """Unregister the connection after either side has closed it."""
         if self._transport is not None:
-            self._visitors.strangers.leave(self._transport)
-        self._visitors.present.pop(self._handler, None)
+            self._connections.pending.leave(self._transport)
+        self._connections.present.pop(self._handler, None)
         if self._on_lost is not None:
             self._on_lost()
         if self._is_served:
             self._handler.connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        """Bytes of a request, or of TLS."""
+        """Pass received bytes to aiohttp or to the TLS channel. Handshake work is queued."""
         assert self._transport is not None
-        tls = self._visitors.tls
+        tls = self._connections.tls
         if self._channel is None and not self._is_served and tls is not None and data[0] == FIRST_BYTE:
             self._channel = TlsChannel(tls.context)
         if self._channel is None:
@@ -121,28 +126,28 @@ class Visitor(asyncio.Protocol):
             self._decrypt(data)
         else:
             self._transport.pause_reading()
-            self._visitors.handshakes.add(partial(self._shake_hands, data))
+            self._connections.handshakes.add(partial(self._shake_hands, data))
 
     def eof_received(self) -> bool | None:
-        """The client sends no more."""
+        """Forward the client's end of input to aiohttp."""
         return self._handler.eof_received() if self._is_served else None
 
     def pause_writing(self) -> None:
-        """The client does not read."""
+        """Notify aiohttp that the write buffer is full."""
         if self._is_served:
             self._handler.pause_writing()
 
     def resume_writing(self) -> None:
-        """The client reads again."""
+        """Notify aiohttp that the write buffer has drained."""
         if self._is_served:
             self._handler.resume_writing()
 
-    # ── inside ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Internals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _serve(self, transport: asyncio.Transport, data: bytes) -> None:
         if not self._is_served:
             self._is_served = True
-            self._visitors.present[self._handler] = self
+            self._connections.present[self._handler] = self
             self._handler.connection_made(transport)
         self._handler.data_received(data)
 

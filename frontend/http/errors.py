@@ -1,4 +1,4 @@
-"""What the HTTP side cannot do, as it says it: a status, and a JSON object with the SQLSTATE that the same has over PostgreSQL's protocol.
+"""HTTP error responses: a status code and a JSON body with the SQLSTATE that the PostgreSQL protocol would report.
 
 {"error":{"code":"42P01","message":"table \\"public.x\\" does not exist"}}
 """
@@ -26,12 +26,15 @@ _STATUS = {
     "22023": 400,
     "72000": 410,
 }
-"""By SQLSTATE; all others are faults of the server."""
+"""HTTP status by SQLSTATE. All other SQLSTATEs are server errors (500)."""
 
 
 class Refusal(Exception):
-    """Attributes:
-    facts: further fields of the JSON object.
+    """An error to report to an HTTP client.
+
+    Attributes:
+        code: The SQLSTATE.
+        facts: Additional fields of the JSON error object.
     """
 
     def __init__(self, code: str, message: str, hint: str | None = None, **facts: int | str) -> None:
@@ -43,19 +46,19 @@ class Refusal(Exception):
 
     @classmethod
     def of(cls, error: SqlError) -> Refusal:
-        """The same as an SQL error."""
+        """Build the HTTP error that corresponds to an SQL error."""
         return cls(error.sqlstate, error.message, error.hint)
 
     @property
     def body(self) -> bytes:
-        """The JSON object."""
+        """Return the error as encoded JSON."""
         error: dict[str, int | str] = {"code": self.code, "message": self.message}
         if self.hint:
             error["hint"] = self.hint
         return msgspec.json.encode({"error": {**error, **self.facts}})
 
     def response(self, headers: Mapping[str, str] | None = None) -> web.Response:
-        """Instead of what was asked for."""
+        """Build the HTTP response for this error, with optional extra `headers`."""
         status = _STATUS.get(self.code, 500)
         own = {"WWW-Authenticate": 'Basic realm="Boreal", charset="UTF-8"'} if status == 401 else {}
         if status == 503:

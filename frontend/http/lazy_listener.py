@@ -1,7 +1,8 @@
-"""The HTTP port while nobody has come: open, and served by nobody yet.
+"""A lazy listener: opens the HTTP port before the HTTP server is loaded.
 
-What serves it (aiohttp, and all that is made of it) takes a third of the time until a node is ready to be loaded. A laptop's node, one for a test or a gateway that has
-just been started is seldom asked anything over HTTP. So until the first visitor only the kernel listens, and he waits for a moment.
+Importing aiohttp and the code built on it takes a third of a node's startup time. A development node, a test node or a
+newly started gateway rarely receives HTTP requests. So only the listening socket exists until the first client
+connects, and that client waits briefly while the server loads.
 """
 
 from __future__ import annotations
@@ -11,12 +12,12 @@ import socket
 from collections.abc import Sequence
 
 COUNT_MAX = 64
-"""How many connections there may be."""
+"""Maximum number of HTTP connections, excluding authenticated change streams."""
 BACKLOG = 1024
 
 
 async def listen(host: str, port: int) -> list[socket.socket]:
-    """The port, on every address that the host's name has. Raises OSError."""
+    """Open a listening socket on every address that `host` resolves to. Raise OSError on failure."""
     found = await asyncio.get_running_loop().getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
@@ -32,8 +33,8 @@ async def listen(host: str, port: int) -> list[socket.socket]:
     return opened
 
 
-async def first_visitor(sockets: Sequence[socket.socket]) -> None:
-    """Returns when somebody has connected."""
+async def wait_for_first_connection(sockets: Sequence[socket.socket]) -> None:
+    """Wait until a connection is pending on any of `sockets`, without accepting it."""
     loop, came = asyncio.get_running_loop(), asyncio.Event()
     for each in sockets:
         loop.add_reader(each, came.set)

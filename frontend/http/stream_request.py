@@ -1,8 +1,12 @@
-"""What a request for /v1/stream asks for: its parameters, and the place where it begins.
+"""Parses the parameters of a /v1/stream request and finds the point where the stream starts.
 
-`from` names what the consumer has; the stream has what follows. Five forms tell themselves apart:
+`from` identifies the last data that the consumer already has, and the stream starts after it. Its form is recognized by
+syntax:
 
-    now, beginning      0/16B3748, 0/16B3748-m2 (a cursor or LSN)      1234 (a position)      2026-12-20T03:40:18Z (a time)
+    now, beginning              keywords
+    0/16B3748, 0/16B3748-m2     an LSN or a cursor
+    1234                        a journal position
+    2026-12-20T03:40:18Z        a timestamp
 """
 
 from __future__ import annotations
@@ -14,11 +18,11 @@ from typing import NamedTuple, TypeVar
 from frontend.http.errors import Refusal
 from frontend.stream.changes import TableName
 from frontend.stream.cursors import Cursor, format_lsn, parse_cursor
-from frontend.stream.jsonlines import WORDS, Format, Moment
+from frontend.stream.jsonlines import WORDS, CommitPoint, Format
 from frontend.stream.selection import OPERATIONS, parse_tables
 from frontend.stream.tail import Tail
 from journal.log.event_log import FIRST_LSN
-from journal.log.lookup import lsn_of, position_after, position_behind
+from journal.log.lookup import lsn_of, position_after, position_at_lsn
 
 HEARTBEAT_SECONDS = 10.0
 HEARTBEAT_SECONDS_MIN = 0.1
@@ -26,14 +30,14 @@ HEARTBEAT_SECONDS_MAX = 300.0
 TABLES_MAX = 1000
 
 PARAMETERS = {
-    "database": "whose changes; `postgres` if it is not said",
-    "from": "what the consumer has: a cursor, LSN, position or time, `now` or `beginning`",
-    "timeline": "that a position in `from` belongs to; 1 if it is not given",
-    "tables": "names, separated by commas; without a schema in `public`",
-    "operations": "of insert, update, delete, truncate, message",
-    "snapshot": "true: first all rows of the tables",
+    "database": "the database to stream; `postgres` by default",
+    "from": "the point to resume after: a cursor, LSN, position or time, `now` or `beginning`",
+    "timeline": "the timeline of a position in `from`; 1 by default",
+    "tables": "comma-separated table names; the default schema is `public`",
+    "operations": "any of insert, update, delete, truncate, message",
+    "snapshot": "true: send all existing rows of the tables first",
     "format": "transaction, debezium or dsql",
-    "heartbeat": "seconds between two heartbeats",
+    "heartbeat": "seconds between heartbeats",
 }
 
 
@@ -41,7 +45,7 @@ Choice = TypeVar("Choice")
 
 
 class StreamRequest(NamedTuple):
-    """The parameters, see `PARAMETERS`. `tables`: None for all."""
+    """The parsed parameters of a stream request (see `PARAMETERS`). `tables` is None for all tables."""
 
     begin: str
     timeline: int
@@ -54,14 +58,14 @@ class StreamRequest(NamedTuple):
 
 
 def parse_request(query: Mapping[str, str], names: list[str], last_event_id: str | None) -> StreamRequest:
-    """The parameters.
+    """Validate and parse the query parameters of a stream request.
 
     Args:
-        names: of all that were given, with repetitions.
-        last_event_id: of an EventSource that comes again; it counts more than `from`.
+        names: The names of all parameters in the request, including duplicates.
+        last_event_id: The Last-Event-ID header of a reconnecting EventSource. It overrides `from`.
 
     Raises:
-        Refusal, SqlError: 22023.
+        Refusal, SqlError: A parameter is unknown, repeated or invalid (22023).
     """
     for name in names:
         if name not in PARAMETERS:
@@ -92,7 +96,7 @@ def _choice(name: str, given: str, choices: Mapping[str, Choice]) -> Choice:
 
 
 def _operations(text: str | None) -> tuple[frozenset[int], bool]:
-    """Numbers of operations, and whether messages are among them."""
+    """Parse `operations` into (set of `Operation` values, whether logical messages are included)."""
     if text is None:
         return OPERATIONS, True
     numbers = {word: number for number, word in enumerate(WORDS) if number in OPERATIONS}
@@ -122,7 +126,7 @@ def _seconds(text: str | None) -> float:
         seconds = float(text)
     except ValueError:
         seconds = 0.0
-    if not HEARTBEAT_SECONDS_MIN <= seconds <= HEARTBEAT_SECONDS_MAX:  # nan is not
+    if not HEARTBEAT_SECONDS_MIN <= seconds <= HEARTBEAT_SECONDS_MAX:  # also rejects NaN
         raise _invalid(
             f'heartbeat is "{text}"',
             f"It is a number of seconds, {HEARTBEAT_SECONDS_MIN:g} to {HEARTBEAT_SECONDS_MAX:g}.",
@@ -130,35 +134,37 @@ def _seconds(text: str | None) -> float:
     return seconds
 
 
-# ── the place ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Start position ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class Begin(NamedTuple):
-    """Where a stream begins.
+    """The point at which a stream starts.
 
     Attributes:
-        position: of the first transaction that the consumer does not have whole.
-        cursor: what it has.
-        before: the last transaction that it has whole: of this moment is a snapshot.
+        position: Position of the first transaction that the consumer has not received completely.
+        cursor: Cursor of the last data that the consumer has received.
+        before: The last transaction that the consumer has received completely. An initial snapshot is read as of this
+            transaction.
     """
 
     position: int
     cursor: Cursor
-    before: Moment
+    before: CommitPoint
 
 
 def find_begin(tail: Tail, wanted: StreamRequest, now_us: int, *, is_current: bool) -> Begin:
-    """The place that `from` names.
+    """Resolve the `from` parameter to the point at which the stream starts.
 
     Args:
-        now_us: µs since the Unix epoch.
-        is_current: this node has everything that a client can have heard of.
+        now_us: Current time in microseconds since the Unix epoch.
+        is_current: True if this node has applied every transaction that a client could have seen.
 
     Raises:
-        Refusal: 22023, there is none, or it lies ahead or on another timeline; 57P03, this node may not have it yet; 72000, what follows is not retained.
+        Refusal: `from` is invalid, in the future or on another timeline (22023); this node may not have received it yet
+            (57P03); or the changes after it are no longer retained (72000).
     """
     log, text = tail.log, wanted.begin
-    newest_lsn = log.lsn  # has the log take in what waits for it
+    newest_lsn = log.lsn  # reading `lsn` makes the log append its pending events
     cursor: Cursor | None = None
     try:
         if text == "now":
@@ -175,7 +181,7 @@ def find_begin(tail: Tail, wanted: StreamRequest, now_us: int, *, is_current: bo
             cursor = cursor._replace(lsn=lsn)
             if cursor.lsn > newest_lsn:
                 raise _ahead(text, f"the newest LSN is {format_lsn(newest_lsn)}", is_current)
-            position = position_behind(log, max(cursor.lsn + 1, FIRST_LSN + log.timelines.offset))
+            position = position_at_lsn(log, max(cursor.lsn + 1, FIRST_LSN + log.timelines.offset))
         elif _is_number(text):
             if len(text) > 18 or int(text) > log.position:
                 raise _ahead(f"position {text}", f"the newest is {log.position}", is_current)
@@ -184,7 +190,7 @@ def find_begin(tail: Tail, wanted: StreamRequest, now_us: int, *, is_current: bo
             position = position_after(log, _unix_us(text, now_us))
         if text != "now" and position < oldest_position(tail):
             raise not_retained(tail)
-        before = _moment_before(tail, position)
+        before = _commit_before(tail, position)
     except IndexError:
         raise not_retained(tail) from None
     if _is_number(text) and not log.timelines.shares(wanted.timeline, before.lsn + 1):
@@ -202,13 +208,15 @@ def find_begin(tail: Tail, wanted: StreamRequest, now_us: int, *, is_current: bo
 def _ahead(what: str, newest: str, is_current: bool) -> Refusal:
     if not is_current:
         return Refusal(
-            "57P03", f"{what} is not here yet, and no majority answers: {newest}", "Ask another node, or again."
+            "57P03",
+            f"{what} has not reached this node, which cannot contact a quorum: {newest}",
+            "Retry, or connect to another node.",
         )
-    return _invalid(f"{what} lies ahead: {newest}", "Does it come from another database?")
+    return _invalid(f"{what} is in the future: {newest}", "Does it come from another database?")
 
 
 def oldest_position(tail: Tail) -> int:
-    """The first from which on everything can be told: the rows before each change, too."""
+    """Return the oldest position from which all changes, including their before-images, can be streamed."""
     try:
         return position_after(tail.log, tail.view.horizon)
     except IndexError:
@@ -216,40 +224,40 @@ def oldest_position(tail: Tail) -> int:
 
 
 def not_retained(tail: Tail) -> Refusal:
-    """For who asks for more than there is."""
+    """Build the error (72000) for a request that needs history that is no longer retained."""
     oldest = oldest_position(tail)
     return Refusal(
         "72000",
-        f"not everything that follows is retained; the oldest transaction that is has position {oldest}",
+        f"the requested changes are no longer retained; the oldest retained transaction has position {oldest}",
         "Begin with from=beginning, or with snapshot=true.",
         oldest_position=oldest,
     )
 
 
-def _moment_before(tail: Tail, position: int) -> Moment:
-    """Behind the transaction before a position."""
+def _commit_before(tail: Tail, position: int) -> CommitPoint:
+    """Return the position, commit timestamp and commit LSN of the transaction before `position`."""
     log, frontier = tail.log, tail.view.frontier
     lsn = lsn_of(log, position) - 1
     if position - 1 == frontier.position:
-        return Moment(position - 1, frontier.commit_ts, lsn)
+        return CommitPoint(position - 1, frontier.commit_ts, lsn)
     if position == log.first_position:
-        return Moment(position - 1, log.retained_after, lsn)
-    return Moment(position - 1, next(log.read(position - 1)).commit_ts, lsn)
+        return CommitPoint(position - 1, log.retained_after, lsn)
+    return CommitPoint(position - 1, next(log.read(position - 1)).commit_ts, lsn)
 
 
 def _unix_us(text: str, now_us: int) -> int:
     try:
-        moment = datetime.fromisoformat(text)
+        parsed = datetime.fromisoformat(text)
     except ValueError:
         raise _invalid(
             f'from is "{text}"',
             "It can be now, beginning, a cursor, an LSN, a position or a time such as 2026-01-31T12:00:00Z.",
         ) from None
-    if moment.tzinfo is None:
+    if parsed.tzinfo is None:
         raise _invalid(f"from: {text} has no time zone", "Add one, such as Z or +02:00.")
-    unix_us = (moment - _EPOCH) // timedelta(microseconds=1)
+    unix_us = (parsed - _EPOCH) // timedelta(microseconds=1)
     if unix_us > now_us:
-        raise _invalid(f"from: {text} lies ahead")
+        raise _invalid(f"from: {text} is in the future")
     return unix_us
 
 

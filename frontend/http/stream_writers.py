@@ -1,10 +1,11 @@
-"""The three ways by which a stream's lines reach a client. All have the same lines in the same order.
+"""Stream writers for the three HTTP transports of the change stream. All send the same lines in the same order.
 
-    NdjsonOutlet   a line is a line: curl -N, any program
-    EventOutlet    server-sent events; a browser's EventSource comes again by itself, with the last `id` in Last-Event-ID
-    SocketOutlet   a line is a WebSocket message
+    NdjsonWriter     newline-delimited JSON, for `curl -N` or any program
+    SseWriter        server-sent events; a browser's EventSource reconnects with the last `id` in Last-Event-ID
+    WebSocketWriter  one WebSocket message per line
 
-A call returns when the client's connection takes more. So who does not read is waited for, and nothing is kept for it but what one call has.
+A send returns only when the connection can accept more data. A slow client therefore causes backpressure, and at most
+one call's data is buffered for it.
 """
 
 from __future__ import annotations
@@ -23,83 +24,89 @@ _CLOSE_SECONDS_MAX = 2.0
 _REASON_BYTES_MAX = 123
 
 
-class Outlet(Protocol):
-    """A way to a client."""
+class StreamWriter(Protocol):
+    """A writer that sends change stream lines to one HTTP client."""
 
     @property
     def response(self) -> web.StreamResponse:
-        """What aiohttp is to be given in the end."""
+        """Return the response that the aiohttp handler must return."""
 
     async def open(self, request: web.Request) -> None:
-        """Begin the answer."""
+        """Start the response by sending its headers."""
 
     async def send(self, lines: Sequence[Line]) -> None:
-        """Some lines."""
+        """Send `lines` in order, waiting if the client is slow."""
 
     async def send_heartbeat(self, line: Line) -> None:
-        """The same for a heartbeat."""
+        """Send a heartbeat line."""
 
     async def close(self, refusal: Refusal | None) -> None:
-        """The end, with its reason if something is wrong. Without one the client had better ask another node, or again."""
+        """End the stream, reporting `refusal` if there is one.
+
+        If `refusal` is None, the client should reconnect, to this node or another one.
+        """
 
 
-class NdjsonOutlet:
-    """See the module's text."""
+class NdjsonWriter:
+    """Writes the stream as newline-delimited JSON."""
 
     def __init__(self) -> None:
         self.response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", **_HEADERS})
 
     async def open(self, request: web.Request) -> None:
-        """See `Outlet`, like the others."""
+        """Send the response headers."""
         self.response.force_close()
         await self.response.prepare(request)
 
     async def send(self, lines: Sequence[Line]) -> None:
-        """HOT."""
+        """Send the lines in a single write. Hot path."""
         await self.response.write(b"".join([line.body + b"\n" for line in lines]))
 
     async def send_heartbeat(self, line: Line) -> None:
-        """A line like the others."""
+        """Send the heartbeat as an ordinary line."""
         await self.send((line,))
 
     async def close(self, refusal: Refusal | None) -> None:
-        """With a line for what is wrong."""
+        """End the response, with a final line for the error if there is one."""
         if refusal is not None:
             await self.response.write(refusal.body + b"\n")
         await self.response.write_eof()
 
 
-class EventOutlet:
-    """See the module's text."""
+class SseWriter:
+    """Writes the stream as server-sent events (SSE)."""
 
     def __init__(self) -> None:
         self.response = web.StreamResponse(headers={"Content-Type": "text/event-stream", **_HEADERS})
 
     async def open(self, request: web.Request) -> None:
-        """See `Outlet`, like the others."""
+        """Send the response headers and the reconnection delay."""
         self.response.force_close()
         await self.response.prepare(request)
         await self.response.write(b"retry: %d\n\n" % RETRY_MS)
 
     async def send(self, lines: Sequence[Line]) -> None:
-        """HOT."""
+        """Send one event per line, with the line's cursor as its `id`. Hot path."""
         await self.response.write(
             b"".join([b"id: %b\ndata: %b\n\n" % (line.cursor.encode(), line.body) for line in lines])
         )
 
     async def send_heartbeat(self, line: Line) -> None:
-        """An event of its own type, for which there may be no listener; its `id` counts."""
+        """Send a `heartbeat` event. Its `id` updates Last-Event-ID even if the client does not listen for it."""
         await self.response.write(b"event: heartbeat\nid: %b\ndata: %b\n\n" % (line.cursor.encode(), line.body))
 
     async def close(self, refusal: Refusal | None) -> None:
-        """With an event `refusal`: `error` is what an EventSource calls a lost connection."""
+        """End the response, with a `refusal` event for the error if there is one.
+
+        The event is not named `error`, because EventSource uses that name for a lost connection.
+        """
         if refusal is not None:
             await self.response.write(b"event: refusal\ndata: %b\n\n" % refusal.body)
         await self.response.write_eof()
 
 
-class SocketOutlet:
-    """See the module's text."""
+class WebSocketWriter:
+    """Writes the stream to a WebSocket, one text message per line."""
 
     def __init__(self) -> None:
         self.response: web.WebSocketResponse = web.WebSocketResponse(
@@ -107,27 +114,30 @@ class SocketOutlet:
         )
 
     async def open(self, request: web.Request) -> None:
-        """See `Outlet`, like the others."""
+        """Complete the WebSocket handshake."""
         await self.response.prepare(request)
 
     async def send(self, lines: Sequence[Line]) -> None:
-        """HOT."""
+        """Send each line as a text message. Hot path."""
         response = self.response
         for line in lines:
             await response.send_frame(line.body, WSMsgType.TEXT)
 
     async def send_heartbeat(self, line: Line) -> None:
-        """A message like the others."""
+        """Send the heartbeat as an ordinary message."""
         await self.send((line,))
 
-    async def hear(self) -> None:
-        """Answer the client's pings until it closes. Who says something is sent away: nobody would take notice."""
+    async def receive_until_closed(self) -> None:
+        """Answer the client's pings until it closes the connection.
+
+        If the client sends data, close the connection, because the data would otherwise be silently ignored.
+        """
         message = await self.response.receive()
         if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
             await self.response.close(code=WSCloseCode.UNSUPPORTED_DATA, message=b"nothing is expected from the client")
 
     async def close(self, refusal: Refusal | None) -> None:
-        """With a last message for what is wrong."""
+        """Close the WebSocket, after a final message for the error if there is one."""
         if refusal is None:
             await self.response.close(code=WSCloseCode.SERVICE_RESTART)
             return
@@ -136,9 +146,9 @@ class SocketOutlet:
         await self.response.close(code=WSCloseCode.POLICY_VIOLATION, message=reason.encode())
 
 
-def outlet_of(request: web.Request) -> Outlet:
-    """What the client asks for."""
+def writer_for(request: web.Request) -> StreamWriter:
+    """Return the stream writer selected by the request's Upgrade and Accept headers."""
     if request.headers.get("Upgrade", "").lower() == "websocket":
-        return SocketOutlet()
+        return WebSocketWriter()
     accepted = [kind.partition(";")[0].strip() for kind in request.headers.get("Accept", "").lower().split(",")]
-    return EventOutlet() if "text/event-stream" in accepted else NdjsonOutlet()
+    return SseWriter() if "text/event-stream" in accepted else NdjsonWriter()

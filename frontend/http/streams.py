@@ -1,9 +1,10 @@
-"""GET /v1/stream: every committed transaction, in order, for whoever can read JSON.
+"""GET /v1/stream: change data capture (CDC) over HTTP. Sends every committed transaction, in order, as JSON.
 
-    request ──Login──▶ role ──Selection──▶ tables that it may read
-       └─from─▶ place ──Follower──▶ Parts ──LineEncoder──▶ Lines ──Outlet──▶ client
+    request ──Login──▶ role ──Selection──▶ tables that the role may read
+       └─from─▶ start point ──Follower──▶ Parts ──LineEncoder──▶ Lines ──StreamWriter──▶ client
 
-A stream is one task. It waits for the journal or for its client, whichever is slower, and keeps nothing for either. docs/stream.md has what clients see.
+Each stream is one task. It runs at the pace of the journal or of its client, whichever is slower, and has no queue
+between them. docs/stream.md describes the client interface.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from frontend.errors import SqlError
 from frontend.evaluation.system_information import SenderRow, SessionRow
 from frontend.gateway.node_state import Gateway
 from frontend.http.auth import Login
-from frontend.http.connections import VISITORS
+from frontend.http.connections import CONNECTIONS
 from frontend.http.errors import Refusal
 from frontend.http.stream_request import StreamRequest, find_begin, not_retained, parse_request
-from frontend.http.stream_writers import Outlet, SocketOutlet, outlet_of
+from frontend.http.stream_writers import StreamWriter, WebSocketWriter, writer_for
 from frontend.session.state.clock import postgres_now
 from frontend.stream.changes import Part, TableName
 from frontend.stream.cursors import Cursor
-from frontend.stream.jsonlines import Line, LineEncoder, Moment, heartbeat
+from frontend.stream.jsonlines import CommitPoint, Line, LineEncoder, heartbeat
 from frontend.stream.relations import Relations
 from frontend.stream.selection import Selection
 from frontend.stream.snapshot import TableSnapshot
@@ -41,22 +42,22 @@ from storage.before_images import HistoryRemoved
 from storage.catalog.objects import Catalog
 
 STREAMS_MAX = 200
-RIGHTS_SECONDS = 0.5
-"""How soon a stream ends whose role may not follow it any more."""
+PRIVILEGE_CHECK_SECONDS = 0.5
+"""Interval at which a stream rechecks its role's privileges and credentials."""
 SENT_BYTES = 64 << 10
-"""What is encoded before others have their turn."""
-FAREWELL_SECONDS_MAX = 2.0
+"""Number of bytes that a stream encodes before it sends them and yields to the event loop."""
+CLOSE_SECONDS_MAX = 2.0
 QUERY_CHARACTERS_MAX = 1000
 
 
-class StreamDoor:
-    """All streams of a node.
+class StreamEndpoint:
+    """The /v1/stream endpoint, which manages all HTTP change streams of a node.
 
     Args:
-        tail: this node's.
-        login: says who asks.
-        version: of the node.
-        registry: gives out process ids.
+        tail: This node's source of decoded changes.
+        login: Authenticates requests.
+        version: The node's software version.
+        registry: Allocates process IDs.
     """
 
     def __init__(self, gateway: Gateway, tail: Tail, login: Login, version: str, registry: CancelRegistry) -> None:
@@ -70,29 +71,29 @@ class StreamDoor:
 
     @property
     def routes(self) -> list[web.RouteDef]:
-        """For the HTTP application."""
+        """Return the routes to add to the HTTP application."""
         return [web.get("/v1/stream", self._follow, allow_head=False)]
 
     @property
     def readers(self) -> list[LoggedIn]:
-        """Those who follow."""
+        """Return the role and database of each open stream."""
         return [stream.reader for stream in self._streams]
 
     async def drain(self) -> None:
-        """End all streams: their clients go on at another node."""
+        """End all streams and reject new ones, so that clients resume on another node."""
         self._is_draining = True
         ending = [stream.end() for stream in self._streams]
         if ending:
-            await asyncio.wait(ending, timeout=FAREWELL_SECONDS_MAX)
+            await asyncio.wait(ending, timeout=CLOSE_SECONDS_MAX)
 
     async def _follow(self, request: web.Request) -> web.StreamResponse:
         try:
-            self._require_room()
+            self._require_capacity()
             is_current = await self._catch_up()
             reader, startup = await self._login.enter(request, request.query.get("database"))
             names = [name for name, _ in request.query.items()]
             wanted = parse_request(request.query, names, request.headers.get("Last-Event-ID"))
-            self._require_room()
+            self._require_capacity()
             process_id, secret = self._registry.allocate()
             startup = replace(startup, process_id=process_id)
             stream = Stream(self, reader, startup, request, wanted, is_current=is_current)
@@ -111,7 +112,10 @@ class StreamDoor:
             del self.gateway.http_streams[process_id]
 
     async def _catch_up(self) -> bool:
-        """Have this node know what others know, roles and cursors: whether it does."""
+        """Wait until this node has applied all committed transactions. Return False if that fails.
+
+        Otherwise the node might not recognize a role or a cursor that came from another node.
+        """
         reads = self.gateway.reads
         if not reads.waits:
             return True
@@ -119,23 +123,23 @@ class StreamDoor:
         reads.barrier(lambda error: None if answered.done() else answered.set_result(error is None))
         return await answered
 
-    def _require_room(self) -> None:
+    def _require_capacity(self) -> None:
         if self._is_draining:
-            raise Refusal("57P03", "this node is shutting down: ask another one")
+            raise Refusal("57P03", "this node is shutting down: connect to another node")
         if len(self._streams) >= STREAMS_MAX:
-            raise Refusal("53300", f"{STREAMS_MAX} streams are followed at this node already")
+            raise Refusal("53300", f"this node has reached its limit of {STREAMS_MAX} streams")
 
 
 class Stream:
-    """One client's.
+    """The change stream of one HTTP client.
 
     Raises:
-        Refusal, SqlError: it cannot have what it asks for.
+        Refusal, SqlError: The requested start point or tables are unavailable, or the role may not read them.
     """
 
     def __init__(
         self,
-        door: StreamDoor,
+        endpoint: StreamEndpoint,
         reader: LoggedIn,
         startup: Startup,
         request: web.Request,
@@ -148,10 +152,10 @@ class Stream:
         self._query = f"GET {request.raw_path[:QUERY_CHARACTERS_MAX]}"
         self._started_us = postgres_now()
         self._checked_catalogs: object = None
-        self._error: SqlError | None = None  # why it was ended from outside
-        self._history = door.gateway.history
-        self._tail = tail = door.tail
-        self._outlet: Outlet = outlet_of(request)
+        self._error: SqlError | None = None  # set by `terminate`
+        self._history = endpoint.gateway.history
+        self._tail = tail = endpoint.tail
+        self._writer: StreamWriter = writer_for(request)
         self._heartbeat_seconds = wanted.heartbeat_seconds
         self._selection = Selection(tail.view, reader, wanted.tables, wanted.operations, messages=wanted.messages)
         now_us = time.time_ns() // 1000
@@ -164,16 +168,16 @@ class Stream:
             self._note("refused", error.message)
             raise
         self._wants_rows = wanted.snapshot or begin.cursor.table > 0
-        self._moment = begin.before
+        self._last_commit = begin.before
         self._cursor = begin.cursor
-        self._encoder = LineEncoder(wanted.form, self._selection, begin.cursor, door.version)
+        self._encoder = LineEncoder(wanted.form, self._selection, begin.cursor, endpoint.version)
         self._follower = tail.follow(begin.position, reader.database, before_images=True, tables=wanted.tables)
         self._heartbeat_due = 0.0
         self._work: asyncio.Task[None] | None = None
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def _require_tables(self, names: frozenset[TableName]) -> None:
-        """There are such tables, now or where the stream begins, and the role may read them."""
+        """Require that each table exists, now or at the stream's start, and that the role may read it."""
         relations = (*self._relations.by_oid.values(), *Relations(self._tail.view.catalogs).by_oid.values())
         database = self.reader.database
         known = {(relation.schema, relation.name): relation for relation in relations if relation.database == database}
@@ -183,7 +187,7 @@ class Stream:
             self._selection.shows(known[name])
 
     def end(self) -> asyncio.Future[None]:
-        """Stop, and tell the client so; done when it has been told."""
+        """Stop the stream. The returned future completes once the response has been closed."""
         if self._work is not None:
             self._work.cancel()
         return self._ended
@@ -222,59 +226,61 @@ class Stream:
         )
 
     async def run(self, request: web.Request) -> web.StreamResponse:
-        """Send until somebody ends it."""
-        outlet = self._outlet
-        work = hearing = None
+        """Send changes until the client disconnects, an error occurs or the stream is stopped."""
+        writer = self._writer
+        work = receiving = None
         try:
             self._note("stream")
-            await outlet.open(request)
+            await writer.open(request)
             self._work = work = asyncio.create_task(self._send_all())
-            request.app[VISITORS].welcome(request, work.cancel)
-            if isinstance(outlet, SocketOutlet):
-                hearing = asyncio.create_task(outlet.hear())
-                hearing.add_done_callback(lambda _: work.cancel())
-            while not (await asyncio.wait((work,), timeout=RIGHTS_SECONDS))[0]:
-                if self._error is not None or self._startup.is_revoked():  # also while the client does not read
+            request.app[CONNECTIONS].mark_authenticated(request, work.cancel)
+            if isinstance(writer, WebSocketWriter):
+                receiving = asyncio.create_task(writer.receive_until_closed())
+                receiving.add_done_callback(lambda _: work.cancel())
+            while not (await asyncio.wait((work,), timeout=PRIVILEGE_CHECK_SECONDS))[0]:
+                if self._error is not None or self._startup.is_revoked():  # checked even if the client is stalled
                     self.terminate(self._error or credential_revoked())
-            await self._say_farewell(request, work)
+            await self._close_response(request, work)
         finally:
             self._follower.close()
-            for task in (work, hearing):
+            for task in (work, receiving):
                 if task is not None:
                     task.cancel()
             self._ended.set_result(None)
-        return outlet.response
+        return writer.response
 
-    async def _say_farewell(self, request: web.Request, work: asyncio.Task[None]) -> None:
+    async def _close_response(self, request: web.Request, work: asyncio.Task[None]) -> None:
         error = self._error if work.cancelled() else work.exception()
         if isinstance(error, SqlError) and error.sqlstate in ("28000", "42501"):
             self._note("refused", error.message)
         if isinstance(error, ConnectionError) or request.transport is None:
-            return  # the client has gone
+            return  # the client has disconnected
         if isinstance(error, NodeFatal):
-            asyncio.get_running_loop().call_exception_handler({"message": "a stream cannot go on", "exception": error})
-            error = Refusal("57P01", "this node stops: ask another one")
+            asyncio.get_running_loop().call_exception_handler(
+                {"message": "fatal error in a change stream", "exception": error}
+            )
+            error = Refusal("57P01", "this node is stopping: connect to another node")
         elif isinstance(error, SqlError):
             error = Refusal.of(error)
         if error is not None and not isinstance(error, Refusal):
             raise error
         try:
-            await asyncio.wait_for(self._outlet.close(error), FAREWELL_SECONDS_MAX)
-        except TimeoutError:  # it does not read
+            await asyncio.wait_for(self._writer.close(error), CLOSE_SECONDS_MAX)
+        except TimeoutError:  # the client is not reading
             request.transport.abort()
         except ConnectionError:
             return
 
-    # ── sending ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Sending ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def _send_all(self) -> None:
         now = asyncio.get_running_loop().time
-        await self._send_heartbeat()  # names the place from which on the client has everything
+        await self._send_heartbeat()  # gives the client a cursor for the start point
         if self._wants_rows:
             await self._send_rows()
         while True:
             try:
-                parts = await self._follower.next(min(RIGHTS_SECONDS, max(0.0, self._heartbeat_due - now())))
+                parts = await self._follower.next(min(PRIVILEGE_CHECK_SECONDS, max(0.0, self._heartbeat_due - now())))
             except (IndexError, HistoryRemoved):
                 raise not_retained(self._tail) from None
             if parts:
@@ -285,7 +291,7 @@ class Stream:
                 await self._send_heartbeat()
 
     async def _send_parts(self, parts: Sequence[Part]) -> None:
-        """HOT."""
+        """Encode and send `parts`, yielding to the event loop between batches. Hot path."""
         encode = self._encoder.encode
         lines: list[Line] = []
         size = 0
@@ -296,35 +302,35 @@ class Stream:
                 size += len(line.body)
             if size > SENT_BYTES or time.monotonic() - began > STEP_SECONDS:
                 await self._send(lines)
-                self._passed(part)
+                self._advance_cursor(part)
                 await asyncio.sleep(0)
                 lines, size, began = [], 0, time.monotonic()
         await self._send(lines)
-        self._passed(parts[-1])
+        self._advance_cursor(parts[-1])
 
     async def _send(self, lines: Sequence[Line]) -> None:
         if lines:
             catalogs = self._tail.view.catalogs
-            if catalogs is not self._checked_catalogs:  # nothing that follows a revocation is sent
+            if catalogs is not self._checked_catalogs:  # never send changes committed after a revocation
                 self._checked_catalogs = catalogs
                 if self._startup.is_revoked():
                     raise credential_revoked()
-            await self._outlet.send(lines)
+            await self._writer.send(lines)
             self._heartbeat_due = asyncio.get_running_loop().time() + self._heartbeat_seconds
 
-    def _passed(self, part: Part) -> None:
-        """The client has what it gets of this part and of all before."""
+    def _advance_cursor(self, part: Part) -> None:
+        """Advance the stream's cursor past `part`, after its selected changes have been sent."""
         if part.more:
             lsn = part.changes[-1].lsn if part.changes else part.lsn + 1
         else:
             lsn = part.commit_lsn
-            self._moment = Moment(part.position, part.commit_ts, lsn)
-        if lsn > self._cursor.lsn:  # what it had before it came again is read once more
+            self._last_commit = CommitPoint(part.position, part.commit_ts, lsn)
+        if lsn > self._cursor.lsn:  # a resumed stream rereads parts that the client already has
             self._cursor = Cursor(lsn)
 
     async def _send_rows(self) -> None:
-        """The tables as they were behind the last transaction that the client has."""
-        moment, cursor = self._moment, self._cursor
+        """Send the initial snapshot: the tables' rows as of the last transaction that the client has."""
+        commit, cursor = self._last_commit, self._cursor
         catalog = self._relations.catalogs.of(self.reader.database) or Catalog({}, 0)
         self._selection.move_to(self._relations.catalogs)
         relations = self._selection.snapshot_relations(self._relations.by_oid.values())
@@ -339,16 +345,16 @@ class Stream:
             self._selection.renew()
             relation, rows = found
             if rows:
-                await self._send(self._encoder.rows(moment, relation, catalog, rows))
-                self._cursor = Cursor(moment.lsn, table=relation.oid, key=rows[-1][0])
+                await self._send(self._encoder.rows(commit, relation, catalog, rows))
+                self._cursor = Cursor(commit.lsn, table=relation.oid, key=rows[-1][0])
             if asyncio.get_running_loop().time() >= self._heartbeat_due:
                 await self._send_heartbeat()
-        self._cursor = Cursor(moment.lsn)
-        await self._send_heartbeat()  # tells that the rows were all
+        self._cursor = Cursor(commit.lsn)
+        await self._send_heartbeat()  # signals the end of the snapshot
 
     async def _send_heartbeat(self) -> None:
         closed_us = None
         if self._follower.position > self._tail.view.frontier.position:
             closed_us = self._history.closed_us()
-        await self._outlet.send_heartbeat(heartbeat(self._cursor, self._moment, closed_us))
+        await self._writer.send_heartbeat(heartbeat(self._cursor, self._last_commit, closed_us))
         self._heartbeat_due = asyncio.get_running_loop().time() + self._heartbeat_seconds

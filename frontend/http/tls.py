@@ -1,4 +1,4 @@
-"""TLS on the HTTP port: a transport like the one below it, to which everything but bytes is passed on."""
+"""TLS for the HTTP port: a transport that encrypts writes and delegates everything else to the TCP transport."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from typing import Any
 from frontend.wire.tls import TlsChannel
 
 CLIENT_CERTIFICATE = "client_certificate"
-"""What `get_extra_info` calls it: in DER, verified; None where the client has none."""
+"""The `get_extra_info` key for the verified client certificate: DER bytes, or None if the client sent none."""
 
 
 class TlsTransport(asyncio.Transport):
-    """What the HTTP server writes to. Flow control is the lower transport's.
+    """The transport that the HTTP server writes to on a TLS connection. The underlying transport does flow control.
 
     Args:
-        below: the connection's own.
-        channel: has shaken hands.
+        below: The connection's TCP transport.
+        channel: A TLS channel that has completed its handshake.
     """
 
     def __init__(self, below: asyncio.Transport, channel: TlsChannel) -> None:
@@ -25,40 +25,40 @@ class TlsTransport(asyncio.Transport):
         self._channel = channel
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """See asyncio.Transport, like the others."""
+        """Return TLS information if `name` refers to it, or else ask the underlying transport."""
         return super().get_extra_info(name) or self._below.get_extra_info(name, default)
 
     def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
-        """Encrypted."""
+        """Encrypt and send `data`. Do nothing if the connection is closing."""
         if not self._below.is_closing():
             self._below.write(self._channel.encrypt(bytes(data)))
 
     def close(self) -> None:
-        """With TLS's own goodbye."""
+        """Send the TLS close_notify alert and close the connection."""
         if not self._below.is_closing():
             self._below.write(self._channel.close_notify())
             self._below.close()
 
     def abort(self) -> None:
-        """At once."""
+        """Close the connection immediately, discarding buffered data."""
         self._below.abort()
 
     def is_closing(self) -> bool:
-        """Whether nothing can be written any more."""
+        """Check whether the connection is closing or closed."""
         return self._below.is_closing()
 
     def pause_reading(self) -> None:
-        """Take no more bytes."""
+        """Stop reading from the socket."""
         self._below.pause_reading()
 
     def resume_reading(self) -> None:
-        """Go on."""
+        """Resume reading from the socket."""
         self._below.resume_reading()
 
     def is_reading(self) -> bool:
-        """Whether bytes are taken."""
+        """Check whether the transport is reading from the socket."""
         return self._below.is_reading()
 
     def get_write_buffer_size(self) -> int:
-        """What the client has not taken yet."""
+        """Return the number of bytes waiting to be sent."""
         return self._below.get_write_buffer_size()

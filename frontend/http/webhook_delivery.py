@@ -1,11 +1,13 @@
-"""Webhooks are delivered: each has a courier at one node, who sends one message after the other.
+"""Webhook delivery. Each webhook has one sender, on one node, which sends its messages sequentially.
 
-    Follower ──Parts──▶ LineEncoder ──Lines──▶ a message, signed ──POST──▶ 2xx: the slot goes on behind it
-                                                      ▲                 ╲ else: again, later and later; in the end into sys.webhook_failures
-                                                      └─────────────────┘
+    Follower ──Parts──▶ LineEncoder ──Lines──▶ signed message ──POST──▶ 2xx: the slot advances past the message
+                                                      ▲                 ╲ otherwise: retry with backoff; after the
+                                                      └─────────────────┘ last attempt, store in sys.webhook_failures
 
-Couriers work at the node that leads the journal and knows that no other one can. So there is one of each, and when a node is gone the next leader's go on
-from what the slots say. What was sent since that was written, a second's worth, comes again, with the same cursors in the same order.
+Senders run only on the journal leader, and only while it knows that no other node can be leader. Each webhook therefore
+has a single sender. After a failover, the new leader resumes from the position stored in the webhook's replication
+slot. Changes sent since the slot was last written (about one second's worth) are sent again, with the same cursors and
+in the same order.
 """
 
 from __future__ import annotations
@@ -43,28 +45,31 @@ from frontend.stream.webhooks import (
 )
 from journal.errors import NodeFatal
 from journal.event import Proposal, Verdict, Write, WriteKind
-from journal.log.lookup import position_behind
+from journal.log.lookup import position_at_lsn
 from storage.before_images import HistoryRemoved
 
 logger = logging.getLogger(__name__)
 
-LOOK_SECONDS = 0.5
+RECONCILE_SECONDS = 0.5
 POST_SECONDS_MAX = 30.0
 RETRY_SECONDS = 0.5
 RETRY_SECONDS_MAX = 600.0
 RESTART_SECONDS = 10.0
-"""After a fault that is not the receiver's."""
+"""Delay before a sender restarts after an error that the receiver did not cause."""
 SILENT_BYTES_MAX = 16 << 20
-"""A slot whose receiver gets nothing is moved on after so much. A write for each transaction of others would have no end."""
+"""Journal bytes after which the slot advances even though nothing was delivered.
+
+Writing the slot after every unrelated transaction would never end, because that write is itself a transaction.
+"""
 ERROR_CHARACTERS_MAX = 200
 
 
-class Couriers:
-    """Of one node.
+class WebhookSenders:
+    """Starts and stops the webhook senders of one node.
 
     Args:
-        version: of the node.
-        is_in_charge: whether this node leads, and no other one can.
+        version: The node's software version.
+        is_in_charge: Returns True if this node is the leader and no other node can be.
     """
 
     def __init__(self, gateway: Gateway, tail: Tail, version: str, is_in_charge: Callable[[], bool]) -> None:
@@ -76,20 +81,20 @@ class Couriers:
         self._working: dict[tuple[str, int], asyncio.Task[None]] = {}
 
     async def run(self) -> None:
-        """Look after them until somebody ends it."""
+        """Keep the set of running senders up to date until the task is canceled."""
         timeout = aiohttp.ClientTimeout(total=POST_SECONDS_MAX)
         headers = {"Content-Type": "application/json", "User-Agent": f"Boreal/{self._version}"}
         async with aiohttp.ClientSession(timeout=timeout, headers=headers) as session:
             try:
                 while True:
-                    self._look(session)
-                    await asyncio.sleep(LOOK_SECONDS)
+                    self._reconcile(session)
+                    await asyncio.sleep(RECONCILE_SECONDS)
             finally:
                 for task in self._working.values():
                     task.cancel()
 
-    def _look(self, session: aiohttp.ClientSession) -> None:
-        """One courier for each webhook that there is, and none for others."""
+    def _reconcile(self, session: aiohttp.ClientSession) -> None:
+        """Start a sender for each active webhook that lacks one, and cancel all other senders."""
         wanted = {}
         if self._is_in_charge() and not self._gateway.draining:
             slots = [slot for slot in self._slots.all() if not slot.is_paused]
@@ -99,12 +104,12 @@ class Couriers:
         for key, slot in wanted.items():
             task = self._working.get(key)
             if task is None or task.done():
-                courier = Courier(self._gateway, self._tail, slot, session, self._version, self._is_in_charge)
-                self._working[key] = asyncio.create_task(courier.run())
+                sender = WebhookSender(self._gateway, self._tail, slot, session, self._version, self._is_in_charge)
+                self._working[key] = asyncio.create_task(sender.run())
 
 
-class Courier:
-    """Of one webhook."""
+class WebhookSender:
+    """Delivers the messages of one webhook, in order."""
 
     def __init__(
         self,
@@ -128,16 +133,22 @@ class Courier:
         self._confirm_due = self._resend_due = 0.0
 
     async def run(self) -> None:
-        """Deliver until somebody ends it; a fault is noted, and the next courier begins a little later."""
+        """Deliver messages until canceled.
+
+        After an error, record it and return after `RESTART_SECONDS`, so that the replacement sender starts with a
+        delay.
+        """
         try:
             await self._deliver_all()
         except NodeFatal as error:
-            asyncio.get_running_loop().call_exception_handler({"message": "a webhook cannot go on", "exception": error})
+            asyncio.get_running_loop().call_exception_handler(
+                {"message": "fatal error during webhook delivery", "exception": error}
+            )
         except (SqlError, IndexError, HistoryRemoved) as error:
             await self._note(self._webhook.attempts, str(error))
             await asyncio.sleep(RESTART_SECONDS)
         except Exception:
-            logger.exception("the courier of webhook %s has failed", self._slot.name)
+            logger.exception("the sender of webhook %s failed", self._slot.name)
             await asyncio.sleep(RESTART_SECONDS)
 
     async def _deliver_all(self) -> None:
@@ -146,7 +157,7 @@ class Courier:
         selection = Selection(tail.view, LoggedIn(self._slot.owner, self._slot.database), tables)
         begin = Cursor(self._slot.confirmed_lsn - 1)
         encoder = LineEncoder(Format(hook.form), selection, begin, self._version)
-        position = position_behind(tail.log, self._slot.confirmed_lsn)
+        position = position_at_lsn(tail.log, self._slot.confirmed_lsn)
         follower = tail.follow(position, self._slot.database, before_images=True, tables=tables)
         try:
             while True:
@@ -161,15 +172,15 @@ class Courier:
         finally:
             follower.close()
 
-    # ── messages ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Message delivery ─────────────────────────────────────────────────────────────────────────────────────────────
 
     async def _deliver(self, identifier: str, lines: Sequence[Line]) -> None:
-        """Until the receiver has it, or it is given up."""
+        """Send one message, retrying with exponential backoff until it is delivered or stored as a failure."""
         body = b"[" + b",\n".join([line.body for line in lines]) + b"]"
         attempts = 0
         while (error := await self._post(identifier, body)) is not None:
             attempts += 1
-            if attempts >= self._webhook.attempts_max and await self._give_up(identifier, body, attempts, error):
+            if attempts >= self._webhook.attempts_max and await self._store_failure(identifier, body, attempts, error):
                 return
             await self._note(attempts, error)
             pause = min(RETRY_SECONDS * 2 ** min(attempts - 1, 20), RETRY_SECONDS_MAX)
@@ -177,10 +188,13 @@ class Courier:
         self._has_delivered = True
 
     async def _post(self, identifier: str, body: bytes) -> str | None:
-        """What was wrong, if something was. Who redirects is wrong: the address is what was signed for."""
+        """Send one signed POST request. Return None on a 2xx response, or else a description of the error.
+
+        A redirect counts as an error, because the message was signed for the configured URL.
+        """
         slot = self._slots.find(self._slot.name)
         if not self._is_in_charge() or slot is None or slot.created_us != self._slot.created_us:
-            raise asyncio.CancelledError  # another node's courier has taken over, or the webhook was dropped
+            raise asyncio.CancelledError  # another node has taken over, or the webhook was dropped
         timestamp = int(time.time())
         headers = {
             "webhook-id": identifier,
@@ -193,12 +207,15 @@ class Courier:
             ) as response:
                 return None if 200 <= response.status < 300 else f"{response.status} {response.reason}"
         except TimeoutError:
-            return f"no answer within {POST_SECONDS_MAX:g} s"
+            return f"no response within {POST_SECONDS_MAX:g} s"
         except (aiohttp.ClientError, OSError, ValueError) as error:
             return (str(error) or type(error).__name__)[:ERROR_CHARACTERS_MAX]
 
-    async def _give_up(self, identifier: str, body: bytes, attempts: int, error: str) -> bool:
-        """Put it aside, and go on behind it, both in one transaction. Not where too much lies there already."""
+    async def _store_failure(self, identifier: str, body: bytes, attempts: int, error: str) -> bool:
+        """Store an undeliverable message as a failure and advance the slot past it, in one transaction.
+
+        Return False if the webhook already has `FAILURES_MAX` failures or the write failed.
+        """
         name = self._slot.name
         if len(failures_of(self._tail.view, name)) >= FAILURES_MAX:
             return False
@@ -207,7 +224,7 @@ class Courier:
         return await self._change(attempts, error, also=(write,))
 
     async def _resend(self) -> None:
-        """What somebody wants to be sent again, in order. Looks now and then."""
+        """Resend, in order, the failed messages marked for redelivery. Check at most every `PROGRESS_SECONDS`."""
         now = asyncio.get_running_loop().time()
         if now < self._resend_due:
             return
@@ -222,10 +239,13 @@ class Courier:
                 again = msgspec.structs.replace(failure, is_due=False, attempts=failure.attempts + 1, error=error)
                 await self._write(failure_key(failure), encode_failure(again), WriteKind.UPDATE)
 
-    # ── what is written ────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Persistent state ─────────────────────────────────────────────────────────────────────────────────────────────
 
     async def _confirm(self) -> None:
-        """How far the receiver is, now and then, and only if it has got something since."""
+        """Persist the receiver's progress in the slot, at most every `PROGRESS_SECONDS`.
+
+        If nothing was delivered since the last write, wait until the slot is `SILENT_BYTES_MAX` behind.
+        """
         now = asyncio.get_running_loop().time()
         is_silent = not self._has_delivered and self._reached - self._confirmed < SILENT_BYTES_MAX
         if self._reached == self._confirmed or is_silent or now < self._confirm_due:
@@ -235,11 +255,11 @@ class Courier:
             self._has_delivered = False
 
     async def _note(self, attempts: int, error: str) -> None:
-        """For sys.webhooks."""
+        """Record the attempt count and the last error for sys.webhooks, without advancing the slot."""
         await self._change(attempts, error, moves=False)
 
     async def _change(self, attempts: int, error: str, *, moves: bool = True, also: tuple[Write, ...] = ()) -> bool:
-        """The slot's row; False where it could not be written, or is gone."""
+        """Update the slot's row. Return False if the write failed or the webhook was dropped."""
         created_us, reached = self._slot.created_us, self._reached
 
         def make(before: Slot | None) -> Slot | None:
@@ -250,28 +270,32 @@ class Courier:
             return msgspec.structs.replace(before, confirmed_lsn=confirmed, definition=encode_webhook(hook))
 
         decided: asyncio.Future[SqlError | Verdict] = asyncio.get_running_loop().create_future()
-        self._slots.change(self._slot.name, make, lambda result: _settle(decided, result), also=also)
+        self._slots.change(self._slot.name, make, lambda result: _resolve_future(decided, result), also=also)
         is_written = not isinstance(await decided, SqlError)
         if is_written and moves:
             self._confirmed = max(self._confirmed, reached)
         return is_written
 
     async def _write(self, key: bytes, value: bytes, kind: WriteKind) -> None:
-        """A row of a failure. One that was dropped meanwhile, or could not be written, is looked at again."""
+        """Update or delete the row of a failed message.
+
+        The verdict is ignored: if the row was dropped concurrently or the write failed, the next `_resend` reads its
+        state again.
+        """
         gateway = self._gateway
         decided: asyncio.Future[SqlError | Verdict] = asyncio.get_running_loop().create_future()
         proposal = Proposal(gateway.next_transaction_id(), gateway.view.snapshot, [(key, value, int(kind))])
-        gateway.journal.propose(proposal, lambda verdict: _settle(decided, verdict))
+        gateway.journal.propose(proposal, lambda verdict: _resolve_future(decided, verdict))
         await decided
 
 
-def _settle(future: asyncio.Future[SqlError | Verdict], result: SqlError | Verdict) -> None:
+def _resolve_future(future: asyncio.Future[SqlError | Verdict], result: SqlError | Verdict) -> None:
     if not future.done():
         future.set_result(result)
 
 
 def _end_of(part: Part) -> int:
-    """The LSN behind what the part tells."""
+    """Return the LSN that follows the last change in `part`, or the transaction's end for its last part."""
     if not part.more:
         return part.end_lsn
     return (part.changes[-1].lsn if part.changes else part.lsn + 1) + 1

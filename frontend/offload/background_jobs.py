@@ -1,9 +1,9 @@
-"""Errands: work that belongs to no session's statement, and is done in a copy of the node.
+"""Background jobs: work that runs in a forked worker and does not belong to a session's statement.
 
-    run_errand(copies, errand, work) ──fork──▶ the copy: work ──errand.send──▶ the node: errand's `deliver`
-                                          ◀── what `work` returns, or its error
+    run_background_job(workers, job, work) ──fork──▶ worker: work ──job.send──▶ node: the job's `deliver`
+                                                 ◀── the return value of `work`, or its error
 
-So that whoever reads a long way behind what is committed takes another core, and nothing of the event loop but the bytes that pass through.
+This lets a consumer that is far behind the end of the journal use another core. The event loop only forwards the bytes.
 """
 
 from __future__ import annotations
@@ -19,78 +19,81 @@ from frontend.sql.executor.state import Sleep
 if TYPE_CHECKING:
     from frontend.offload.interfaces import PortableSession
     from frontend.offload.interruptible import Work
-    from frontend.offload.worker_pool import Copies
-    from storage.view import View
+    from frontend.offload.worker_pool import WorkerPool
+    from storage.view import StorageView
 
 
-class Errand:
-    """What a copy wants to know of a session (`frontend.offload.interfaces`), where there is none.
+class BackgroundJob:
+    """A stand-in for the session (`frontend.offload.interfaces`) that a forked worker normally requires.
 
     Args:
-        deliver: gets, in the node, what the work sends: whole messages. It takes everything at once, so that a consumer who does not read keeps no
-            copy from ending; the work must therefore be small.
+        deliver: A callback that receives, in the node, the complete messages that the work sends. It must accept them
+            without backpressure, so that a stalled consumer cannot keep a worker alive. The work's output must
+            therefore be small.
     """
 
-    login_role_oid = 0  # background jobs have one share of the workers together
+    login_role_oid = 0  # All background jobs together get one role's share of the workers.
     transaction = None
     last_sequence = 0
     times = (0, 0)
     write_paused = False
     temporary_files = temporary_bytes = 0
 
-    def __init__(self, view: View, deliver: Callable[[bytes], None]) -> None:
+    def __init__(self, view: StorageView, deliver: Callable[[bytes], None]) -> None:
         self.view = view
         self.loop = asyncio.get_running_loop()
         self.woken = asyncio.Event()
         self.deferred: list[Any] = []
         self.keys: dict[Any, Any] = {}
         self.random = random.Random(0)
-        self.away: Any = None
+        self.worker_side: Any = None
         self.sequences: Any = self
         self._deliver = deliver
-        self._outlet: asyncio.Transport | None = None
+        self._transport: asyncio.Transport | None = None
         self.connection = self.block = self.context = self.replies = self.tasks = self.counts = self
 
     def send(self, data: bytes) -> None:
-        """In the copy: on the way to the node. There: on the way to the consumer."""
-        if self._outlet is not None:
-            self._outlet.write(data)
+        """Send `data` to the node if called in the worker, or to the consumer if called in the node."""
+        if self._transport is not None:
+            self._transport.write(data)
         else:
             self._deliver(data)
 
     def flush(self) -> None:
-        """Nothing waits here."""
+        """Do nothing: a background job does not buffer output."""
 
-    def redirect(self, outlet: asyncio.Transport) -> None:
-        """This is the copy."""
-        self._outlet = outlet
+    def redirect(self, transport: asyncio.Transport) -> None:
+        """Route all further output through `transport` to the node. Called in the worker after the fork."""
+        self._transport = transport
 
     def wake(self) -> None:
-        """The copy has said something."""
+        """Wake `run_background_job`, because the worker has sent a message."""
         self.woken.set()
 
 
-async def run_errand(copies: Copies, errand: Errand, work: Work) -> Any:
-    """Do `work` in a copy, which is made at once; returns what it returns, and raises what it raises. Who is cancelled ends the copy.
+async def run_background_job(workers: WorkerPool, job: BackgroundJob, work: Work) -> Any:
+    """Run `work` in a worker that is forked immediately, and return its result or raise its error.
+
+    Canceling the calling task kills the worker.
 
     Raises:
-        SqlError: 53000, there are too many copies already.
+        SqlError: 53000 if there are too many workers.
     """
-    copy = copies.fork(cast("PortableSession", errand))
-    copies.go_on_inside(work)  # the copy does not return from here
-    assert copy is not None
-    following = copy.follow()
+    worker = workers.fork(cast("PortableSession", job))
+    workers.run_if_worker(work)  # The worker never returns from this call.
+    assert worker is not None
+    following = worker.follow()
     try:
         while True:
             signal = next(following)
             if isinstance(signal, Sleep):
                 try:
                     async with asyncio.timeout(signal.seconds):
-                        await errand.woken.wait()
+                        await job.woken.wait()
                 except TimeoutError:
                     continue
                 finally:
-                    errand.woken.clear()
+                    job.woken.clear()
             else:
                 assert signal is TICK
                 await asyncio.sleep(0)

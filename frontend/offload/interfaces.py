@@ -1,4 +1,4 @@
-"""What goes along when a statement goes on in a copy of the node: the parts of a session that this room reads and changes."""
+"""Interfaces for the parts of a session that this package reads and changes when it offloads a statement."""
 
 from __future__ import annotations
 
@@ -15,39 +15,39 @@ if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
     from frontend.wire.session_contract import Connection
     from storage.catalog.objects import Catalog
-    from storage.view import View
+    from storage.view import StorageView
 
 
-class Away(Protocol):
-    """In a copy of the node: the way back."""
+class WorkerLink(Protocol):
+    """A forked worker's channel to its node."""
 
     def ask(self, verb: str, *arguments: Any) -> Any:
-        """Have the node do something for this session; raises what it raises there."""
+        """Send a request for this session to the node, and return its result or raise its error."""
 
     def answer(self, reply: bytes, tag: bytes, *, is_final: bool) -> NoReturn:
-        """The statement has ended: with these messages, and this CommandComplete."""
+        """Finish the statement with its messages (`reply`) and its CommandComplete message (`tag`), and exit."""
 
     def finish(self, end: BaseException) -> NoReturn:
-        """The statement has ended with an exception."""
+        """Report the exception that ended the statement to the node, and exit."""
 
 
 class PortableBlock(Protocol):
-    """The transaction."""
+    """The session's transaction block."""
 
     @property
     def transaction(self) -> Transaction | None: ...
 
     @property
     def deferred(self) -> list[Any]:
-        """Checks for COMMIT."""
+        """Return the deferred checks that run at COMMIT."""
 
     @property
     def counts(self) -> Counts:
-        """What was done in this database."""
+        """Return the activity counters of the session's database."""
 
 
 class PortableContext(Context, Protocol):
-    """What expressions ask of the session."""
+    """The session's expression context, with the additional state that offloading needs."""
 
     login_role_oid: int
     sequences: SessionSequences
@@ -55,21 +55,21 @@ class PortableContext(Context, Protocol):
     times: tuple[int, int]
 
     def set_setting(self, name: str, value: str | None, is_local: bool) -> str:
-        """SET [LOCAL]; None: RESET."""
+        """Execute SET [LOCAL], or RESET if `value` is None."""
 
     def sequence_catalog(self, sequence_oid: int) -> Catalog:
-        """Where a sequence's definition is read."""
+        """Return the catalog from which to read the definition of a sequence."""
 
 
 class PortableReplies(Protocol):
-    """What the client is told."""
+    """The session's sender of replies to the client."""
 
-    away: Away | None
-    """In a copy: where the answer goes."""
+    worker_side: WorkerLink | None
+    """The channel to the node, to which a forked worker sends its replies. None in the node."""
 
 
 class PortableSession(Protocol):
-    """A session, as those see it who carry its statements away."""
+    """The parts of a session that offloading uses."""
 
     @property
     def connection(self) -> Connection: ...
@@ -87,4 +87,4 @@ class PortableSession(Protocol):
     def replies(self) -> PortableReplies: ...
 
     @property
-    def view(self) -> View: ...
+    def view(self) -> StorageView: ...

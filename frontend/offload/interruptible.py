@@ -1,13 +1,13 @@
-"""Which work can be left just now, to go on in a copy of the node: the frames on the stack tell.
+"""Stack inspection that decides whether the running code can be preempted or offloaded to a forked worker.
 
-**Shared state is never left half changed.** A statement is preempted by an exception that may come between any two
+**Shared state is never left half changed.** A statement is preempted by an exception that may be raised between any two
 instructions. That is allowed only while every frame on the stack belongs to a module in `PREEMPTIBLE`, so a new module
-is safe by default. Code in those modules that fills a cache for all sessions builds the value aside and stores it when
-it is complete.
+is safe by default. Code in those modules that fills a cache for all sessions must build the value separately and store
+it only when it is complete.
 
-**Two kinds of work.** Tasks are generators, and `carried` drives them. Bounded statements run at once, inside a message handler,
-and cost nothing for being able to leave: the frames on the stack tell that they are at work (`at_work`). Their session
-catches `Left`, and waits for the reply.
+**Two kinds of work.** Tasks are generators that `run_offloadable` drives. Inline statements run directly inside a
+message handler and pay nothing for being offloadable, because they are recognized from their stack frames
+(`offloadable_session`). Their session catches `Offloaded` and waits for the worker's reply.
 """
 
 from __future__ import annotations
@@ -17,8 +17,15 @@ from itertools import accumulate
 from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, Protocol
 
-from frontend.evaluation.large_values import Heavy
-from frontend.evaluation.safepoints import ANSWERING, BOUNDED, FOR_ALL, OPTIONAL, PLAN_FILE, ROW_ENCODER_FILE
+from frontend.evaluation.large_values import ValueTooLarge
+from frontend.evaluation.safepoints import (
+    INLINE_ENTRY_POINTS,
+    INLINE_EXECUTORS,
+    OPTIONAL,
+    PLAN_FILE,
+    ROW_ENCODER_FILE,
+    SHARED_CACHE_BUILDERS,
+)
 
 if TYPE_CHECKING:
     from frontend.offload.interfaces import PortableSession
@@ -30,7 +37,7 @@ PREEMPTIBLE = frozenset(
         "frontend.evaluation.large_values", "frontend.evaluation.system_information", "frontend.builtin.keywords", "frontend.access.memberships", "frontend.settings",
         "frontend.access.privileges", "frontend.sql", "frontend.sql.system_catalog", "frontend.types",
         "storage.catalog.objects", "storage.encoding.keys", "storage.encoding.ascii_case", "storage.encoding.records", "storage.encoding.rows", "storage.catalog.type_oids",
-        # The way from a message to a plan and from rows to a reply, which changes one session only.
+        # The path from a message to a plan and from rows to a reply, which changes only one session's state.
         "frontend.gateway.bulk_values", "frontend.gateway.plan_variants", "frontend.gateway.plan_cache",
         "frontend.gateway.node_state",
         "frontend.session.state.as_of", "frontend.session.state.client", "frontend.session.state.clock", "frontend.session.commands.dispatch",
@@ -46,7 +53,7 @@ PREEMPTIBLE = frozenset(
         # sys.journal and sys.conflicts.
         "frontend.stream.changes", "frontend.stream.decoder", "frontend.stream.journal_table", "frontend.stream.conflicts",
         "frontend.stream.relations",
-        # Libraries that those call, or that call them back.
+        # Libraries that the modules above call, or that call back into them.
         "_collections_abc", "abc", "base64", "codecs", "collections", "contextlib", "copy", "copyreg", "cryptography",
         "dataclasses", "datetime", "decimal", "encodings", "enum", "functools", "hashlib", "heapq", "hmac", "ipaddress",
         "json", "msgspec", "pickle", "random", "re", "re2", "secrets", "sortedcontainers", "sqlglot", "string", "types",
@@ -56,96 +63,106 @@ PREEMPTIBLE = frozenset(
 """Modules, and packages with all their modules, whose code may be preempted."""
 
 NOT_PREEMPTIBLE = frozenset({"frontend.sql.ddl.draft", "frontend.sql.ddl.sequence_allocator"})
-"""The exceptions within those packages: they allocate identifiers and sequence values for the whole node."""
+"""Exceptions within the preemptible packages. These modules allocate node-wide identifiers and sequence values."""
 
 _is_preemptible: dict[str, bool] = {}
-"""By module name."""
+"""A cache of `is_preemptible` results by module name."""
 
 Work = Generator[Any, None, Any]
-"""Yields the signals of `frontend.offload.tasks`, and returns what its caller needs to know."""
+"""A generator that yields the signals of `frontend.offload.tasks` and returns a result to its caller."""
 
 
-class Followed(Protocol):
-    """The copy in which work goes on, as its session sees it."""
+class WorkerHandle(Protocol):
+    """A session's handle on the forked worker that continues its work."""
 
     def follow(self) -> Work:
-        """Hand on what the copy says, until it ends; returns or raises what its work did."""
+        """Relay the worker's messages until it ends, and return its result or raise its error."""
 
 
-class Left(BaseException):
-    """Raised through work that goes on in a copy. No Exception: no handler on the way may take it for the work's result."""
+class Offloaded(BaseException):
+    """Raised in the node to unwind work that continues in a forked worker.
 
-    def __init__(self, copy: Followed) -> None:
-        super().__init__("the work goes on in a copy of the node")
-        self.copy = copy
+    It is not an Exception, so that no intermediate handler mistakes it for the result of the work.
+    """
+
+    def __init__(self, worker: WorkerHandle) -> None:
+        super().__init__("the work was offloaded to a forked worker")
+        self.worker = worker
 
 
-def copy_left_to(end: BaseException | None) -> Followed | None:
-    """The copy in which work goes on that has ended here with this exception; None where it has really ended. What is raised while others
-    clean up behind `Left` means nothing."""
+def offloaded_to(end: BaseException | None) -> WorkerHandle | None:
+    """Return the worker that continues the work if `end` means that it was offloaded; otherwise None.
+
+    The exception's context chain is searched, so errors raised during cleanup after `Offloaded` are ignored.
+    """
     while end is not None:
-        if isinstance(end, Left):
-            return end.copy
+        if isinstance(end, Offloaded):
+            return end.worker
         end = end.__context__
     return None
 
 
-class Carriage:
-    """One task that may leave.
+class OffloadableTask:
+    """The state of one task that may be offloaded.
 
     Attributes:
-        works_for_all: in its last step it has made something that the node keeps for all sessions, and took long.
+        builds_shared_cache: Whether the task's last step spent a long time filling a cache for all sessions.
     """
 
-    __slots__ = ("session", "works_for_all")
+    __slots__ = ("session", "builds_shared_cache")
 
     def __init__(self, session: PortableSession) -> None:
         self.session = session
-        self.works_for_all = False
+        self.builds_shared_cache = False
 
     def step(self, work: Work, thrown: BaseException | None) -> Any:
-        """The work's next signal. While this frame is on the stack the work may leave."""
+        """Advance `work` to its next signal. The work may be offloaded while this frame is on the stack."""
         return work.send(None) if thrown is None else work.throw(thrown)
 
 
-CARRIED = Carriage.step.__code__
-"""Below it on the stack is work that may leave."""
+OFFLOADABLE_STEP = OffloadableTask.step.__code__
+"""The code object whose frame on the stack marks the work that it calls as offloadable."""
 
 
-def at_work(frame: FrameType | None) -> PortableSession | None:
-    """Whose work runs in these frames and can be left just now; None where there is none, or something is under way that all share.
+def offloadable_session(frame: FrameType | None) -> PortableSession | None:
+    """Return the session whose work is running in `frame`, if that work can be offloaded right now.
+
+    Return None if no offloadable work is running, or if the stack contains code that may be changing shared state.
 
     Raises:
-        Heavy: there is none, but a function that need not be done at all.
+        ValueTooLarge: The work cannot be offloaded, but is inside an `OPTIONAL` function that can be abandoned.
     """
     called: FrameType | None = None
     is_optional = False
     while frame is not None:
         code = frame.f_code
-        if code is CARRIED:
-            carriage: Carriage = frame.f_locals["self"]
-            return carriage.session if called is not None else None
-        if id(code) in BOUNDED:
+        if code is OFFLOADABLE_STEP:
+            task: OffloadableTask = frame.f_locals["self"]
+            return task.session if called is not None else None
+        if id(code) in INLINE_ENTRY_POINTS:
             session: PortableSession = frame.f_locals["self"].session
-            return session if called is not None and _answers(called.f_code) else None
+            return session if called is not None and _is_inline_executor(called.f_code) else None
         if not is_preemptible(frame):
             break
         is_optional = is_optional or (id(code) in OPTIONAL and called is not None)
         called, frame = frame, frame.f_back
     if is_optional:
-        raise Heavy
+        raise ValueTooLarge
     return None
 
 
-def works_for_all(frame: FrameType | None) -> bool:
-    """Whether a task makes something in these frames that the node keeps for all sessions (`FOR_ALL`); its carriage is told."""
+def is_building_shared_cache(frame: FrameType | None) -> bool:
+    """Check whether `frame` belongs to a task that is filling a cache for all sessions (`SHARED_CACHE_BUILDERS`).
+
+    If so, also set `builds_shared_cache` on the task.
+    """
     found = False
     while frame is not None:
-        if frame.f_code is CARRIED:
+        if frame.f_code is OFFLOADABLE_STEP:
             if found:
-                frame.f_locals["self"].works_for_all = True
+                frame.f_locals["self"].builds_shared_cache = True
             return found
-        found = found or id(frame.f_code) in FOR_ALL
+        found = found or id(frame.f_code) in SHARED_CACHE_BUILDERS
         frame = frame.f_back
     return False
 
@@ -153,7 +170,7 @@ def works_for_all(frame: FrameType | None) -> bool:
 def is_preemptible(frame: FrameType) -> bool:
     """Check whether the function in this frame may be preempted at any instruction.
 
-    Generated code (plans, row encoders, methods of named tuples) belongs to no module, and may be.
+    Generated code (plans, row encoders, methods of named tuples) belongs to no module and is always preemptible.
     """
     code = frame.f_code
     if code.co_name == "__del__":
@@ -168,5 +185,5 @@ def is_preemptible(frame: FrameType) -> bool:
     return found
 
 
-def _answers(code: CodeType) -> bool:
-    return id(code) in ANSWERING or code.co_filename.startswith((PLAN_FILE, ROW_ENCODER_FILE))
+def _is_inline_executor(code: CodeType) -> bool:
+    return id(code) in INLINE_EXECUTORS or code.co_filename.startswith((PLAN_FILE, ROW_ENCODER_FILE))

@@ -1,17 +1,18 @@
-"""What a node and its copy say to each other, through a pair of sockets that keep packets apart.
+"""The IPC protocol between a node and its forked worker, over a socket pair that preserves packet boundaries.
 
-    copy ──▶ node   ALIVE    it can read
-                    OUTPUT   messages for the client, in wire format, whole ones
-                    QUESTION (verb, arguments); the copy waits for the answer
-                    CLAIMS, WRITES, RESULT   at the end: what it has claimed and changed, and what the work returns
-                    FAILURE  or: the error; CLAIMS, FAILURE: another transaction has what it needs
-    node ──▶ copy   ANSWER   (True, value) or (False, error)
+    worker ──▶ node   ALIVE      the startup read succeeded
+                      OUTPUT     complete wire protocol messages for the client
+                      REQUEST    (verb, arguments); the worker blocks until the response arrives
+                      READS      at the end: additions to the read set
+                      LOCKS, WRITES, RESULT   on success: acquired locks, writes, and the return value
+                      FAILURE    on failure: the error, preceded by LOCKS if it is a lock conflict
+    node ──▶ worker   ANSWER     (True, value) or (False, error)
 
-**Whole messages.** A copy may be killed at any time, and half a message would make what follows it, the error, part of a row. So the node
-keeps what it gets of a long one until the rest is there.
+**Complete messages.** A worker may be killed at any time. If the client had received half a message, it would read the
+error that follows as part of a row. The node therefore buffers a long message until all of it has arrived.
 
-All but OUTPUT are pickled: both ends are one program, and one is the other's child. What is longer than a packet comes in parts, of which
-all but the last are marked PART.
+All payloads except OUTPUT are pickled, which is safe because both ends are the same program, as parent and child. A
+payload that exceeds one packet is split, and every packet but the last has the kind PART.
 """
 
 from __future__ import annotations
@@ -24,32 +25,32 @@ from typing import Any, Final
 from frontend.errors import SqlError
 
 PACKET_BYTES: Final = 64 << 10
-"""The longest packet, its first byte (the kind) included."""
+"""The maximum packet size, including the first byte, which is the packet kind."""
 
-OUTPUT, QUESTION, ANSWER, CLAIMS, READS, WRITES, RESULT, FAILURE, PART, ALIVE = b"o?!cswrf+a"
+OUTPUT, REQUEST, ANSWER, LOCKS, READS, WRITES, RESULT, FAILURE, PART, ALIVE = b"o?!cswrf+a"
 
 _PART = bytes((PART,))
 _SIZE = PACKET_BYTES - 1
 
 
 Packet = tuple[bytes, memoryview]
-"""What `sendmsg` gets."""
+"""The buffers of one packet for `sendmsg`: (kind byte, payload)."""
 
 
 def send_output(to: socket.socket, data: bytes | bytearray | memoryview) -> None:
-    """Messages for the client, of any length."""
+    """Send complete client messages of any length as OUTPUT."""
     for packet in _packets(OUTPUT, memoryview(data)):
         to.sendmsg(packet)
 
 
 def send(to: socket.socket, kind: int, value: object) -> None:
-    """Say one thing; waits for room."""
+    """Pickle and send one value, blocking while the socket buffer is full."""
     for packet in packets_of(kind, value):
         to.sendmsg(packet)
 
 
 def packets_of(kind: int, value: object) -> Iterator[Packet]:
-    """One thing, for who sends it himself."""
+    """Pickle one value and return its packets, for a caller that sends them itself."""
     return _packets(kind, memoryview(pickle.dumps(value, pickle.HIGHEST_PROTOCOL)))
 
 
@@ -61,12 +62,12 @@ def _packets(kind: int, data: memoryview) -> Iterator[Packet]:
 
 
 def receive(source: socket.socket) -> Any:
-    """Wait for one thing that is said, whatever its kind. Raises EOFError when the other side has gone."""
+    """Block until one pickled value of any kind arrives, and return it. Raise EOFError if the peer has closed."""
     parts = []
     while True:
         packet = source.recv(PACKET_BYTES)
         if not packet:
-            raise EOFError("the other side has gone")
+            raise EOFError("the peer process closed the socket")
         parts.append(packet[1:])
         if packet[0] != PART:
             return pickle.loads(b"".join(parts))
@@ -76,12 +77,15 @@ Described = tuple[type[Exception], tuple[Any, ...], dict[str, Any]]
 
 
 def describe_error(error: Exception) -> Described:
-    """An error with everything that it carries; exceptions whose constructors take more than `args` do not pickle."""
+    """Return a picklable (type, args, attributes) form of an error.
+
+    Exceptions whose constructors take more than `args` cannot be pickled directly.
+    """
     return type(error), error.args, dict(error.__dict__)
 
 
 def rebuild_error(described: Described) -> Exception:
-    """The error that `describe_error` was given."""
+    """Rebuild an error from the result of `describe_error`."""
     kind, arguments, attributes = described
     error = kind.__new__(kind, *arguments)
     error.args = arguments
@@ -90,5 +94,5 @@ def rebuild_error(described: Described) -> Exception:
 
 
 def out_of_memory() -> SqlError:
-    """53200, as PostgreSQL says it when an allocation fails."""
+    """Return PostgreSQL's 53200 error, for a worker that exceeded its memory limit."""
     return SqlError("53200", "out of memory", detail="The statement has used the memory that copy_bytes_max allows.")

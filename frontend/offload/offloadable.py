@@ -1,20 +1,22 @@
-"""Work that may turn out heavy, on its way from the serving loop into a copy of the node.
+"""Execution of a task that moves from the event loop to a forked worker if it turns out to be expensive.
 
-    session ──yield from carried(session, work)──▶ here, in slices, as long as it is light
-                                                      │ 0.1 s of work, a slice that outstays, a value that is too large
-                                                      ▼
-                                                   os.fork ──▶ the copy goes on with `work` from the very place where it stands
-                     rows, errors, writes ◀── Copy.follow ◀── packets ──┘ and ends with it; `kill -9` ends it at any time
+    session ──yield from run_offloadable(session, work)──▶ runs in the node, in time slices, while it is cheap
+                                            │ 0.1 s of CPU time, an exceeded time slice, or a very large value
+                                            ▼
+                                         os.fork ──▶ the worker resumes `work` exactly where it was
+    rows, errors, writes ◀── Worker.follow ◀── packets ──┘ and exits with it; SIGKILL cancels it at any time
 
-A fork has, by construction, the same snapshot, own writes, settings, schema and plans. So nothing is undone and nothing begins
-again: `Copies.leave` returns in the copy, which continues, and raises `Left` in the node, which from then on listens to the copy.
+A forked process has the same snapshot, uncommitted writes, settings, schema, and plans by construction, so nothing is
+undone or restarted. `WorkerPool.offload` returns in the worker, which continues, and raises `Offloaded` in the node,
+which then relays the worker's messages.
 
-What crosses the border: what `work` sends to the client, its return value or error, and what it has changed in the session
-(`state_transfer.py`). Everything else that it does must be local to the process, or is asked of the node (`worker.py`). Work that cannot
-keep to this (DDL, SET, transaction control) is not `carried`, and runs in slices in the node.
+The worker sends back the output for the client, the return value or error of `work`, and its changes to the session
+(`frontend.offload.state_transfer`). Every other effect must be local to the process or requested from the node
+(`frontend.offload.worker`). Work that cannot follow this rule (DDL, SET, transaction control) is not offloadable, and
+runs in time slices in the node.
 
-One thing does begin again. Only the node can keep writes on disk, so a copy gives up a statement that writes more than a transaction keeps in memory
-(`WritesTooMuch`). It runs in the node then, as CREATE TABLE AS does.
+There is one case of a restart. Only the node can spill writes to disk, so a worker abandons a statement that writes
+more than a transaction keeps in memory (`WritesTooMuch`). The statement then runs in the node, as CREATE TABLE AS does.
 """
 
 from __future__ import annotations
@@ -23,64 +25,64 @@ from time import thread_time
 from typing import TYPE_CHECKING, Protocol
 
 from frontend.offload.interfaces import PortableSession
-from frontend.offload.interruptible import Carriage, Followed, Work, copy_left_to
+from frontend.offload.interruptible import OffloadableTask, Work, WorkerHandle, offloaded_to
 from frontend.sql.executor.state import Sleep
 
 if TYPE_CHECKING:
-    from frontend.offload.worker_pool import Copies
+    from frontend.offload.worker_pool import WorkerPool
 
 TEXT_HERE_MAX = 16 << 10
-"""Characters of SQL that are read and planned in the node: up to a tenth of a second."""
+"""The longest SQL text, in characters, that is parsed and planned in the node. That takes up to 0.1 seconds."""
 
 WORK_SECONDS_MAX = 0.1
-"""After so much CPU time in slices a statement is long, and goes on in a copy as soon as one may be made."""
+"""The CPU time after which a statement is offloaded as soon as a worker is available."""
 
 WRITES_MAX = 1000
-"""What has written more by then goes on in the node: bringing its writes back would take as long."""
+"""A transaction with more writes stays in the node, because transferring them from a worker would take as long."""
 
 
-class CarriedSession(PortableSession, Protocol):
-    """A session whose work may leave."""
+class OffloadableSession(PortableSession, Protocol):
+    """A session whose tasks can be offloaded to a forked worker."""
 
     @property
-    def copies(self) -> Copies: ...
+    def workers(self) -> WorkerPool: ...
 
 
-def carried(session: CarriedSession, work: Work, *, at_once: bool = False) -> Work:
-    """Drive `work` to its end, here or in a copy; returns what it returns and raises what it raises.
+def run_offloadable(session: OffloadableSession, work: Work, *, immediately: bool = False) -> Work:
+    """Run `work` to completion, in the node or in a forked worker, and return its result or raise its error.
 
-    The session's transaction has begun: node and copy must agree on its snapshot.
+    The session's transaction must have begun, so that the node and the worker use the same snapshot.
 
     Args:
-        at_once: it is known to be heavy, and nothing of it runs here. It waits until a copy may be made.
+        immediately: The work is known to be expensive. Wait for a worker, and run none of it in the node.
     """
-    copies = session.copies
+    workers = session.workers
     transaction = session.block.transaction
-    if not copies.enabled or (not at_once and transaction is not None and transaction.stays_in_node):
+    if not workers.enabled or (not immediately and transaction is not None and transaction.stays_in_node):
         return (yield from work)
-    carriage = Carriage(session)
-    copy: Followed | None = None
-    if at_once or copies.always:
-        yield from copies.admission(session.tasks, session.context.login_role_oid)
-        copy = copies.fork(session)
-        copies.go_on_inside(work, may_return=not at_once)
+    task = OffloadableTask(session)
+    worker: WorkerHandle | None = None
+    if immediately or workers.always:
+        yield from workers.admission(session.tasks, session.context.login_role_oid)
+        worker = workers.fork(session)
+        workers.run_if_worker(work, may_return=not immediately)
     worked = 0.0
     thrown: BaseException | None = None
-    while copy is None:
+    while worker is None:
         began = thread_time()
         try:
-            signal = carriage.step(work, thrown)
+            signal = task.step(work, thrown)
         except BaseException as end:
-            copies.end_inside(end)
-            copy = copy_left_to(end)
-            if copy is not None:
+            workers.finish_if_worker(end)
+            worker = offloaded_to(end)
+            if worker is not None:
                 break
             if isinstance(end, StopIteration):
                 return end.value
             raise
-        copies.go_on_inside(work, signal)
-        if carriage.works_for_all:
-            carriage.works_for_all = False
+        workers.run_if_worker(work, signal)
+        if task.builds_shared_cache:
+            task.builds_shared_cache = False
         else:
             worked += thread_time() - began
         thrown = None
@@ -92,15 +94,15 @@ def carried(session: CarriedSession, work: Work, *, at_once: bool = False) -> Wo
         except BaseException as error:
             thrown = error
             continue
-        # Work that sleeps may be waiting for a lock or a verdict, which a copy would never hear of.
+        # Sleeping work may be waiting for a lock or a verdict, and a worker would never be notified of either.
         if worked > WORK_SECONDS_MAX and not isinstance(signal, Sleep) and _may_fork(session):
-            copy = copies.fork(session)
-            copies.go_on_inside(work)
+            worker = workers.fork(session)
+            workers.run_if_worker(work)
     work.close()
-    return (yield from copy.follow())
+    return (yield from worker.follow())
 
 
-def _may_fork(session: CarriedSession) -> bool:
+def _may_fork(session: OffloadableSession) -> bool:
     transaction = session.block.transaction
     is_portable = transaction is not None and len(transaction.writes) <= WRITES_MAX
-    return is_portable and session.copies.has_room(session.context.login_role_oid)
+    return is_portable and session.workers.has_room(session.context.login_role_oid)

@@ -1,18 +1,21 @@
-"""What a statement has changed in its session while it ran in a copy of the node, on its way back.
+"""Transfer of the session state that a statement changed in a forked worker back to the node.
 
-    copy   before = Before(session)      right after the fork, so that both sides agree on it
-           …the statement…
-           before.reads()                what was read since; also if the statement fails, since its error reveals what it read
-           before.claims()               what was claimed since, in packets
-           before.writes()               what was written since, in packets
-           before.rest(session)          everything else: it is small
-    node   Claims.take_again, Transaction.take_writes, Rest.take        the session is as if the statement had run here
+    worker  before = ForkBaseline(session)   right after the fork, so that both sides agree on the baseline
+            …the statement runs…
+            before.reads()                   new reads; also sent on failure, because an error reveals what was read
+            before.acquired_locks()          new node-local locks, in batches
+            before.writes()                  new writes, in batches
+            before.rest(session)             all other changes, which are small
+    node    LockTable.take_again, Transaction.take_writes, and SessionChanges.apply update the session
 
-A statement that fails sends only its reads: its transaction is rolled back, or goes back to a savepoint, and what happened up to
-the fork is known here. One that has met another transaction's claim, and will run again, keeps what it has claimed. Settings and sequences are the node's
-all the time (`worker.py` asks for them).
+Afterwards the session is in the same state as if the statement had run in the node.
 
-This module and `frontend.transaction.transaction` know each other's parts.
+A failed statement sends only its reads: its transaction is rolled back, entirely or to a savepoint, and the node
+already knows everything up to the fork. A statement that hit a lock conflict and will be retried keeps the locks that
+it acquired. Settings and sequences always stay in the node, where the worker accesses them by request
+(`frontend.offload.worker`).
+
+This module is deliberately coupled to the internals of `frontend.transaction.transaction`.
 """
 
 from __future__ import annotations
@@ -21,33 +24,33 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.transaction.locks import Claimed
+from frontend.transaction.locks import LockKey
 from frontend.transaction.transaction import Write
-from storage.local.write_spill import TAKEN_BACK, SpilledWrites, in_memory
+from storage.local.write_spill import ROLLED_BACK, SpilledWrites, in_memory
 
 if TYPE_CHECKING:
     from frontend.offload.interfaces import PortableSession
 
 PACKET_WRITES = 500
-"""So many writes are taken in at once: less than a millisecond."""
+"""The number of writes per batch. The node merges a batch in less than a millisecond."""
 
 _WRITE_BYTES = 200
-"""What Python takes for a write, beside its key and its value."""
+"""Python's memory overhead for a write, excluding its key and value."""
 
-_PLAIN = ("snapshot", "bytes", "_txid", "dependencies", "catalog_changes", "told")
-"""Attributes of a transaction that are small, and sent as they are."""
+_PLAIN = ("snapshot", "bytes", "_txid", "dependencies", "catalog_changes", "results_sent")
+"""The small attributes of a transaction, which are sent unchanged."""
 
 
-class Rest(NamedTuple):
-    """What has changed, apart from writes.
+class SessionChanges(NamedTuple):
+    """The changes that a worker made to its session, other than reads, writes, and node-local locks.
 
     Attributes:
-        plain: of the transaction, by attribute; None where there is none.
-        locks: taken or changed.
-        deferred: new checks for COMMIT.
-        times: the statement's and the transaction's now(), once asked for.
-        random: the state of the session's random source, None if it was not used.
-        temporary: files that were closed, and their bytes.
+        plain: The transaction's small attributes by name, or None if there is no transaction.
+        locks: New or changed row locks that COMMIT checks.
+        deferred: New deferred checks for COMMIT.
+        times: The statement and transaction timestamps, if they have been requested.
+        random: The state of the session's random number generator, or None if it was not used.
+        temporary: The number and total bytes of the temporary files that were closed.
     """
 
     plain: dict[str, Any] | None
@@ -57,8 +60,8 @@ class Rest(NamedTuple):
     random: Any
     temporary: tuple[int, int]
 
-    def take(self, session: PortableSession) -> None:
-        """In the node: from now on it is so here."""
+    def apply(self, session: PortableSession) -> None:
+        """Apply these changes to the session in the node."""
         transaction = session.block.transaction
         if transaction is not None and self.plain is not None:
             for oid, version in self.plain.pop("dependencies").items():
@@ -76,11 +79,11 @@ class Rest(NamedTuple):
 
 
 Writes = tuple[dict[bytes, Write], list[bytes], list[tuple[int, bytes, Any]]]
-"""New or other values by key; keys that are no longer written; what savepoints need to go back."""
+"""A batch of writes: (new or changed values by key, keys removed from the buffer, undo entries for savepoints)."""
 
 
-class Before:
-    """How a session was when the copy was made."""
+class ForkBaseline:
+    """A session's state at the time of the fork, from which the worker computes its changes."""
 
     def __init__(self, session: PortableSession) -> None:
         transaction = session.block.transaction
@@ -90,52 +93,56 @@ class Before:
         self._temporary = _temporary(session)
         if transaction is not None:
             if isinstance(transaction.writes, SpilledWrites):
-                transaction.writes.become_copy()
+                transaction.writes.become_worker()
             self._writes = dict(in_memory(transaction.writes))
             self._bytes = transaction.bytes
             self._locks = dict(transaction.locks)
-            # The last one may have been noted, and not yet claimed: `Transaction.put` may be left in between.
-            self._claimed_count = max(len(transaction.claimed) - 1, 0)
+            # Include the last key: `Transaction.put` may be offloaded after recording a key but before locking it.
+            self._locked_count = max(len(transaction.locked_keys) - 1, 0)
             self._undo_count = len(transaction._undo or ())
-            transaction.reads.clear()  # the node keeps them, and the worker may merge what is in these lists
+            transaction.reads.clear()  # The node keeps the earlier reads, and the worker may coarsen these lists.
             transaction.ranges.clear()
 
     def writes_too_much(self) -> bool:
-        """Whether the statement has written more rows since than a transaction keeps in memory, and can still run again. A few large values stay
-        here: the node must not make them."""
+        """Check whether the statement should restart in the node, which can spill its writes to disk.
+
+        This is the case if it has written more since the fork than a transaction keeps in memory, and can still be
+        retried. A statement that writes only a few large values stays in the worker, because the node must not build
+        them.
+        """
         transaction = self._transaction
-        if transaction is None or transaction.overflow is None or transaction.told:
+        if transaction is None or transaction.overflow is None or transaction.results_sent:
             return False
         count = len(in_memory(transaction.writes)) - len(self._writes)
         size = transaction.bytes - self._bytes + count * _WRITE_BYTES
         return count > PACKET_WRITES and size > transaction.overflow.memory_bytes_max
 
     def reads(self) -> tuple[list[bytes], list[tuple[bytes, bytes]]] | None:
-        """Return the keys and key ranges that were added to the read set since the fork, or None if there are none."""
+        """Return the keys and key ranges added to the read set since the fork, or None if there are none."""
         transaction = self._transaction
         if transaction is None or not (transaction.reads or transaction.ranges):
             return None
         return transaction.reads, transaction.ranges
 
-    def claims(self) -> Iterator[list[tuple[Claimed, int]]]:
-        """What was claimed since, in order and in pieces, with the strengths of now."""
+    def acquired_locks(self) -> Iterator[list[tuple[LockKey, int]]]:
+        """Yield batches of (key, current strength) for the locks acquired since the fork, in order."""
         transaction = self._transaction
-        if transaction is None or transaction.claims is None:
+        if transaction is None or transaction.lock_manager is None:
             return
-        claimed = transaction.claimed
-        for start in range(self._claimed_count, len(claimed), PACKET_WRITES):
-            yield transaction.claims.strengths(claimed[start : start + PACKET_WRITES], transaction)
+        claimed = transaction.locked_keys
+        for start in range(self._locked_count, len(claimed), PACKET_WRITES):
+            yield transaction.lock_manager.strengths(claimed[start : start + PACKET_WRITES], transaction)
 
     def writes(self) -> Iterator[Writes]:
-        """What was written since, in pieces. One comes too many rather than one too few."""
+        """Yield batches of the writes made since the fork. A write may be sent redundantly, but is never omitted."""
         transaction = self._transaction
         if transaction is None:
             return
         before, now = self._writes, in_memory(transaction.writes)
         removed = [key for key in before if key not in now]
-        removed += [key for key, (_, kind) in now.items() if kind == TAKEN_BACK]
+        removed += [key for key, (_, kind) in now.items() if kind == ROLLED_BACK]
         changed = (
-            (key, write) for key, write in now.items() if before.get(key) is not write and write[1] != TAKEN_BACK
+            (key, write) for key, write in now.items() if before.get(key) is not write and write[1] != ROLLED_BACK
         )
         undo = islice(transaction._undo or (), self._undo_count, None)
         while True:
@@ -145,12 +152,12 @@ class Before:
             yield piece
             removed = []
 
-    def rest(self, session: PortableSession) -> Rest:
-        """Everything else that has changed."""
+    def rest(self, session: PortableSession) -> SessionChanges:
+        """Return the session's changes since the fork, other than reads, writes, and node-local locks."""
         transaction, context = self._transaction, session.context
         random = context.random.getstate()
         before, now = self._temporary, _temporary(session)
-        return Rest(
+        return SessionChanges(
             None if transaction is None else {name: getattr(transaction, name) for name in _PLAIN},
             {} if transaction is None else _changed(self._locks, transaction.locks),
             session.block.deferred[self._deferred_count :],

@@ -1,7 +1,7 @@
-"""A consumer that is far behind gets what it lacks from a copy of the node, until it is nearly at the end.
+"""Catch-up of a lagging CDC consumer in a forked worker, until the consumer is near the end of the journal.
 
-Decoding and encoding take another core, and go at that core's full speed. The node's loop only hands the bytes on. Where no copy may be made, the consumer
-reads in the node, within its share of the loop's time (`frontend.stream.tail`).
+Decoding and encoding run at full speed on another core, and the node's event loop only forwards the bytes. If no worker
+is available, the consumer reads in the node, within its share of event loop time (`frontend.stream.tail`).
 """
 
 from __future__ import annotations
@@ -10,81 +10,87 @@ import gc
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.offload.background_jobs import Errand, run_errand
+from frontend.offload.background_jobs import BackgroundJob, run_background_job
 from frontend.offload.tasks import TICK
 from frontend.stream.decoder import Decoder
 from journal.log.lookup import lsn_of
 from storage.before_images import HistoryRemoved
 
 if TYPE_CHECKING:
-    from frontend.offload.worker_pool import Copies
+    from frontend.offload.worker_pool import WorkerPool
     from frontend.stream.changes import Part
     from frontend.stream.tail import Follower, Tail
 
 BACKLOG_BYTES_MIN = 1 << 20
-"""A copy costs the node some milliseconds: as much as reading a part of this."""
-ERRAND_BYTES_MAX = 4 << 20
-"""Of events that one copy reads, in some tenths of a second. So much waits in memory if the consumer does not read it."""
+"""The smallest backlog that is worth a fork, which costs the node a few milliseconds, as much as reading part of it."""
+JOB_BYTES_MAX = 4 << 20
+"""The event bytes that one worker reads, in a few tenths of a second. This much is buffered if the consumer stalls."""
 SENT_BYTES = 64 << 10
 
 
-class Passed(NamedTuple):
-    """How far a copy has come.
+class CatchUpProgress(NamedTuple):
+    """The progress that a catch-up worker has made.
 
     Attributes:
-        position: of the next transaction.
-        end_lsn: behind the last one; loud_lsn: behind the last one that was not `Part.is_silent`, or 0.
-        transactions, byte_count: sent.
+        position: The position of the next transaction to send.
+        end_lsn: The LSN after the last transaction processed.
+        non_silent_lsn: The LSN after the last transaction that was not `Part.is_silent`, or 0.
+        transactions, byte_count: The number of transactions and bytes sent.
     """
 
     position: int
     end_lsn: int
-    loud_lsn: int
+    non_silent_lsn: int
     transactions: int
     byte_count: int
 
 
 async def send_backlog(
-    copies: Copies,
+    workers: WorkerPool,
     tail: Tail,
     follower: Follower,
     lsn: int,
     encode: Callable[[Part], bytes],
     deliver: Callable[[bytes], None],
-) -> Passed | None:
-    """Have a copy send what the follower lacks, if that is much; None: it does not, or cannot.
+) -> CatchUpProgress | None:
+    """Send the next part of the follower's backlog from a forked worker, and return the progress made.
+
+    Return None if the backlog is small, or if a worker is not available or cannot make progress.
 
     Args:
-        lsn: of what the follower gets next.
-        encode: the consumer's; what it remembers in the copy is lost.
-        deliver: see `Errand`.
+        lsn: The LSN of the next change for the follower.
+        encode: The consumer's encoder. It runs in the worker, so any state that it changes is lost.
+        deliver: Receives the encoded bytes in the node; see `BackgroundJob`.
 
     Raises:
-        SqlError: what `encode` has raised.
+        SqlError: An error raised by `encode`.
     """
     log = tail.log
-    if follower.is_at_end or not copies.enabled or log.large_behind or follower.is_inside_large:
+    if follower.is_at_end or not workers.enabled or log.large_behind or follower.is_inside_large:
         return None
-    if log.lsn - lsn < BACKLOG_BYTES_MIN or not copies.has_room(Errand.login_role_oid):
+    if log.lsn - lsn < BACKLOG_BYTES_MIN or not workers.has_room(BackgroundJob.login_role_oid):
         return None
-    errand = Errand(tail.view, deliver)
-    work = _send(tail, follower, encode, errand)
-    passed: Passed = await run_errand(copies, errand, work)
+    job = BackgroundJob(tail.view, deliver)
+    work = _send(tail, follower, encode, job)
+    passed: CatchUpProgress = await run_background_job(workers, job, work)
     if passed.position == follower.position:
-        return None  # there is something in its way, which the node will say
+        return None  # The worker could not proceed. The node reads the same event and reports any error.
     follower.skip_to(passed.position)
     return passed
 
 
 def _send(
-    tail: Tail, follower: Follower, encode: Callable[[Part], bytes], errand: Errand
-) -> Generator[Any, None, Passed]:
-    """In the copy, which ends soon: collecting garbage would take a third of its time."""
+    tail: Tail, follower: Follower, encode: Callable[[Part], bytes], job: BackgroundJob
+) -> Generator[Any, None, CatchUpProgress]:
+    """Encode and send events in the worker.
+
+    Garbage collection is disabled, because it would take a third of the time and the worker exits soon.
+    """
     gc.disable()
     position, database = follower.position, follower.database
     decoder: Decoder | None = None
     out: list[bytes] = []
-    size = byte_count = transactions = loud_lsn = 0
+    size = byte_count = transactions = non_silent_lsn = 0
     begin = end_lsn = lsn_of(tail.log, position)
     last = tail.log.position
     try:
@@ -96,26 +102,26 @@ def _send(
                 if decoder is None:
                     decoder = Decoder(tail.view, event.commit_ts - 1, before_images=follower.before_images)
                 if event.more:
-                    last = 0  # the consumer may take longer for it than a copy should last
+                    last = 0  # Stop: consuming a large transaction may take longer than a worker should live.
                     break
                 part = decoder.decode(located).of(database)
                 data = encode(part)
                 position, end_lsn = event.position + 1, part.end_lsn
                 if not part.is_silent:
-                    loud_lsn = end_lsn
+                    non_silent_lsn = end_lsn
                 if data:
                     transactions += 1
                     out.append(data)
                     size += len(data)
             if size > SENT_BYTES:
-                errand.send(b"".join(out))
+                job.send(b"".join(out))
                 byte_count += size
                 out, size = [], 0
                 yield TICK
-            if position > last or end_lsn - begin > ERRAND_BYTES_MAX:
+            if position > last or end_lsn - begin > JOB_BYTES_MAX:
                 break
     except (IndexError, HistoryRemoved):
-        pass  # the node meets the same, and can tell
+        pass  # The node will hit the same error and can report it.
     if out:
-        errand.send(b"".join(out))
-    return Passed(position, end_lsn, loud_lsn, transactions, byte_count + size)
+        job.send(b"".join(out))
+    return CatchUpProgress(position, end_lsn, non_silent_lsn, transactions, byte_count + size)

@@ -1,31 +1,32 @@
-"""Straight-line code that can wait: how a session does what takes more than a moment.
+"""Cooperative scheduling of a session's long-running work, written as sequential code.
 
-Whatever may be long (a scan, a DDL backfill, a COPY, a commit) is written as a generator that yields a `Signal` where it
-gives way. `TaskRunner` drives it: the first slice runs inside the message handler, so that short work never leaves it; when a
-slice is over, the connection is suspended and the rest is scheduled behind other sessions' work.
+Work that may take long (a scan, a DDL backfill, a COPY, a commit) is a generator that yields a `Signal` wherever other
+sessions may run. `TaskRunner` drives it. The first time slice runs inside the message handler, so short work finishes
+there. When a slice ends, the connection is suspended and the rest is queued behind other sessions' work.
 
-    TICK        give way if the slice is over; cancel and statement_timeout are looked at here
+    TICK        yield if the time slice is over; check for cancellation and statement_timeout
     PARK        wait until `wake` is called (a verdict, a reserved sequence block)
-    WRITABLE    wait until the client reads what was sent
-    COPY_WAIT   the message handler returns; the next CopyData continues
-    Sleep(s)    wait that long (pg_sleep)
+    WRITABLE    wait until the client has read the pending output
+    COPY_WAIT   return from the message handler; the next CopyData resumes the task
+    Sleep(s)    wait for s seconds (pg_sleep)
 
 No asyncio task or future is involved, so waiting for a verdict costs one callback.
 
-**One slice a turn.** The event loop runs all that is due before it looks at sockets again. A commit takes several such turns, on its way to the disk, to
-other nodes and back, and would wait for the slices of all busy sessions in each. So slices stand in line (`in_line`), and a turn has one of them.
+**One slice per event loop iteration.** The event loop runs all ready callbacks before it polls sockets again. A commit
+takes several iterations to reach the disk and the other nodes and return, and in each of them it would wait for a slice
+of every busy session. Slices are therefore queued (`schedule_slice`), and each iteration runs only one.
 
-**Waiting in the middle of an expression.** nextval is called by plain functions, deep inside a plan, a sort key or a default, where no
-generator can yield. So each slice runs on a stack of its own (a greenlet), and `TaskRunner.stand_still` leaves it as it is until
-`wake`, a cancel or a timeout. Stacks are used again, since making one takes longer than most slices; going to one and back costs
-0.4 µs a slice.
+**Waiting inside an expression.** nextval is called by plain functions deep inside a plan, a sort key, or a default,
+where no generator can yield. Each slice therefore runs on its own stack (a greenlet), which `TaskRunner.wait_for_wake`
+suspends until `wake`, a cancel request, or a timeout. Stacks are reused, because creating one takes longer than most
+slices. Switching to a stack and back costs 0.4 µs per slice.
 
-All stacks share one piece of memory, and whichever runs has its place there; what else was in that place is copied away meanwhile.
-The event loop's own frames must never be: libuv keeps pointers to them, and a slice that closes a socket follows one. So every stack
-begins `LOOP_BYTES_MAX` below the stack that makes it.
+All greenlets share one C stack: when one runs, any other frames in its address range are temporarily copied away. That
+must never happen to the event loop's own frames, because libuv keeps pointers to them and a slice that closes a socket
+follows such a pointer. Every greenlet therefore starts `LOOP_BYTES_MAX` below the stack that creates it.
 
-**Planning** neither yields nor waits: it is plain functions, too, and nobody can say which of them will take long. There the watchdog
-(`frontend.offload.watchdog`) makes the task give way from outside, between any two instructions.
+**Planning** neither yields nor waits. It also consists of plain functions, and any of them may turn out to be slow, so
+the watchdog (`frontend.offload.watchdog`) preempts the task between any two instructions.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection
 
 SLICE_SECONDS = 0.003
-"""How long one session works before others get their turn."""
+"""The time slice for which one session runs before it yields to others."""
 
 logger = logging.getLogger(__name__)
 
@@ -76,7 +77,10 @@ Task = Generator[Signal, None, None]
 
 
 class Interrupted(BaseException):
-    """A statement ends while it is planned. No Exception: planning tries things out, and takes their errors for an answer."""
+    """Raised when a statement is canceled or times out while it is preempted, for example during planning.
+
+    It is not an Exception, because the planner tries alternatives and treats their errors as results.
+    """
 
     def __init__(self, error: SqlError) -> None:
         super().__init__(str(error))
@@ -86,8 +90,8 @@ class Interrupted(BaseException):
 STACKS_KEPT_MAX = 16
 
 
-class _Place:
-    """Something that waits for its turn."""
+class _QueueEntry:
+    """A callback in the run queue."""
 
     __slots__ = ("run",)
 
@@ -95,34 +99,34 @@ class _Place:
         self.run: Callable[[], object] | None = run
 
     def cancel(self) -> None:
-        """It is not to run any more."""
+        """Prevent the callback from running."""
         self.run = None
 
 
-class _Line(threading.local):
-    """Of each thread, which runs one event loop at a time."""
+class _RunQueue(threading.local):
+    """The run queue of one thread, which runs one event loop at a time."""
 
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop | None = None
-        self.places: deque[_Place] = deque()
+        self.places: deque[_QueueEntry] = deque()
 
 
-_line = _Line()
+_run_queue = _RunQueue()
 
 
-def in_line(loop: asyncio.AbstractEventLoop, run: Callable[[], object]) -> _Place:
-    """Call `run` soon, behind what waits already, and with nothing else of this kind in the same turn of the loop."""
-    line = _line
-    if line.loop is not loop:
-        line.loop, line.places = loop, deque()
-    if not line.places:
-        loop.call_soon(_run_first, loop, line.places)
-    place = _Place(run)
-    line.places.append(place)
+def schedule_slice(loop: asyncio.AbstractEventLoop, run: Callable[[], object]) -> _QueueEntry:
+    """Append `run` to the run queue, which runs one callback per event loop iteration. Return a cancelable entry."""
+    queue = _run_queue
+    if queue.loop is not loop:
+        queue.loop, queue.places = loop, deque()
+    if not queue.places:
+        loop.call_soon(_run_first, loop, queue.places)
+    place = _QueueEntry(run)
+    queue.places.append(place)
     return place
 
 
-def _run_first(loop: asyncio.AbstractEventLoop, places: deque[_Place]) -> None:
+def _run_first(loop: asyncio.AbstractEventLoop, places: deque[_QueueEntry]) -> None:
     run = None
     while places and run is None:
         run = places[0].run
@@ -130,19 +134,19 @@ def _run_first(loop: asyncio.AbstractEventLoop, places: deque[_Place]) -> None:
             places.popleft()
     if run is None:
         return
-    # It stays in line while it runs: who joins then comes after the call that is made here.
+    # The entry stays queued while it runs, so that entries added meanwhile wait for the call scheduled here.
     loop.call_soon(_run_next, loop, places)
     run()
 
 
-def _run_next(loop: asyncio.AbstractEventLoop, places: deque[_Place]) -> None:
+def _run_next(loop: asyncio.AbstractEventLoop, places: deque[_QueueEntry]) -> None:
     places.popleft()
     if places:
         _run_first(loop, places)
 
 
 class _Stacks(threading.local):
-    """Each thread has its own: a stack cannot go to another one."""
+    """The idle greenlets of one thread. A greenlet cannot move to another thread."""
 
     def __init__(self) -> None:
         self.idle: list[greenlet] = []
@@ -150,68 +154,68 @@ class _Stacks(threading.local):
 
 _stacks = _Stacks()
 _next_slice: list[tuple[TaskRunner, BaseException | None]] = []
-"""Handed over from who begins a slice to the stack that runs it: an argument would be kept alive as long as the stack is idle."""
+"""Passes the next slice to the greenlet that runs it. A switch argument would stay alive while the greenlet is idle."""
 
 
 LOOP_BYTES_MAX = 64 << 10
-"""More than the event loop ever has on the stack (libuv: 15 KB, where it looks for events)."""
+"""An upper bound on the event loop's C stack use. libuv uses 15 KB while polling for events."""
 
 
-class _LoopRoom(ctypes.Structure):
+class _StackPadding(ctypes.Structure):
     _fields_ = [("room", ctypes.c_char * LOOP_BYTES_MAX)]
 
 
-_call_below = ctypes.CFUNCTYPE(None, _LoopRoom)
-"""Makes a function that gets so many bytes as an argument, which C passes on the stack."""
+_call_below = ctypes.CFUNCTYPE(None, _StackPadding)
+"""Wraps a function so that it takes a `LOOP_BYTES_MAX`-byte argument, which C passes on the stack."""
 
 
 def _new_stack() -> greenlet:
-    """A stack that waits for its first slice. It begins where it is first switched to."""
+    """Create a greenlet that waits for its first slice. Its stack starts where it is first switched to."""
     stack = greenlet(_run_slices)
-    _call_below(lambda _: stack.switch())(_LoopRoom())
+    _call_below(lambda _: stack.switch())(_StackPadding())
     return stack
 
 
 def _run_slices() -> None:
-    """What a stack does all its life: a slice of some task, then the next one's."""
+    """Run one slice after another, of any task. This is the main function of every greenlet."""
     _caller().switch()
     while True:
         runner, error = _next_slice.pop()
         try:
             runner.run_slice(error)
         except BaseException as failure:
-            runner.raised = failure  # for the caller that has begun the slice
+            runner.raised = failure  # Re-raised by the caller that started the slice.
         del runner, error
         _caller().switch()
 
 
 def _caller() -> greenlet:
-    """The stack that has switched to the present one."""
+    """Return the greenlet that switched to the current one."""
     caller = getcurrent().parent
     assert caller is not None
     return caller
 
 
 class TaskRunner:
-    """Drives one task at a time for a session.
+    """The driver of a session's tasks, which runs one task at a time.
 
     Attributes:
-        deadline: perf_counter() time at which the running statement times out; 0.0: never.
-        uninterruptible: a commit has been proposed: neither cancel nor timeout may break in.
-        node_waits: how many waits are under way whose end only the node hears of (`in_node`).
-        raised: what the slice that has just run ended with, if it is for the caller that has begun the slice.
+        deadline: The perf_counter() time at which the running statement times out, or 0.0 for no timeout.
+        uninterruptible: Whether a commit has been proposed, so that cancel requests and timeouts are ignored.
+        node_waits: The number of waits in progress that only the node process can complete (`in_node`).
+        raised: An exception from the last slice, to be re-raised in the caller that started the slice.
     """
 
     __slots__ = (
-        "_cancelled", "_connection", "_parked", "_scheduled", "_stack", "_standing", "_suspended", "_task", "_woken", "_writing",
+        "_cancelled", "_connection", "_parked", "_scheduled", "_stack", "_paused_mid_slice", "_suspended", "_task", "_woken", "_writing",
         "deadline", "node_waits", "raised", "uninterruptible",
     )  # fmt: skip
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._task: Task | None = None
-        self._stack: greenlet | None = None  # where the present slice runs, or stands still
-        self._standing = False
+        self._stack: greenlet | None = None  # The greenlet on which the current slice is running or paused
+        self._paused_mid_slice = False
         self._suspended = False
         self._parked = False
         self._woken = False
@@ -225,31 +229,31 @@ class TaskRunner:
 
     @property
     def running(self) -> bool:
-        """Whether a task is under way (also one that waits for COPY data)."""
+        """Check whether a task is in progress, including one that is waiting for COPY data."""
         return self._task is not None
 
     @property
     def is_running_here(self) -> bool:
-        """Whether this task runs the caller, which could wait then."""
+        """Check whether the caller is running inside this runner's task, and can therefore wait."""
         return self._task is not None and self._stack is getcurrent()
 
     def start(self, task: Task) -> None:
-        """Run the first slice now; raises what it raises. Suspends the connection if there is more."""
+        """Run the task's first slice now, propagating its errors. Suspend the connection if work remains."""
         self._task = task
         self._cancelled = None
         self._advance(None)
 
     def start_suspended(self, task: Task) -> None:
-        """As `start`, from a callback: the connection is suspended already."""
+        """Start a task like `start`, from a callback for which the connection is already suspended."""
         self._suspended = True
         self.start(task)
 
     def proceed(self) -> None:
-        """COPY data came: continue a task that yielded COPY_WAIT."""
+        """Resume a task that yielded COPY_WAIT, after COPY data has arrived."""
         self._advance(None)
 
     def wake(self) -> None:
-        """What a parked task waits for has happened; may be called before it parks."""
+        """Resume a parked task. If the task has not parked yet, its next PARK returns immediately."""
         if self._parked:
             self._parked = False
             self._unschedule()
@@ -258,12 +262,12 @@ class TaskRunner:
             self._woken = True
 
     def writable(self) -> None:
-        """The client reads again: continue a task that yielded WRITABLE."""
+        """Resume a task that yielded WRITABLE, after the client has resumed reading."""
         if self._parked and self._writing:
             self.wake()
 
     def interrupt(self, error: SqlError) -> None:
-        """Raise `error` inside the task at its next yield; a proposed commit goes on regardless."""
+        """Raise `error` inside the task at its next yield, unless the task has already proposed a commit."""
         if self._task is None or self.uninterruptible:
             return
         if self._parked:
@@ -274,20 +278,21 @@ class TaskRunner:
             self._cancelled = error
 
     def abandon(self) -> None:
-        """Stop the task for good: the connection is lost, or an error was reported."""
+        """Stop the task permanently, because the connection was lost or an error was reported."""
         task, self._task = self._task, None
         self._unschedule()
         self._parked = self._woken = self._suspended = False
         self.uninterruptible = False
-        if self._standing:
+        if self._paused_mid_slice:
             self._advance(GeneratorExit())
         if task is not None:
             task.close()
 
     def in_node(self, steps: Generator[float, None, Result]) -> Generator[float, None, Result]:
-        """Run steps that wait for the node, such as for a verdict. The statement is not forked meanwhile.
+        """Run `steps`, which wait for the node (for example, for a verdict), and prevent offloading meanwhile.
 
-        While they are suspended their frames are not on the stack, where the watchdog would see them.
+        A counter is needed because a suspended generator's frames are not on the stack, where the watchdog would see
+        them.
         """
         self.node_waits += 1
         try:
@@ -295,36 +300,38 @@ class TaskRunner:
         finally:
             self.node_waits -= 1
 
-    def stand_still(self, seconds: float) -> None:
-        """Called by what the task runs, however deep: return when `wake` is called, or after that time.
+    def wait_for_wake(self, seconds: float) -> None:
+        """Suspend the task, from any call depth, until `wake` is called or `seconds` have passed.
 
         Raises:
-            SqlError: the statement was cancelled or has timed out.
-            RuntimeError: it is not this task that runs.
+            SqlError: The statement was canceled or timed out.
+            RuntimeError: The caller is not running inside this task.
         """
         if not self.is_running_here:
-            raise RuntimeError("only a task can stand still")
+            raise RuntimeError("cannot wait outside the running task")
         if self._woken:
             self._woken = False
             return
         error = self._interruption(perf_counter())
         if error is not None:
             raise error
-        self._standing = True
+        self._paused_mid_slice = True
         self._park(seconds)
         _caller().switch()
 
-    def give_way(self, seconds: float = 0.0) -> None:
-        """Called in the middle of whatever the task runs, by a signal handler for example: others run before it returns, so long at least.
-        Unlike `stand_still` it takes no `wake` that somebody else waits for, and ends in a way that no handler on the way takes for a result.
+    def preempt(self, seconds: float = 0.0) -> None:
+        """Suspend the task at an arbitrary point, and let other sessions run for at least `seconds`.
+
+        This may be called from a signal handler. Unlike `wait_for_wake`, it does not consume a `wake` call that other
+        code is waiting for, and it raises an exception that intermediate handlers cannot mistake for a result.
 
         Raises:
-            Interrupted: the statement was cancelled or has timed out.
+            Interrupted: The statement was canceled or timed out.
         """
-        self._standing = True
+        self._paused_mid_slice = True
         self._suspend()
         loop = self._connection.loop
-        self._scheduled = loop.call_later(seconds, self._continue) if seconds else in_line(loop, self._continue)
+        self._scheduled = loop.call_later(seconds, self._continue) if seconds else schedule_slice(loop, self._continue)
         _caller().switch()
         error = self._interruption(perf_counter())
         if error is not None:
@@ -347,11 +354,11 @@ class TaskRunner:
             self._advance(None)
 
     def _advance(self, error: BaseException | None) -> None:
-        """Go on with the task until it gives way. Raises its error, if it ends with one before it was ever suspended."""
+        """Resume the task until it next suspends. Raise the task's error if it fails without ever having suspended."""
         stack = self._stack
-        if self._standing:
+        if self._paused_mid_slice:
             assert stack is not None
-            self._standing = False
+            self._paused_mid_slice = False
             stack.parent = getcurrent()
             if error is None:
                 stack.switch()
@@ -361,10 +368,10 @@ class TaskRunner:
             idle = _stacks.idle
             stack = self._stack = idle.pop() if idle else _new_stack()
             stack.parent = getcurrent()
-            stack.gr_context = copy_context()  # callbacks that the slice schedules belong to the caller
+            stack.gr_context = copy_context()  # Callbacks that the slice schedules inherit the caller's context.
             _next_slice.append((self, error))
             stack.switch()
-        if self._standing and self._stack is stack:
+        if self._paused_mid_slice and self._stack is stack:
             return
         if len(_stacks.idle) < STACKS_KEPT_MAX:
             _stacks.idle.append(stack)
@@ -373,7 +380,7 @@ class TaskRunner:
             raise raised
 
     def run_slice(self, error: BaseException | None) -> None:
-        """The task's next steps, until it gives way; on a stack of their own."""
+        """Run the task until its time slice ends, it waits, or it finishes. Called on the slice's own greenlet."""
         task = self._task
         assert task is not None
         self._writing = False
@@ -388,7 +395,7 @@ class TaskRunner:
                     if error is not None or now < end:
                         continue
                     self._suspend()
-                    self._scheduled = in_line(self._connection.loop, self._continue)
+                    self._scheduled = schedule_slice(self._connection.loop, self._continue)
                     return
                 if signal is COPY_WAIT:
                     if self._suspended:
@@ -415,9 +422,9 @@ class TaskRunner:
         except Interrupted as end:
             self._finish(end.error)
         except NodeFatal:
-            raise  # stops the node: it leaves through the event loop's exception handler
+            raise  # Propagates to the event loop's exception handler, which stops the node.
         except Exception as failure:
-            logger.exception("a statement failed for a reason that is not the client's")
+            logger.exception("a statement failed with an internal error")
             self._finish(SqlError("XX000", f"internal error: {type(failure).__name__}: {failure}"))
 
     def _interruption(self, now: float) -> SqlError | None:
@@ -466,5 +473,5 @@ class TaskRunner:
 
 
 def statement_timeout() -> SqlError:
-    """57014 in PostgreSQL's words."""
+    """Return PostgreSQL's 57014 error for a statement timeout."""
     return SqlError("57014", "canceling statement due to statement timeout")

@@ -1,13 +1,16 @@
-"""Who keeps the event loop for too long? A timer that costs a statement nothing.
+"""A watchdog timer that detects callbacks that block the event loop, with no per-statement overhead.
 
-`setitimer(ITIMER_PROF)` runs only while the process works. At each tick the handler looks at the stack:
+`setitimer(ITIMER_PROF)` advances only while the process uses CPU time. On each tick, the signal handler inspects the
+stack:
 
-- the loop runs the same callback as at the last tick, and its thread has used `slice_seconds` of processor time since (a machine
-  that is loaded by others must not count): the callback outstays;
-- a task that reads, plans or runs a statement gives way there and then: its stack is left as it is until others have run;
-- what else outstays goes on in a copy of the node, if it is a statement at a place where it may be left (`Copies.leave`).
+- A callback has exceeded its time slice if it was already running at the previous tick and its thread has used
+  `slice_seconds` of CPU time since it was first seen. CPU time is used so that load from other processes does not
+  count.
+- If the callback is a task that is parsing, planning, or executing a statement, it is preempted: its stack is suspended
+  until other sessions have run.
+- Otherwise it is offloaded to a forked worker, provided that it is a statement at a safepoint (`WorkerPool.offload`).
 
-Nothing is armed before a statement or disarmed after it, and so nothing can be forgotten.
+The timer is not armed before each statement or disarmed after it, so no code path can forget to do so.
 """
 
 from __future__ import annotations
@@ -21,19 +24,19 @@ from typing import TYPE_CHECKING
 
 from greenlet import getcurrent
 
-from frontend.evaluation.safepoints import BOUNDED, FOR_LATER, OPTIONAL, PLAN_FILE, PLANNING
-from frontend.offload.interruptible import CARRIED, is_preemptible
+from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, OPTIONAL, PLAN_FILE, PLANNING, SUSPENDABLE
+from frontend.offload.interruptible import OFFLOADABLE_STEP, is_preemptible
 from frontend.offload.tasks import TaskRunner
 
 if TYPE_CHECKING:
-    from frontend.offload.worker_pool import Copies
+    from frontend.offload.worker_pool import WorkerPool
 
 TICK_SECONDS = 0.008
 SLICE_SECONDS = 0.012
-"""Four times what a task takes before it gives way."""
+"""The CPU time after which the watchdog intervenes: four times the slice after which a task yields voluntarily."""
 
 PLANNING_SECONDS = 0.08
-"""A plan that is made here is kept for the next time; one that a copy makes is not. So planning may take longer."""
+"""The CPU time after which planning is offloaded. It is longer because only plans built in the node are cached."""
 
 WINDOW_SECONDS = 60.0
 
@@ -42,36 +45,36 @@ _SLICE = TaskRunner.run_slice.__code__
 
 
 class Watchdog:
-    """Watches the event loop of this process, from `start` to `stop`.
+    """A monitor that preempts or offloads long-running event loop callbacks between `start` and `stop`.
 
     Args:
-        copies: where statements go on; None: they are only measured.
-        slice_seconds: processor time after which a callback outstays. Less than `TICK_SECONDS`: whatever is at work at a tick does, which
-            is for tests of leaving anywhere.
+        workers: The pool to which statements are offloaded. If None, callbacks are only measured.
+        slice_seconds: The CPU time for which a callback may run. If it is less than `TICK_SECONDS`, every callback that
+            is running at a tick exceeds it, which lets tests offload at arbitrary points.
     """
 
-    def __init__(self, copies: Copies | None, slice_seconds: float = SLICE_SECONDS) -> None:
-        self._copies = copies
+    def __init__(self, workers: WorkerPool | None, slice_seconds: float = SLICE_SECONDS) -> None:
+        self._workers = workers
         self._slice_seconds = slice_seconds
         self._planning_seconds = slice_seconds / SLICE_SECONDS * PLANNING_SECONDS
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._callback: FrameType | None = None  # the outermost frame of what the loop runs
-        self._since = 0.0  # the thread's processor time when it was first seen
+        self._callback: FrameType | None = None  # Outermost frame of the running callback
+        self._since = 0.0  # The thread's CPU time when that callback was first seen
         self._is_forgetting = False
-        self._longest = (0.0, 0.0)  # in this window and the one before
+        self._longest = (0.0, 0.0)  # Longest callback in the current and the previous window
         self._window_end = 0.0
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Call this in the main thread."""
+        """Install the SIGPROF handler and start the timer. Must be called in the main thread."""
         self._loop = loop
-        atexit.register(self.stop)  # a tick after Python has let go of the handler would end the process by its signal
+        atexit.register(self.stop)  # A tick after Python has removed the handler would kill the process.
         signal.signal(signal.SIGPROF, self._tick)
         signal.siginterrupt(signal.SIGPROF, False)
         interval = min(TICK_SECONDS, self._slice_seconds)
         signal.setitimer(signal.ITIMER_PROF, interval, interval)
 
     def stop(self) -> None:
-        """Nothing is watched any more."""
+        """Stop the timer and ignore further ticks."""
         signal.setitimer(signal.ITIMER_PROF, 0.0)
         signal.signal(signal.SIGPROF, signal.SIG_IGN)
         atexit.unregister(self.stop)
@@ -79,40 +82,40 @@ class Watchdog:
 
     @property
     def longest_slice_seconds(self) -> float:
-        """The longest that the loop ran one callback within the last minute or two, in processor time, a tick more or less."""
-        self._turn_window(time.monotonic())
+        """Return the longest CPU time of a single callback in the last one to two minutes, accurate to one tick."""
+        self._rotate_window(time.monotonic())
         return max(self._longest)
 
-    def _turn_window(self, now: float) -> None:
+    def _rotate_window(self, now: float) -> None:
         if now >= self._window_end:
             self._longest = (0.0, self._longest[0] if now < self._window_end + WINDOW_SECONDS else 0.0)
             self._window_end = now + WINDOW_SECONDS
 
     def _tick(self, number: int, frame: FrameType | None) -> None:
         if self._loop is None or self._loop.is_closed():
-            return  # the process is about to end
+            return  # The process is about to exit.
         callback = _callback(frame)
         now = time.thread_time()
         if callback is not self._callback:
             self._callback, self._since = callback, now
             if not self._is_forgetting:
                 self._is_forgetting = True
-                self._loop.call_soon(self._forget)  # an idle process would keep what the frame holds
+                self._loop.call_soon(self._forget)  # Otherwise an idle process would keep the frame's objects alive.
             if self._slice_seconds >= TICK_SECONDS:
                 return
         if callback is None:
             return
         lasted = now - self._since
         if lasted > self._longest[0]:
-            self._turn_window(time.monotonic())
+            self._rotate_window(time.monotonic())
             self._longest = (max(lasted, self._longest[0]), self._longest[1])
-        if self._copies is None or (lasted < self._slice_seconds and self._slice_seconds >= TICK_SECONDS):
+        if self._workers is None or (lasted < self._slice_seconds and self._slice_seconds >= TICK_SECONDS):
             return
-        task = _task_to_halt(frame)
+        task = _task_to_preempt(frame)
         if task is not None:
-            task.give_way()
+            task.preempt()
         elif lasted >= self._planning_seconds or not _is_planning(frame):
-            self._copies.leave(frame)
+            self._workers.offload(frame)
 
     def _forget(self) -> None:
         self._is_forgetting = False
@@ -120,7 +123,10 @@ class Watchdog:
 
 
 def _callback(frame: FrameType | None) -> FrameType | None:
-    """The outermost frame of what the loop runs; None between callbacks. A task's slice has a stack of its own, above the loop's."""
+    """Return the outermost frame of the running event loop callback, or None between callbacks.
+
+    A task's slice runs on its own greenlet, so the search continues through the parent greenlets.
+    """
     outermost = None
     stack = getcurrent()
     while True:
@@ -142,11 +148,12 @@ def _is_planning(frame: FrameType | None) -> bool:
     return False
 
 
-def _task_to_halt(frame: FrameType | None) -> TaskRunner | None:
-    """The task that reads, plans or runs a statement in these frames and can give way just now.
+def _task_to_preempt(frame: FrameType | None) -> TaskRunner | None:
+    """Return the task that is parsing, planning, or executing a statement in `frame`, if it can be preempted now.
 
-    What is planned to be run at once must be planned for the snapshot that it will read, so that one must be fixed. What can go on in a
-    copy does so, and `OPTIONAL` work is given up where it takes long.
+    A plan that will be executed immediately must be built for the snapshot that it reads, so planning is preemptible
+    only once the snapshot is fixed. Return None for offloadable work, which is offloaded instead, and for `OPTIONAL`
+    work, which is abandoned if it takes too long.
     """
     can_wait = False
     while frame is not None:
@@ -155,11 +162,11 @@ def _task_to_halt(frame: FrameType | None) -> TaskRunner | None:
             runner: TaskRunner = frame.f_locals["self"]
             return runner if can_wait else None
         number = id(code)
-        if code is CARRIED or number in BOUNDED or number in OPTIONAL or not is_preemptible(frame):
+        if code is OFFLOADABLE_STEP or number in INLINE_ENTRY_POINTS or number in OPTIONAL or not is_preemptible(frame):
             return None
         if number in PLANNING:
             context = frame.f_locals.get("context")
             can_wait = context is None or context.has_snapshot
-        can_wait = can_wait or number in FOR_LATER or code.co_filename.startswith(PLAN_FILE)
+        can_wait = can_wait or number in SUSPENDABLE or code.co_filename.startswith(PLAN_FILE)
         frame = frame.f_back
     return None

@@ -1,13 +1,17 @@
-"""The copy's side: a process that is the node as it was at the fork, for the sake of one piece of work.
+"""The worker's side of offloading: a process forked from the node to finish one piece of work.
 
-It reads the view as it was, and never writes to the data directory, runs the event loop, or talks to anybody but its node:
+A worker reads the storage view as of the fork. It never writes to the data directory, runs the event loop, or
+communicates with any process other than its node.
 
-    output               session.connection ──▶ `Outlet` ──▶ the node, which hands it on
-    what only one may do nextval, SET, ids of transactions and rows, sizes of files: the node is asked (`ask`)
-    others' claims       as they were at the fork. Where one is in the way the statement ends; the node waits, and runs it again (`frontend.session.state.retry`)
-    the end              always `os._exit`: nothing is closed, flushed or deleted that belongs to the node
+- Output goes from `session.connection` through `WorkerTransport` to the node, which forwards it to the client.
+- Operations on node-wide state (nextval, SET, transaction and row IDs, file sizes) are requested from the node with
+  `ask`.
+- Other transactions' locks are seen as of the fork. On a lock conflict the statement ends in the worker; the node waits
+  for the lock and retries it (`frontend.session.state.retry`).
+- The worker always exits with `os._exit`, so that it does not close, flush, or delete anything that belongs to the
+  node.
 
-It ends with its work, with a signal of its node, or with its node (PR_SET_PDEATHSIG).
+A worker ends when its work is done, when the node kills it, or when the node exits (PR_SET_PDEATHSIG).
 """
 
 from __future__ import annotations
@@ -28,11 +32,11 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.offload import ipc
-from frontend.offload.state_transfer import Before
+from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE
 from frontend.sql.ddl.sequence_allocator import Used
 from frontend.sql.executor.state import Sleep
-from frontend.transaction.locks import KeyIsBusy, WritesTooMuch
+from frontend.transaction.locks import LockConflict, WritesTooMuch
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
 
@@ -52,36 +56,38 @@ IDS_MAX = 4096
 logger = logging.getLogger(__name__)
 
 
-class Outlet(asyncio.Transport):
-    """The transport of a copied connection: what the client gets goes to the node."""
+class WorkerTransport(asyncio.Transport):
+    """The transport of a client connection in a worker, which sends the client's output to the node."""
 
     def __init__(self, node: socket.socket) -> None:
         super().__init__()
         self._node = node
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Returns when the node has taken it."""
+        """Send `data` to the node, blocking until the socket has accepted all of it."""
         ipc.send_output(self._node, data)
 
 
 RUN_MAX = 1024
-"""So many values of a sequence are taken from the node at once, by a statement that goes on asking."""
+"""The maximum number of sequence values that a worker reserves from the node in one request."""
 
 
-class DistantSequences:
-    """`SessionSequences` for a copy: the node's session draws, remembers, and waits for what has to be durable.
+class SequenceProxy:
+    """A worker's proxy for `SessionSequences`.
 
-    Values come in runs, each twice as long as the one before. What is left in the end goes back (`settle`).
+    The session in the node allocates values, tracks the last ones used, and waits for reservations to become durable.
+    The worker reserves values in runs, each twice as long as the previous one, and finally returns the unused values
+    (`report_usage`).
     """
 
-    def __init__(self, inside: Inside) -> None:
-        self._ask = inside.ask
+    def __init__(self, worker_side: WorkerSide) -> None:
+        self._ask = worker_side.ask
         self._runs: dict[int, ValueRun] = {}
         self._left: dict[int, int] = {}
         self._last = 0
 
     def next_value(self, oid: int, catalog: Catalog) -> int:
-        """nextval(oid)."""
+        """Return nextval(oid), reserving another run of values from the node if necessary."""
         left = self._left.get(oid, 0)
         if not left:
             before = self._runs.get(oid)
@@ -93,64 +99,65 @@ class DistantSequences:
         return self._value(oid)
 
     def _value(self, oid: int) -> int:
-        """The value that was given last."""
+        """Return the value of this sequence that was handed out most recently."""
         run = self._runs[oid]
         return run.first + (run.length - self._left[oid] - 1) * run.increment
 
-    def settle(self) -> None:
-        """Tell the node what was used, that of lastval() at the end."""
+    def report_usage(self) -> None:
+        """Report the used and unused values of each sequence to the node, ending with the sequence for lastval()."""
         for oid in sorted(self._runs, key=lambda oid: oid == self._last):
             self._ask("sequence_used", Used(oid, self._value(oid), self._left[oid], self._runs[oid].mark))
         self._runs.clear()
         self._left.clear()
 
     def has_values(self, oid: int, count: int, catalog: Catalog) -> bool:
-        """Whether nextval(oid) can be called: it waits for the node."""
+        """Return True: nextval can always be called in a worker, because it blocks until the node responds."""
         return True
 
     def current_value(self, oid: int, catalog: Catalog) -> int:
-        """currval(oid)."""
+        """Return currval(oid)."""
         if oid in self._runs:
             return self._value(oid)
         value: int = self._ask("sequence", "current", oid)
         return value
 
     def last_value(self, catalog: Catalog) -> int:
-        """lastval()."""
-        self.settle()
+        """Return lastval()."""
+        self.report_usage()
         value: int = self._ask("sequence", "last")
         return value
 
     @property
     def last_sequence(self) -> int:
-        """OID of the sequence that lastval() is about."""
-        self.settle()
+        """Return the OID of the sequence that lastval() refers to."""
+        self.report_usage()
         oid: int = self._ask("last_sequence")
         return oid
 
     def set_value(self, oid: int, value: int, is_called: bool, catalog: Catalog) -> int:
-        """setval(oid, value, is_called)."""
-        self.settle()
+        """Execute setval(oid, value, is_called) in the node and return its result."""
+        self.report_usage()
         result: int = self._ask("sequence", "set", oid, value, is_called)
         return result
 
 
-def end_with(parent: int) -> None:
-    """The kernel ends this process with the node's, whatever it hangs in."""
+def exit_with_parent(parent: int) -> None:
+    """Ask the kernel to kill this process when the node process `parent` exits, even if this process is hung."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:
-        os._exit(1)  # it ended before we had asked to be told
+        os._exit(1)  # The parent exited before the prctl call took effect.
 
 
-class Inside:
-    """What makes a process that was just forked a copy, and runs its work to its end.
+class WorkerSide:
+    """The worker's side of offloading, which sets up a newly forked process and runs its work to completion.
 
     Args:
-        session: whose work it is.
-        node: the way to the node, which blocks.
-        bytes_max: memory that it may take beyond what the node had.
-        transaction_ids: the node's, of which it gets blocks.
-        kept: what must not be freed here: RocksDB would take locks for it, which nobody may be left to release.
+        session: The session that the work belongs to.
+        node: A blocking socket connected to the node.
+        bytes_max: The memory that the worker may allocate in addition to what it inherited.
+        transaction_ids: The node's ID allocator, from which the worker receives blocks of IDs.
+        kept: Objects that the worker must not free, because RocksDB would take mutexes that may be held forever after
+            the fork.
     """
 
     def __init__(
@@ -170,25 +177,25 @@ class Inside:
             signal.signal(number, signal.SIG_DFL)
         _close_files(node.fileno())
         _limit_memory(bytes_max)
-        gc.freeze()  # what was there is not looked at, and so not copied
+        gc.freeze()  # Keep the collector from touching inherited objects, which would trigger copy-on-write.
         large_values.release_loop()
-        self._kept = kept, session.view.become_copy(partial(self.ask, "relation_bytes"))
+        self._kept = kept, session.view.become_worker(partial(self.ask, "relation_bytes"))
         if transaction_ids is not None:
             transaction_ids.draw_from(self._more_ids)
         transaction = session.block.transaction
-        if transaction is not None and transaction.claims is not None:
-            transaction.claims.ask_node = partial(self.ask, "claim")
-        self._sequences = DistantSequences(self)
+        if transaction is not None and transaction.lock_manager is not None:
+            transaction.lock_manager.ask_node = partial(self.ask, "claim")
+        self._sequences = SequenceProxy(self)
         session.context.sequences = cast("SessionSequences", self._sequences)
-        session.connection.redirect(Outlet(node))
-        self._before = Before(session)
+        session.connection.redirect(WorkerTransport(node))
+        self._before = ForkBaseline(session)
 
-    # ── what only the node can do ──────────────────────────────────────────────────────────────────────────────────
+    # ── requests to the node ───────────────────────────────────────────────────────────────────────────────────────
 
     def ask(self, verb: str, *arguments: Any) -> Any:
-        """Have the node do something for this session (`Copy` knows the verbs); raises what it raises there."""
+        """Send a request to the node, and return its result or raise its error. `Worker` implements the verbs."""
         self._session.connection.flush()
-        ipc.send(self._node, ipc.QUESTION, (verb, arguments))
+        ipc.send(self._node, ipc.REQUEST, (verb, arguments))
         answered, value = ipc.receive(self._node)
         if not answered:
             raise ipc.rebuild_error(value)
@@ -203,10 +210,11 @@ class Inside:
     # ── the work ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def run(self, work: Work, signal: Any, *, may_return: bool) -> NoReturn:
-        """Drive the work to its end, having got `signal` from it.
+        """Run `work` to completion, report the outcome to the node, and exit.
 
         Args:
-            may_return: it may begin again in the node, should it write much.
+            signal: The signal that `work` yielded last, or None.
+            may_return: Whether the statement may be restarted in the node if it writes too much.
         """
         try:
             while True:
@@ -215,84 +223,90 @@ class Inside:
                 if isinstance(signal, Sleep):
                     self.ask("sleep", signal.seconds)
                 elif signal is not None and signal is not TICK and signal is not WRITABLE:
-                    raise AssertionError(f"{signal} in a copy of the node")
+                    raise AssertionError(f"unexpected signal {signal} in a forked worker")
                 signal = work.send(None)
         except BaseException as end:
             self.finish(end)
 
     def finish(self, end: BaseException) -> NoReturn:
-        """Tell the node how the work has ended, and end."""
+        """Report the outcome to the node and exit. `end` is StopIteration on success, and otherwise the error."""
         try:
             try:
-                self._tell(end)
+                self._send_outcome(end)
             except MemoryError:
                 ipc.send(self._node, ipc.FAILURE, ipc.describe_error(ipc.out_of_memory()))
         except OSError:
-            pass  # the node has no more use for it
+            pass  # The node has closed the socket and no longer needs the result.
         except BaseException:
-            logger.exception("a copy of the node could not tell how its work has ended")
+            logger.exception("a forked worker could not report its result")
         finally:
             os._exit(0)
 
     def answer(self, reply: bytes, tag: bytes, *, is_final: bool) -> NoReturn:
-        """The end of a statement that ran without being a task: its rows, and its CommandComplete, which may have to wait. Where it is not final,
-        it may run again, so that its rows have to wait, too."""
+        """Finish an inline statement with its rows (`reply`) and its CommandComplete message (`tag`), and exit.
+
+        The tag is returned to the node as the result, because sending it may have to wait. Unless `is_final` is true,
+        the statement may still be retried, so the rows are held back in the same way.
+        """
         if is_final:
             self._session.connection.send(reply)
             reply = b""
-        self.finish(StopIteration(reply + tag))  # as a task's
+        self.finish(StopIteration(reply + tag))  # Report the result in the same form as a task's.
 
-    def _tell(self, end: BaseException) -> None:
+    def _send_outcome(self, end: BaseException) -> None:
         self._session.connection.flush()
-        self._sequences.settle()
+        self._sequences.report_usage()
         if (reads := self._before.reads()) is not None:
             ipc.send(self._node, ipc.READS, reads)
         if isinstance(end, StopIteration):
-            self._tell_claims()
+            self._send_locks()
             for writes in self._before.writes():
                 ipc.send(self._node, ipc.WRITES, writes)
             ipc.send(self._node, ipc.RESULT, (self._before.rest(self._session), end.value))
             return
-        if isinstance(end, KeyIsBusy):  # the node waits for it, and runs the statement again
+        if isinstance(end, LockConflict):  # The node waits for the lock and retries the statement.
             if not isinstance(end, WritesTooMuch):
-                self._tell_claims()
+                self._send_locks()
             ipc.send(self._node, ipc.FAILURE, ipc.describe_error(end))
             return
         if isinstance(end, DamagedView) and end.is_proven:
             self.ask("damage", str(end))
         ipc.send(self._node, ipc.FAILURE, ipc.describe_error(_error(end)))
 
-    def _tell_claims(self) -> None:
-        for claims in self._before.claims():
-            ipc.send(self._node, ipc.CLAIMS, claims)
+    def _send_locks(self) -> None:
+        for batch in self._before.acquired_locks():
+            ipc.send(self._node, ipc.LOCKS, batch)
 
 
 def _error(end: BaseException) -> BorealError:
-    """What the client is told."""
+    """Convert the exception that ended the work into the error to report to the client."""
     if isinstance(end, BorealError):
         if end.deterministic:
             return end
-        # What else goes wrong here may have its reason here, such as too little memory.
-        logger.error("a copy of the node could not read the view", exc_info=end)
-        return SqlError("XX001", f"the view could not be read: {end}")
+        # A nondeterministic error may be specific to the worker, such as running out of memory.
+        logger.error("a forked worker could not read the storage view", exc_info=end)
+        return SqlError("XX001", f"the storage view could not be read: {end}")
     if isinstance(end, MemoryError):
         traceback.clear_frames(end.__traceback__)
         return ipc.out_of_memory()
     if isinstance(end, RecursionError):
         return SqlError("54001", "stack depth limit exceeded")
-    logger.error("a statement failed for a reason that is not the client's", exc_info=end)
+    logger.error("a statement failed with an internal error", exc_info=end)
     return SqlError("XX000", f"internal error: {type(end).__name__}: {end}")
 
 
 def _close_files(kept: int) -> None:
-    """Close the sockets, so that clients and other nodes see it when the node closes them; what the node has locked; and what the event
-    loop cannot live without, should anything ever return to it."""
+    """Close the inherited sockets (except `kept`), lock files, and epoll descriptors.
+
+    Clients and other nodes must notice when the node closes a socket. Closing the epoll descriptors keeps the event
+    loop from running, should control ever return to it.
+    """
     for entry in os.listdir("/proc/self/fd"):
         number = int(entry)
         try:
             target = os.readlink(f"/proc/self/fd/{entry}")
         except OSError:
-            continue  # the directory itself
+            continue  # The descriptor of the directory listing itself
         if number != kept and (target.startswith("socket:") or target.endswith(("/lock", "[eventpoll]"))):
             os.close(number)
 

@@ -1,17 +1,20 @@
-"""The node's side: making copies, a bounded number, one after the other; listening to them; ending them.
+"""The node's side of offloading: forking a bounded number of workers, relaying their messages, and ending them.
 
-A fork takes 3 to 20 ms, for which everybody waits, and slows the node for as long again. So forks take at most one part in `FORK_SHARE` of
-the time, in order of arrival, and at most `copies_max` copies work at once: a statement that cannot have one goes on in slices here, or waits if it may not run here at all. Only what has
-outstayed in the middle of a slice, and is no task that could wait, is copied at once; above `copies_max` its copy is
-stopped until it is its turn, and above `CROWD` times that number the statement is refused.
+A fork blocks all sessions for 3 to 20 ms, and slows the node for as long again. Forks are therefore limited to
+1/`FORK_SHARE` of the time and happen in order of arrival, and at most `copies_max` workers run concurrently. A
+statement that cannot get a worker continues in time slices in the node, or waits if it must not run there. Only a
+statement that exceeds its time slice and is not a task that could wait is forked immediately. Above `copies_max`, its
+worker is stopped until a slot is free; above `OVERCOMMIT_FACTOR` times that number, the statement fails.
 
 **No role takes all workers.** Both limits also apply to each login role, with a quarter of `copies_max` (at least one
-worker) kept for the others. A statement whose role has used its share does not hold up those behind it in the queue.
+worker) reserved for the other roles. A statement whose role has used its share does not block those behind it in the
+queue.
 
-**Copies that hang.** A thread of RocksDB may hold a lock at the moment of the fork, which nobody will release in the copy. The view is
-set up so that reading takes no such lock (storage/view.py), except where RocksDB has changed its state while the fork went on. So a copy
-reads something before all else; one that does not come back from it is ended, and the next one made. Should a copy hang later all the
-same, it is found to sleep without ever waking, and is ended; the statement gets an error that says to try again.
+**Hung workers.** A RocksDB thread may hold a mutex during the fork, and no thread in the worker would ever release it.
+The storage view is configured so that reads take no such mutex (`storage.view`), unless RocksDB changed its state
+during the fork. Each worker therefore starts with a test read; if the read hangs, the worker is killed and another is
+forked. A worker that hangs later is detected because it sleeps without using CPU time. It is killed, and the statement
+fails with a hint to retry.
 """
 
 from __future__ import annotations
@@ -32,11 +35,11 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from frontend.errors import SqlError
 from frontend.offload import ipc
-from frontend.offload.interruptible import Left, at_work, copy_left_to, works_for_all
-from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, in_line
-from frontend.offload.worker import Inside, end_with
+from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
+from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
+from frontend.offload.worker import WorkerSide, exit_with_parent
 from frontend.sql.executor.state import Sleep
-from frontend.transaction.locks import Claimed, KeyIsBusy
+from frontend.transaction.locks import LockConflict, LockKey
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
 
@@ -47,39 +50,39 @@ if TYPE_CHECKING:
     from frontend.offload.interruptible import Work
     from frontend.sql.ddl.sequence_allocator import Used, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
-    from storage.view import View
+    from storage.view import StorageView
 
 FORK_SHARE = 10
 FORK_PAUSE_SECONDS = (0.04, 0.25)
-"""Between one fork and the next: at least, at most."""
-CROWD = 16
+"""The (minimum, maximum) pause between two forks."""
+OVERCOMMIT_FACTOR = 16
 LISTEN_SECONDS = 1.0
-"""A silent copy is looked at so often."""
+"""The interval at which the node checks whether a silent worker has hung."""
 SILENCE_MAX = 3
-"""So many looks in a row at a copy that sleeps and has not run at all mean that it hangs."""
+"""A worker is considered hung after this many consecutive checks find it asleep without having used CPU time."""
 REAP_SECONDS = 0.02
 NICENESS = 5
-"""Where every core is wanted, a copy gets a quarter of the time that the node does, which serves all the others."""
+"""The workers' nice increment. Under CPU contention a worker gets a quarter as much CPU time as the node process."""
 ALIVE_SECONDS = 0.005
-"""A copy that has not read by then, and does not run, never will."""
+"""A new worker that is asleep and has not completed its test read after this time is considered hung."""
 FORKS_MAX = 5
 
 logger = logging.getLogger(__name__)
 
 
-class Copies:
-    """All copies of this node.
+class WorkerPool:
+    """The forked workers of this node.
 
     Args:
-        copies_max: how many may work at once; 0: none is ever made.
-        bytes_max: memory that one may take beyond what it shares with the node.
-        always: every statement that can goes into a copy at once: for tests of this very machinery.
-        transaction_ids: the node's, of which copies get blocks.
+        copies_max: The number of workers that may run concurrently. 0 disables offloading.
+        bytes_max: The memory that a worker may allocate in addition to what it shares with the node.
+        always: Offload every eligible statement immediately. Used to test offloading.
+        transaction_ids: The node's ID allocator, from which workers receive blocks of IDs.
 
     Attributes:
-        enabled: whether work may leave: not in copies, nor where a gateway is alone (simulation, tools).
-        inside: in a copy: its own side.
-        made, hung: counters for the metrics.
+        enabled: Whether work may be offloaded. False in workers and in standalone gateways (simulation, tools).
+        worker_side: The worker's own state in a worker process; None in the node.
+        made, hung: The numbers of forked and hung workers, for metrics.
     """
 
     def __init__(
@@ -92,33 +95,33 @@ class Copies:
     ) -> None:
         self.enabled = copies_max > 0
         self.always = always
-        self.inside: Inside | None = None
-        self.running: set[Copy] = set()
+        self.worker_side: WorkerSide | None = None
+        self.running: set[Worker] = set()
         self.made = 0
         self.hung = 0
         self.transaction_ids = transaction_ids
-        self._copies_max = copies_max
-        self._share = max(copies_max - max(copies_max // 4, 1), 1)  # of one role
+        self._workers_max = copies_max
+        self._share = max(copies_max - max(copies_max // 4, 1), 1)  # Worker limit per role
         self._bytes_max = bytes_max
         self._next_at = 0.0
-        self._stopped: deque[Copy] = deque()
-        self._blocked: set[Copy] = set()  # they wait for their client or for another session
-        self._queue: dict[TaskRunner, int] = {}  # in order of arrival, with the OID of each one's role
+        self._stopped: deque[Worker] = deque()
+        self._blocked: set[Worker] = set()  # Workers waiting for their client or for another session
+        self._queue: dict[TaskRunner, int] = {}  # Waiting tasks in order of arrival, with their role OIDs
 
-    # ── may one be made? ───────────────────────────────────────────────────────────────────────────────────────────
+    # ── admission ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def has_room(self, role: int) -> bool:
-        """Check whether a worker may be forked now for a role (OID), for work that can as well go on in the node."""
+        """Check whether a worker may be forked now for a role (OID), for work that could also stay in the node."""
         return perf_counter() >= self._next_at and role not in self._full([role]) and self._first_in_queue() is None
 
     def is_waiting(self, tasks: TaskRunner) -> bool:
-        """Check whether a session's statement waits for a place among the workers."""
+        """Check whether a session's statement is waiting for a worker slot."""
         return tasks in self._queue or any(copy.tasks is tasks for copy in self._stopped)
 
     def _full(self, roles: Iterable[int]) -> set[int]:
-        """Return those of the roles for which no further worker may run now."""
+        """Return the roles among `roles` for which no additional worker may run now."""
         working = Counter([copy.role for copy in self.running - self._blocked if not copy.is_stopped])
-        is_full = working.total() >= self._copies_max
+        is_full = working.total() >= self._workers_max
         return {role for role in roles if is_full or working[role] >= self._share}
 
     def _first_in_queue(self) -> TaskRunner | None:
@@ -138,74 +141,76 @@ class Copies:
             self._call_next()
 
     def _call_next(self) -> None:
-        """Give free places to stopped workers, and then to the queue."""
-        for copy in list(self._stopped):
-            if not self._full([copy.role]):
-                self._stopped.remove(copy)
-                copy.go_on()
+        """Give free slots to stopped workers first, and then to the admission queue."""
+        for worker in list(self._stopped):
+            if not self._full([worker.role]):
+                self._stopped.remove(worker)
+                worker.resume()
         if (first := self._first_in_queue()) is not None:
             first.wake()
 
-    def _stop(self, copy: Copy) -> None:
-        copy.stop()
-        self._stopped.append(copy)
+    def _stop(self, worker: Worker) -> None:
+        worker.stop()
+        self._stopped.append(worker)
 
-    # ── making one ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── forking ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def leave(self, frame: FrameType | None) -> None:
-        """Whatever is at work in these frames goes on in a copy, if it can: returns in the copy, and where it cannot. What works for all sessions gives way, and goes
-        on here.
+    def offload(self, frame: FrameType | None) -> None:
+        """Offload the statement that is running in `frame` to a forked worker, if possible.
+
+        The call returns in the worker. It also returns in the node if the statement cannot be offloaded. A task that is
+        filling a cache for all sessions yields to other sessions instead, and then continues in the node.
 
         Raises:
-            Left: in the node.
-            SqlError: 53000, there are too many copies already.
+            Offloaded: In the node, after a successful fork.
+            SqlError: 53000 if there are too many workers.
         """
-        if not self.enabled or copy_left_to(sys.exc_info()[1]) is not None:
-            return  # what runs now only cleans up behind `Left`
-        session = at_work(frame)
+        if not self.enabled or offloaded_to(sys.exc_info()[1]) is not None:
+            return  # The running code is only cleaning up while `Offloaded` propagates.
+        session = offloadable_session(frame)
         if session is None or session.tasks.node_waits:
             return
-        if any(copy.tasks is session.tasks and copy.is_unwinding for copy in self.running):
-            return  # generators that `Left` closes on its way do not see it in exc_info
+        if any(worker.tasks is session.tasks and worker.is_unwinding for worker in self.running):
+            return  # Generators that are closed while `Offloaded` propagates do not see it in exc_info.
         if session.tasks.is_running_here:
-            if works_for_all(frame):
-                session.tasks.give_way()
+            if is_building_shared_cache(frame):
+                session.tasks.preempt()
                 return
-            # Others are served between one fork and the next.
+            # Serve other sessions during the pause between forks.
             while (seconds := self._next_at - perf_counter()) > 0:
-                session.tasks.give_way(seconds)
-        copy = self.fork(session)
-        if copy is not None:
-            raise copy.left()
+                session.tasks.preempt(seconds)
+        worker = self.fork(session)
+        if worker is not None:
+            raise worker.offloaded_exception()
 
-    def fork(self, session: PortableSession) -> Copy | None:
-        """Copy the node as it stands. None: this is the copy.
+    def fork(self, session: PortableSession) -> Worker | None:
+        """Fork a worker for the session. Return its handle in the node, and None in the worker.
 
         Raises:
-            SqlError: 53000, there are too many already.
+            SqlError: 53000 if there are too many workers.
         """
         role = session.context.login_role_oid
-        own_count = sum(copy.role == role for copy in self.running)
-        if len(self.running) >= self._copies_max * CROWD or own_count >= self._share * CROWD:
+        own_count = sum(worker.role == role for worker in self.running)
+        if len(self.running) >= self._workers_max * OVERCOMMIT_FACTOR or own_count >= self._share * OVERCOMMIT_FACTOR:
             raise SqlError(
                 "53000",
-                "too many statements are long or heavy at this moment",
+                "too many long-running or expensive statements",
                 hint="Try again later, or raise copies_max.",
             )
         began = perf_counter()
         transaction = session.block.transaction
         overflow = transaction.overflow if transaction is not None else None
-        spilled = overflow.prepare_copy() if overflow is not None else None
+        spilled = overflow.prepare_fork() if overflow is not None else None
         process, connection, kept = self._fork(session.view)
         if not process:
             try:
                 self.enabled = False
-                self.inside = Inside(
+                self.worker_side = WorkerSide(
                     session, connection, self._bytes_max, self.transaction_ids, (kept, spilled, self.running)
                 )
-                session.replies.away = self.inside
+                session.replies.worker_side = self.worker_side
             except BaseException:
-                logger.exception("a copy of the node could not be set up")
+                logger.exception("could not initialize a forked worker")
                 os._exit(1)
             return None
         connection.setblocking(False)
@@ -214,34 +219,39 @@ class Copies:
             least, most = FORK_PAUSE_SECONDS
             self._next_at = now + min(max((now - began) * FORK_SHARE, least), most)
         self.made += 1
-        logger.debug("copy %d made in %.1f ms", process, (now - began) * 1e3)
-        copy = Copy(self, session, process, connection)
+        logger.debug("forked worker %d in %.1f ms", process, (now - began) * 1e3)
+        worker = Worker(self, session, process, connection)
         if self._full([role]):
-            self._stop(copy)
-        self.running.add(copy)
-        return copy
+            self._stop(worker)
+        self.running.add(worker)
+        return worker
 
-    def _fork(self, view: View) -> tuple[int, socket.socket, object]:
-        """Fork, until the copy can read: its process, the way to it, and what it has to keep. In the copy: 0, and the way to the node."""
+    def _fork(self, view: StorageView) -> tuple[int, socket.socket, object]:
+        """Fork until a worker passes its test read, at most `FORKS_MAX` times.
+
+        Returns:
+            (worker PID, socket to the other process, objects that the worker must keep alive). The PID is 0 in the
+                worker.
+        """
         parent = os.getpid()
         attempt = 1
         while True:
-            kept = view.prepare_copy()
+            kept = view.prepare_fork()
             here, there = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
             process = os.fork()
             if not process:
                 try:
-                    end_with(parent)
+                    exit_with_parent(parent)
                     os.nice(NICENESS)
                     here.close()
                     view.try_read()
                     there.send(bytes((ipc.ALIVE,)))
                 except BaseException:
-                    logger.exception("a copy of the node cannot read")
+                    logger.exception("a forked worker failed its startup read")
                     os._exit(1)
                 return 0, there, kept
             there.close()
-            if _goes_on(process, here) or attempt == FORKS_MAX:
+            if _has_started(process, here) or attempt == FORKS_MAX:
                 return process, here, kept
             attempt += 1
             self.hung += 1
@@ -249,51 +259,51 @@ class Copies:
             os.kill(process, signal.SIGKILL)
             os.waitpid(process, 0)
 
-    def go_on_inside(self, work: Work, signal: Any = None, *, may_return: bool = True) -> None:
-        """In a copy: drive the work to its end there (`Inside.run`), and never return. In the node: nothing."""
-        if self.inside is not None:
-            self.inside.run(work, signal, may_return=may_return)
+    def run_if_worker(self, work: Work, signal: Any = None, *, may_return: bool = True) -> None:
+        """In a worker, run `work` to completion (`WorkerSide.run`) and exit. In the node, do nothing."""
+        if self.worker_side is not None:
+            self.worker_side.run(work, signal, may_return=may_return)
 
-    def end_inside(self, end: BaseException) -> None:
-        """In a copy: tell how the work has ended, and never return. In the node: nothing."""
-        if self.inside is not None:
-            self.inside.finish(end)
+    def finish_if_worker(self, end: BaseException) -> None:
+        """In a worker, report how the work ended and exit. In the node, do nothing."""
+        if self.worker_side is not None:
+            self.worker_side.finish(end)
 
-    def set_blocked(self, copy: Copy, is_blocked: bool) -> None:
-        """Note whether a worker waits for its client to read, or for another session. Meanwhile it takes no place.
+    def set_blocked(self, worker: Worker, is_blocked: bool) -> None:
+        """Record whether a worker is waiting for its client to read or for another session.
 
-        Otherwise the holder of a lock could wait for a place that the waiters for that lock occupy.
+        A blocked worker occupies no slot. Otherwise a lock holder could wait for a slot that the lock's waiters occupy.
         """
         if is_blocked:
-            self._blocked.add(copy)
+            self._blocked.add(worker)
             self._call_next()
         else:
-            if not copy.is_stopped and self._full([copy.role]):  # its place was given away meanwhile
-                self._stop(copy)
-            self._blocked.discard(copy)
+            if not worker.is_stopped and self._full([worker.role]):  # Its slot was reassigned while it was blocked.
+                self._stop(worker)
+            self._blocked.discard(worker)
 
-    def forget(self, copy: Copy) -> None:
-        """The process has ended."""
-        self.running.discard(copy)
-        self._blocked.discard(copy)
-        if copy in self._stopped:
-            self._stopped.remove(copy)
+    def forget(self, worker: Worker) -> None:
+        """Remove a worker whose process has exited, and reassign its slot."""
+        self.running.discard(worker)
+        self._blocked.discard(worker)
+        if worker in self._stopped:
+            self._stopped.remove(worker)
         self._call_next()
 
 
-class Copy:
-    """One copy of the node, as its session sees it.
+class Worker:
+    """The node's handle on one forked worker.
 
     Attributes:
-        role: OID of the login role whose share it counts against.
-        tasks: of its session.
-        is_stopped: it waits for a place.
+        role: The OID of the login role whose share the worker counts against.
+        tasks: The task runner of the worker's session.
+        is_stopped: Whether the process is stopped while it waits for a slot.
     """
 
-    def __init__(self, copies: Copies, session: PortableSession, process: int, connection: socket.socket) -> None:
+    def __init__(self, pool: WorkerPool, session: PortableSession, process: int, connection: socket.socket) -> None:
         self.role = session.context.login_role_oid
         self.tasks = session.tasks
-        self._copies = copies
+        self._pool = pool
         self._session = session
         self._process = process
         self._socket = connection
@@ -301,48 +311,58 @@ class Copy:
         self._open = True
         self.is_stopped = False
         self._is_followed = False
-        self._left: weakref.ref[Left] | None = None
-        self._status: int | None = None  # how the process has ended
-        self._processor_ticks = -1
+        self._offloaded: weakref.ref[Offloaded] | None = None
+        self._status: int | None = None  # Exit status, once the process has been reaped
+        self._cpu_ticks = -1
         self._silent_count = 0
 
     def stop(self) -> None:
-        """It waits for its turn."""
+        """Stop the process with SIGSTOP until a slot is free."""
         self.is_stopped = True
         os.kill(self._process, signal.SIGSTOP)
 
-    def go_on(self) -> None:
-        """It is its turn."""
+    def resume(self) -> None:
+        """Resume the stopped process with SIGCONT."""
         self.is_stopped = False
         os.kill(self._process, signal.SIGCONT)
 
-    def left(self) -> Left:
-        """Return the exception that unwinds the statement in the node. Its handler must call `follow` before the loop runs."""
-        left = Left(self)
-        self._left = weakref.ref(left)
+    def offloaded_exception(self) -> Offloaded:
+        """Return the exception that unwinds the statement in the node.
+
+        Its handler must call `follow` before control returns to the event loop.
+        """
+        left = Offloaded(self)
+        self._offloaded = weakref.ref(left)
         self._loop.call_soon(self.end_unless_followed)
         return left
 
     @property
     def is_unwinding(self) -> bool:
-        """Tell whether that exception is on its way to the handler. One that Python has ignored no longer exists."""
-        return not self._is_followed and self._left is not None and self._left() is not None
+        """Check whether the `Offloaded` exception is still propagating to its handler.
+
+        An exception that Python has ignored is freed, and no longer counts.
+        """
+        return not self._is_followed and self._offloaded is not None and self._offloaded() is not None
 
     def end_unless_followed(self) -> None:
-        """Python ignores what is raised while it frees something. Then the work has gone on in the node, and the copy is one too many."""
+        """Kill the worker if `follow` was never called.
+
+        Python ignores exceptions raised in finalizers. If `Offloaded` was lost that way, the statement has continued in
+        the node and the worker is redundant.
+        """
         if not self._is_followed:
             self.end()
 
     def follow(self) -> Work:
-        """Hand on what the copy says, until it ends; returns or raises what its work did.
+        """Relay the worker's output and serve its requests until it ends; return its result or raise its error.
 
         Raises:
-            KeyIsBusy: the work has to wait for another transaction, and begin again.
+            LockConflict: The statement must wait for another transaction and then be retried.
         """
         self._is_followed = True
         session, connection = self._session, self._session.connection
         parts: list[bytes] = []
-        busy: KeyIsBusy | None = None
+        busy: LockConflict | None = None
         try:
             while True:
                 packet = self._receive()
@@ -352,12 +372,12 @@ class Copy:
                     yield Sleep(LISTEN_SECONDS)
                     self._loop.remove_reader(self._socket.fileno())
                     if perf_counter() - since >= LISTEN_SECONDS:
-                        self._require_life()
+                        self._check_not_hung()
                     continue
                 if not packet:
                     yield from self._explain_end()
                 kind = packet[0]
-                if kind == ipc.ALIVE:  # it took its time
+                if kind == ipc.ALIVE:  # A late reply to the startup check
                     continue
                 parts.append(packet[1:])
                 if kind == ipc.PART:
@@ -366,11 +386,13 @@ class Copy:
                 if kind == ipc.OUTPUT:
                     if (
                         connection.write_paused
-                    ):  # before it, not after: the client need not have read the last row for the statement to end
-                        self._copies.set_blocked(self, True)
+                        # Wait before sending, not after, so that the statement can end before the client reads its last
+                        # row.
+                    ):
+                        self._pool.set_blocked(self, True)
                         while connection.write_paused:
                             yield WRITABLE
-                        self._copies.set_blocked(self, False)
+                        self._pool.set_blocked(self, False)
                     for part in parts:
                         connection.send(part)
                     parts = []
@@ -379,26 +401,27 @@ class Copy:
                 value = pickle.loads(parts[0] if len(parts) == 1 else b"".join(parts))
                 parts = []
                 transaction = session.block.transaction
-                if kind == ipc.QUESTION:
+                if kind == ipc.REQUEST:
                     yield from self._answer(*value)
                 elif kind == ipc.READS:
                     assert transaction is not None
                     transaction.reads += value[0]
                     transaction.ranges += value[1]
-                elif kind == ipc.CLAIMS:
+                elif kind == ipc.LOCKS:
                     assert transaction is not None
-                    assert transaction.claims is not None
+                    assert transaction.lock_manager is not None
                     if busy is None:
-                        busy = transaction.claims.take_again(value, transaction)
+                        busy = transaction.lock_manager.take_again(value, transaction)
                     else:
                         busy.then += value
                     yield TICK
                 elif kind == ipc.FAILURE:
                     error = ipc.rebuild_error(value)
-                    if busy is not None and isinstance(error, KeyIsBusy):
+                    if busy is not None and isinstance(error, LockConflict):
                         busy.then.append((error.key, error.strength))
                     raise busy or error
-                elif busy is not None and transaction is not None and not transaction.told:  # else COMMIT decides
+                # Once results have been sent, a retry is impossible and COMMIT decides.
+                elif busy is not None and transaction is not None and not transaction.results_sent:
                     raise busy
                 elif kind == ipc.WRITES:
                     assert transaction is not None
@@ -412,19 +435,20 @@ class Copy:
             self.end()
 
     def end(self) -> None:
-        """Whatever the copy does, it ends now."""
+        """Kill and reap the worker, whatever its state."""
         if not self._open:
             return
         self._open = False
         self._loop.remove_reader(self._socket.fileno())
         self._socket.close()
         if self._status is None:
-            os.kill(self._process, signal.SIGKILL)  # it is not reaped yet, so the number is still its own
+            # The process has not been reaped, so its PID cannot have been reused.
+            os.kill(self._process, signal.SIGKILL)
         self._reap()
 
     def _reap(self) -> None:
         if self._has_ended():
-            self._copies.forget(self)
+            self._pool.forget(self)
         else:
             self._loop.call_later(REAP_SECONDS, self._reap)
 
@@ -435,10 +459,10 @@ class Copy:
                 self._status = os.waitstatus_to_exitcode(status)
         return self._status is not None
 
-    # ── what it says ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── messages from the worker ───────────────────────────────────────────────────────────────────────────────────
 
     def _receive(self) -> bytes | None:
-        """The next packet; b"" when the copy has ended, None while it says nothing."""
+        """Return the next packet, b"" if the worker has exited, or None if no packet is available yet."""
         try:
             return self._socket.recv(ipc.PACKET_BYTES)
         except BlockingIOError:
@@ -448,14 +472,14 @@ class Copy:
 
     def _readable(self) -> None:
         self._loop.remove_reader(self._socket.fileno())
-        in_line(self._loop, self._wake)
+        schedule_slice(self._loop, self._wake)
 
     def _wake(self) -> None:
         if self._open:
             self._session.tasks.wake()
 
     def _answer(self, verb: str, arguments: tuple[Any, ...]) -> Generator[Signal, None, None]:
-        """Do for the copy what only the node can do."""
+        """Execute a worker's request for an operation that only the node can perform, and send the response."""
         answer: tuple[bool, Any]
         if verb == "sleep":
             yield Sleep(*arguments)
@@ -470,11 +494,11 @@ class Copy:
                 try:
                     self._socket.sendmsg(packet)
                     break
-                except BlockingIOError:  # the copy has not read the ones before
+                except BlockingIOError:  # The worker has not read the earlier packets yet.
                     yield Sleep(REAP_SECONDS)
 
     def _sleeping(self, waiting: Generator[float, None, Any]) -> Generator[Signal, None, tuple[bool, Any]]:
-        """The answer of something that waits; its seconds become signals of the session's task."""
+        """Run a generator that yields seconds to wait, as part of the session's task. Return (succeeded, value)."""
         is_blocked = False
         try:
             while True:
@@ -483,38 +507,38 @@ class Copy:
                     return False, value
                 if not is_blocked:
                     is_blocked = True
-                    self._copies.set_blocked(self, True)
+                    self._pool.set_blocked(self, True)
                 yield Sleep(value)
         except StopIteration as end:
             return True, end.value
         finally:
             waiting.close()
             if is_blocked and self._open:
-                self._copies.set_blocked(self, False)
+                self._pool.set_blocked(self, False)
 
     def _do_transaction_ids(self, count: int) -> range:
-        ids = self._copies.transaction_ids
+        ids = self._pool.transaction_ids
         assert ids is not None
         return ids.block(count)
 
-    def _do_claim(self, key: Claimed, strength: int) -> bool:
-        """NOWAIT, SKIP LOCKED."""
+    def _do_claim(self, key: LockKey, strength: int) -> bool:
+        """Try to acquire a row lock for a NOWAIT or SKIP LOCKED statement in the worker."""
         transaction = self._session.block.transaction
         assert transaction is not None
-        assert transaction.claims is not None
-        return transaction.claims.take(key, transaction, strength)
+        assert transaction.lock_manager is not None
+        return transaction.lock_manager.take(key, transaction, strength)
 
     def _do_told(self) -> None:
-        """The client is about to get rows of a statement that could have run again."""
+        """Record that the client is about to receive rows, so the statement can no longer be retried."""
         transaction = self._session.block.transaction
         assert transaction is not None
-        transaction.told = True
+        transaction.results_sent = True
 
     def _do_relation_bytes(self, low: bytes, high: bytes) -> int:
         return self._session.view.approximate_bytes(low, high)
 
     def _do_damage(self, message: str) -> NoReturn:
-        """Its files are the node's: the node stops as if it had read them itself."""
+        """Stop the node because the worker found corruption in the storage files, which both processes share."""
         raise DamagedView(message)
 
     def _do_set_parameter(self, name: str, value: str | None, local: bool) -> str:
@@ -524,11 +548,11 @@ class Copy:
         return self._session.context.sequences.last_sequence
 
     def _do_system(self, method: str, *arguments: Any) -> Any:
-        """Something about the node's sessions or its journal; it may have to wait, and does so in this session's task."""
+        """Call a `SystemInformation` method for the worker. Any waiting happens in this session's task."""
         return getattr(self._session.context.system, method)(*arguments)
 
     def _do_sequence_run(self, oid: int, count: int) -> ValueRun:
-        """nextval, several times; the copy has looked whether it may. It may have to wait, and does so in this session's task."""
+        """Reserve a run of nextval values. The worker has checked privileges; any waiting happens in this task."""
         context = self._session.context
         return context.sequences.next_run(oid, count, context.sequence_catalog(oid))
 
@@ -537,41 +561,44 @@ class Copy:
         context.sequences.used(used, context.sequence_catalog(used.oid))
 
     def _do_sequence(self, method: str, *arguments: Any) -> int:
-        """currval, lastval, setval; they may have to wait, and do so in this session's task."""
+        """Execute currval, lastval, or setval for the worker. Any waiting happens in this session's task."""
         value: int = getattr(self._session.context, f"{method}_sequence_value")(*arguments)
         return value
 
-    # ── how it is ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── liveness ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _require_life(self) -> None:
-        """End a copy that waits for a lock which nobody will release."""
+    def _check_not_hung(self) -> None:
+        """Raise 58000 if the worker appears to be blocked on a mutex that no thread will release."""
         if self.is_stopped:
             return
         state, ticks = _activity(self._process)
-        if state != "S" or ticks != self._processor_ticks:
-            self._processor_ticks = ticks
+        if state != "S" or ticks != self._cpu_ticks:
+            self._cpu_ticks = ticks
             self._silent_count = 0
             return
         self._silent_count += 1
         if self._silent_count >= SILENCE_MAX:
-            self._copies.hung += 1
-            logger.error("copy %d of the node hangs, and is ended", self._process)
+            self._pool.hung += 1
+            logger.error("forked worker %d is hung and will be killed", self._process)
             raise SqlError(
-                "58000", "the process that ran this statement did not go on", hint="Run the statement again."
+                "58000", "the worker process running this statement stopped responding", hint="Run the statement again."
             )
 
     def _explain_end(self) -> Generator[Signal, None, NoReturn]:
-        """It has ended without a last word: because there was no memory (then C++ aborts, or the kernel kills), or by a fault."""
+        """Raise the error for a worker that exited without sending a result.
+
+        SIGABRT (from C++ code) and SIGKILL (from the kernel) mean out of memory. Any other exit is an internal error.
+        """
         while not self._has_ended():
             yield Sleep(REAP_SECONDS)
         if self._status in (-signal.SIGABRT, -signal.SIGKILL):
             raise ipc.out_of_memory()
-        logger.error("copy %d of the node has ended with status %s", self._process, self._status)
+        logger.error("forked worker %d exited with status %s", self._process, self._status)
         raise SqlError("XX000", f"internal error: the process that ran this statement ended with status {self._status}")
 
 
 def _answer_of(call: Callable[[], Any]) -> tuple[bool, Any]:
-    """Whether it has gone well, and its result or error."""
+    """Call `call` and return (True, result), or (False, serialized error) if it raises a deterministic error."""
     try:
         return True, call()
     except BorealError as error:
@@ -580,8 +607,8 @@ def _answer_of(call: Callable[[], Any]) -> tuple[bool, Any]:
         return False, ipc.describe_error(error)
 
 
-def _goes_on(process: int, connection: socket.socket) -> bool:
-    """Whether a new copy has read, or could not yet for want of a processor."""
+def _has_started(process: int, connection: socket.socket) -> bool:
+    """Check whether a new worker has completed its test read, or is merely waiting to be scheduled."""
     connection.settimeout(ALIVE_SECONDS)
     try:
         connection.recv(1)
@@ -591,6 +618,6 @@ def _goes_on(process: int, connection: socket.socket) -> bool:
 
 
 def _activity(process: int) -> tuple[str, int]:
-    """State (R, S, D …) and processor time (clock ticks) of a process."""
+    """Return the state (R, S, D, …) and the CPU time in clock ticks of a process."""
     fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
     return fields[0], int(fields[11]) + int(fields[12])

@@ -1,7 +1,8 @@
-"""Which parameters a role may see and set.
+"""Privilege checks for reading and setting configuration parameters.
 
-Some tell about the machine and are shown only to those who have pg_read_all_settings; some change what others are to see (logs, for
-one) and are set only by superusers. Which ones they are is PostgreSQL's to say.
+Parameters that reveal details of the host are visible only to roles with the privileges of pg_read_all_settings.
+Parameters that affect what others see, such as logging, can be set only by superusers. The classification follows
+PostgreSQL.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ PROTECTED = frozenset({
 
 
 def may_examine(principal: Principal, name: str) -> bool:
-    """Whether the role may see the parameter's value."""
-    return name.lower() not in PROTECTED or principal.has_rights_of(READ_ALL_SETTINGS_ROLE_OID)
+    """Check whether the role may read the parameter's value."""
+    return name.lower() not in PROTECTED or principal.has_privileges_of(READ_ALL_SETTINGS_ROLE_OID)
 
 
 def require_examinable(principal: Principal, name: str) -> None:
-    """42501 unless the role may see the parameter's value."""
+    """Raise SqlError 42501 unless the role may read the parameter's value."""
     if not may_examine(principal, name):
         raise SqlError(
             "42501",
@@ -40,7 +41,7 @@ def require_examinable(principal: Principal, name: str) -> None:
 
 
 def require_settable(principal: Principal, name: str) -> None:
-    """42501 for a parameter that is for superusers to set, where the role is none."""
+    """Raise SqlError 42501 if only superusers may set the parameter and the role is not a superuser."""
     fact = postgresql_fact(name.lower())
     is_for_superusers = name.lower() in (TOKENS_VALID_FROM, TRACK_STATEMENTS) or (
         fact is not None and fact["context"] in ("superuser", "superuser-backend")

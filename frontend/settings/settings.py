@@ -1,18 +1,19 @@
-"""Configuration parameters of a session: SET, SHOW, RESET, set_config, start-up options, pg_settings.
+"""Configuration parameters of a session: SET, SHOW, RESET, set_config, startup options and pg_settings.
 
-Three declared kinds, and nothing in between:
+Every built-in parameter is of one of three kinds:
 
-    EFFECTIVE     Boreal acts on them; each has a parser that normalises the value or refuses it (22023)
-    HARMLESS      accepted because what they tune does not exist here, and each says why
-    the rest      PostgreSQL's own list (builtin/pg_settings.json): shown with the value that is true here; SET refuses
+    EFFECTIVE     Boreal acts on it. Its parser normalizes the value or rejects it (22023).
+    HARMLESS      Accepted and ignored, because Boreal lacks what it tunes. Its description says why.
+    all others    From PostgreSQL's list (builtin/pg_settings.json). SHOW gives Boreal's value, and SET fails.
 
-Custom parameters (`myapp.user_id`) are accepted like in PostgreSQL. Values obey transactions: SET is undone by ROLLBACK, SET
-LOCAL ends with the transaction, both obey savepoints. `Settings` keeps a stack of undo records for that, and tells which
-reported parameters (ParameterStatus) changed.
+Custom parameters (`myapp.user_id`) are accepted as in PostgreSQL. Values are transactional: ROLLBACK undoes SET, SET
+LOCAL ends with the transaction, and both respect savepoints. `Settings` implements this with a stack of undo records,
+and invokes a callback for each change so that the session can send ParameterStatus.
 
-**To add one** that code acts on: an entry of `EFFECTIVE`. Code that runs rarely asks `Settings.get` or `amount`. For a hot path
-`Session._on_change` (session/protocol/handlers.py) puts the value into a plain attribute when it changes. tests/frontend/settings/test_settings.py compares all with
-PostgreSQL's; one that is Boreal's own (`boreal.…`) goes into its list `DIFFERENT`.
+**To add a parameter** that has an effect, add an entry to `EFFECTIVE`. Code that runs rarely reads it with
+`Settings.get` or `Settings.amount`. For a hot path, `Session._on_change` (session/protocol/handlers.py) copies the value to a
+plain attribute when it changes. tests/frontend/settings/test_settings.py compares all parameters with PostgreSQL's, so add a
+Boreal-specific one (`boreal.*`) to its `DIFFERENT` list.
 """
 
 from __future__ import annotations
@@ -46,15 +47,15 @@ Parser = Callable[[str, "Definition"], str]
 
 @dataclass(frozen=True, slots=True)
 class Definition:
-    """One parameter.
+    """The definition of a configuration parameter.
 
     Attributes:
-        default: as SHOW prints it.
-        parse: normalises what SET was given, or raises SqlError.
-        reported: changes are sent as ParameterStatus.
-        unit: PostgreSQL's unit of an integer given without one ("ms", "kB", "").
-        minimum, maximum: of integers; PostgreSQL's own bounds where they are not given.
-        effect: what it does here; "" for internal facts that cannot be set.
+        default: The default value, as SHOW prints it.
+        parse: Normalizes a value given to SET, or raises SqlError.
+        reported: True if changes are sent to the client as ParameterStatus.
+        unit: PostgreSQL's unit for an integer given without one ("ms", "kB" or "").
+        minimum, maximum: Bounds of an integer parameter. PostgreSQL's bounds apply if these are omitted.
+        effect: Description of the parameter's effect in Boreal, or "" for read-only parameters.
     """
 
     name: str
@@ -74,7 +75,7 @@ def _invalid(definition: Definition, value: str, hint: str | None = None) -> Sql
 
 
 def parse_boolean(value: str) -> bool | None:
-    """PostgreSQL's boolean spellings, prefixes included; None for anything else."""
+    """Parse any of PostgreSQL's boolean spellings, including prefixes. Return None for other text."""
     text = value.lower()
     if text in ("1", "on") or (text and ("true".startswith(text) or "yes".startswith(text))):
         return True
@@ -92,7 +93,7 @@ def _boolean(value: str, definition: Definition) -> str:
 
 @lru_cache(maxsize=256)
 def _known_amount(value: str, name: str) -> int:
-    """HOT: who waits for a lock asks for its limits."""
+    """Parse an integer parameter, with caching. Hot path: every lock wait reads its timeouts."""
     return _amount(value, definitions()[name])
 
 
@@ -104,11 +105,11 @@ _UNITS = {
     for family, bases in ((_TIME_UNITS_MS, _TIME_UNITS_MS), (_SIZE_UNITS_KB, _SIZE_UNITS_KB | {"8kB": 8}))
     for unit, base in bases.items()
 }
-"""By a parameter's own unit, how many of that each unit of its kind is."""
+"""Conversion factors: `_UNITS[base][unit]` is the number of `base` units in one `unit`."""
 
 
 def kilobytes(value: str) -> int | None:
-    """An amount of memory with or without unit; None for anything else."""
+    """Parse a memory size with an optional unit into kilobytes. Return None if it is invalid."""
     try:
         return _amount(value, Definition("", "", _integer, "", unit="kB"))
     except SqlError:
@@ -116,7 +117,7 @@ def kilobytes(value: str) -> int | None:
 
 
 def _amount(value: str, definition: Definition) -> int:
-    """An integer with or without unit, in the parameter's unit."""
+    """Parse an integer with an optional unit and convert it to the parameter's unit."""
     text = value.strip()
     found = _NUMBER.match(text)
     if found is None:
@@ -156,7 +157,7 @@ def _integer(value: str, definition: Definition) -> str:
 
 
 def with_unit(amount: int, unit: str) -> str:
-    """As SHOW prints it: the largest unit that divides the amount."""
+    """Format `amount` of `unit` as SHOW does, in the largest unit that divides it evenly."""
     if not unit or amount <= 0:
         return str(amount)
     if unit == "8kB":
@@ -176,7 +177,7 @@ def without_unit(shown: str, unit: str | None) -> str:
 
 
 def _socket_option(value: str, definition: Definition) -> str:
-    """An integer that SHOW prints without its unit; 0 stands for what the node sets by itself."""
+    """Parse a socket option: an integer that SHOW prints without a unit. 0 selects the node's default."""
     amount = _amount(_integer(value, definition), definition)
     return str(amount) if amount else definition.default
 
@@ -216,7 +217,7 @@ def _choice(value: str, definition: Definition) -> str:
 
 
 _ALIASES = ("debug", "info")
-"""Message levels that PostgreSQL accepts and does not list."""
+"""Message levels that PostgreSQL accepts but does not list."""
 
 
 def _boolean_or_choice(value: str, definition: Definition) -> str:
@@ -227,7 +228,7 @@ _SWITCHES = {"true": "on", "yes": "on", "1": "on", "false": "off", "no": "off", 
 
 
 def _fixed_boolean(value: str, definition: Definition) -> str:
-    """A switch that cannot be turned from its default."""
+    """Parse a boolean that supports only its default value. Raise 0A000 for the other value."""
     result = _boolean(value, definition)
     if result != definition.default:
         raise unsupported(f'turning parameter "{definition.name}" {result}')
@@ -246,11 +247,11 @@ def _application_name(value: str, definition: Definition) -> str:
 
 
 METADATA_BYTES_MAX = 8 << 10
-"""Of boreal.metadata: every transaction that writes has it in its event."""
+"""Size limit of boreal.metadata, which is stored in the event of every transaction that writes."""
 
 
 def _metadata(value: str, definition: Definition) -> str:
-    """A JSON object, as jsonb prints it; or nothing."""
+    """Parse boreal.metadata: a JSON object, normalized to jsonb text form, or an empty string."""
     if not value.strip():
         return ""
     detail = f"The value has more than {METADATA_BYTES_MAX} bytes."
@@ -261,27 +262,30 @@ def _metadata(value: str, definition: Definition) -> str:
             detail = error.detail or error.message
         else:
             if not found.startswith("{"):
-                detail = "The value is no JSON object."
+                detail = "The value is not a JSON object."
             elif len(found.encode()) <= METADATA_BYTES_MAX:
                 return found
     raise SqlError("22023", f'invalid value for parameter "{definition.name}"', detail=detail)
 
 
 TOKENS_VALID_FROM = "boreal.tokens_valid_from"
-"""Set for a role, a database or all: tokens that were issued before do not let in any more (frontend/wire/auth/tokens.py)."""
+"""Parameter that revokes signed tokens issued before a given time (see frontend/wire/auth/tokens.py).
+
+It can be set for a role, for a database or for all.
+"""
 
 
 TRACK_STATEMENTS = "pg_stat_statements.track"
 
 
-def _moment(value: str, definition: Definition) -> str:
-    """A moment that means the same to everybody, and always."""
+def _timestamp(value: str, definition: Definition) -> str:
+    """Validate a timestamp. It must include a time zone, so that its meaning does not depend on the session."""
     try:
         if not value or datetime.fromisoformat(value).tzinfo is not None:
             return value
     except ValueError:
         pass
-    raise _invalid(definition, value, "Write date, time and zone, as in '2026-12-20 14:03:00+00'.")
+    raise _invalid(definition, value, "Specify a date, time and time zone, as in '2026-12-20 14:03:00+00'.")
 
 
 def _client_encoding(value: str, definition: Definition) -> str:
@@ -301,7 +305,7 @@ _ORDERS = {
 
 
 def _date_style(value: str, definition: Definition, current: str = "ISO, MDY") -> str:
-    """What is not said stays as it is: `current`."""
+    """Parse DateStyle. If `value` omits the style or the field order, take that part from `current`."""
     style, order = "", ""
     for part in value.split(","):
         word = part.strip().lower()
@@ -339,7 +343,10 @@ def _conflicting_styles(value: str) -> SqlError:
 
 
 def split_identifiers(text: str) -> list[str] | None:
-    """A comma-separated list of identifiers (search_path): folded to lower case unless quoted; None if malformed."""
+    """Split a comma-separated list of identifiers, such as search_path. Return None if it is malformed.
+
+    Unquoted identifiers are folded to lower case.
+    """
     names: list[str] = []
     place = 0
     while found := _IDENTIFIER.match(text, place):
@@ -387,7 +394,7 @@ def _time_zone(value: str, definition: Definition) -> str:
     if (
         (is_posix_zone(text) or has_rules) and find_zone(text.upper() if has_rules else text) is not None
     ) or re.fullmatch(r"[+-]?\d{1,2}:\d\d", text):
-        return text.upper()  # the latter is a POSIX zone without a name, whose sign is the other way round
+        return text.upper()  # a bare offset is an unnamed POSIX zone, so its sign is inverted
     number = text.removeprefix("INTERVAL").strip().strip("'")
     sign = -1 if number.startswith("-") else 1
     hours, _, minutes = number.lstrip("+-").partition(":")
@@ -395,12 +402,12 @@ def _time_zone(value: str, definition: Definition) -> str:
         offset = float(hours) * 3600 + (saturating_int(minutes) * 60 if minutes else 0)
     except ValueError:
         raise _invalid(definition, value) from None
-    if not offset <= 168 * 3600:  # nor is NaN
+    if not offset <= 168 * 3600:  # also rejects NaN
         error = _invalid(definition, value)
         error.detail = "UTC timezone offset is out of range."
         raise error
     seconds = round(offset)
-    # PostgreSQL shows a numeric offset as a POSIX zone, whose sign is the other way round.
+    # PostgreSQL shows a numeric offset as a POSIX zone, which uses the opposite sign.
     whole, rest = divmod(seconds, 3600)
     shown = f"{whole:02d}" + (f":{rest // 60:02d}" if rest else "")
     return f"<{'+' if sign > 0 else '-'}{shown}>{'-' if sign > 0 else '+'}{shown}"
@@ -410,7 +417,7 @@ _ZONE_BEGINS = frozenset(string.ascii_letters + "<")
 
 
 def is_posix_zone(text: str) -> bool:
-    """Whether the text has the form of a POSIX zone: letters or <…>, then an offset (EST5, <+02>-02)."""
+    """Check whether `text` looks like a POSIX time zone: letters or <...>, then an offset (EST5, <+02>-02)."""
     if text.startswith("<"):
         name, closed, offset = text[1:].partition(">")
         return bool(closed and name and offset) and offset.lstrip("+-").replace(":", "").isdigit()
@@ -426,48 +433,48 @@ _LEVELS = ("debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "w
 
 EFFECTIVE: tuple[Definition, ...] = (
     Definition("application_name", "", _application_name, "Name of the client program, shown in pg_stat_activity and in events.", True),
-    Definition("boreal.metadata", "", _metadata, "A JSON object that the events of this session's transactions carry: why something was changed."),
-    Definition(TOKENS_VALID_FROM, "", _moment, "Only with ALTER ROLE or ALTER DATABASE, by superusers: signed tokens that were issued before this moment let nobody in."),
+    Definition("boreal.metadata", "", _metadata, "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."),
+    Definition(TOKENS_VALID_FROM, "", _timestamp, "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."),
     Definition("bytea_output", "hex", _choice, "Text form of bytea.", values=("escape", "hex")),
-    Definition("client_connection_check_interval", "500ms", _integer, "How long what a client has sent goes on when it has closed its connection; 0: to its end.", unit="ms"),
-    Definition("client_encoding", "UTF8", _client_encoding, "Character set of the client: what it sends and reads is converted.", True),
+    Definition("client_connection_check_interval", "500ms", _integer, "How long a client's statements keep running after it disconnects; 0 lets them finish.", unit="ms"),
+    Definition("client_encoding", "UTF8", _client_encoding, "Character set of the client. Text is converted in both directions.", True),
     Definition("client_min_messages", "notice", _choice, "Which notices are sent.", values=_LEVELS),
     Definition("DateStyle", "ISO, MDY", _date_style, "Text form and field order of dates.", True),
-    Definition("deadlock_timeout", "1s", _integer, "Who waits longer for a lock is in the log, if log_lock_waits is on. Deadlocks are found as soon as they arise.", unit="ms", minimum=1),
+    Definition("deadlock_timeout", "1s", _integer, "Longer lock waits are logged if log_lock_waits is on. Deadlocks are detected immediately.", unit="ms", minimum=1),
     Definition("default_transaction_isolation", "read committed", _choice, "Isolation of new transactions.", values=ISOLATION_LEVELS),
     Definition("default_transaction_read_only", "off", _boolean, "New transactions are read-only.", True),
     Definition("extra_float_digits", "1", _integer, "Digits of floating-point text; above 0: the shortest exact form.", minimum=-15, maximum=3),
     Definition("idle_in_transaction_session_timeout", "0", _integer, "Ends a session that idles inside a transaction.", unit="ms"),
     Definition("idle_session_timeout", "0", _integer, "Ends a session that idles.", unit="ms"),
-    Definition("hash_mem_multiplier", "2", _real, "So many times work_mem is what a hash table keeps in memory."),
+    Definition("hash_mem_multiplier", "2", _real, "Multiple of work_mem that a hash table may keep in memory."),
     Definition("IntervalStyle", "postgres", _choice, "Text form of intervals.", True, values=("postgres", "postgres_verbose", "sql_standard", "iso_8601")),
     Definition("lock_timeout", "0", _integer, "Ends a statement that waits longer for another transaction.", unit="ms"),
-    Definition("log_min_duration_statement", "-1", _integer, "Statements that take at least so long are in the node's log; -1: none.", unit="ms"),
-    Definition("log_temp_files", "-1", _integer, "Temporary files of this size and more are in the node's log when they are closed; -1: none.", unit="kB"),
-    Definition(TRACK_STATEMENTS, "none", _choice, "all, or top: the session's statements are counted for the view of the extension pg_stat_statements.", values=("none", "top", "all")),
-    Definition("restrict_nonsystem_relation_kind", "", _relation_kinds, "view: a statement that reads or writes a view which somebody has made fails, as pg_dump wants it. There are no foreign tables."),
-    Definition("row_security", "on", _boolean, "off: a statement that row security policies would touch fails."),
+    Definition("log_min_duration_statement", "-1", _integer, "Logs statements that take at least this long; -1 disables this.", unit="ms"),
+    Definition("log_temp_files", "-1", _integer, "Logs temporary files of at least this size when they are closed; -1 disables this.", unit="kB"),
+    Definition(TRACK_STATEMENTS, "none", _choice, "With all or top, the session's statements are counted in pg_stat_statements.", values=("none", "top", "all")),
+    Definition("restrict_nonsystem_relation_kind", "", _relation_kinds, "With view, access to user-defined views fails, as pg_dump requires. There are no foreign tables."),
+    Definition("row_security", "on", _boolean, "When off, a statement that row security policies would affect fails."),
     Definition("search_path", '"$user", public', _search_path, "Schemas searched for unqualified names."),
     Definition("statement_timeout", "0", _integer, "Ends a statement that takes longer.", unit="ms"),
     Definition("tcp_keepalives_count", "6", _socket_option, "How many keep-alives may go unanswered."),
-    Definition("tcp_keepalives_idle", "60", _socket_option, "Seconds of silence after which the kernel asks whether the client is there."),
-    Definition("tcp_keepalives_interval", "10", _socket_option, "Seconds between two such questions."),
+    Definition("tcp_keepalives_idle", "60", _socket_option, "Seconds of inactivity before the kernel sends a TCP keep-alive probe."),
+    Definition("tcp_keepalives_interval", "10", _socket_option, "Seconds between TCP keep-alive probes."),
     Definition("tcp_user_timeout", "0", _socket_option, "Milliseconds that data may go without acknowledgement; 0: the system's limit.", unit="ms"),
-    Definition("temp_file_limit", "-1", _integer, "What a session may have of temporary files at once; 53400 above, -1: no limit.", unit="kB"),
+    Definition("temp_file_limit", "-1", _integer, "Maximum total size of a session's temporary files (error 53400); -1 means no limit.", unit="kB"),
     Definition("TimeZone", "UTC", _time_zone, "Time zone of the session.", True),
     Definition("transaction_isolation", "read committed", _choice, "Isolation of the current transaction.", values=ISOLATION_LEVELS),
     Definition("transaction_read_only", "off", _boolean, "The current transaction is read-only."),
-    Definition("wal_sender_timeout", "1min", _integer, "Ends a replication connection whose client has said nothing for so long; 0: never.", unit="ms"),
-    Definition("work_mem", "64MB", _integer, "What an operator of a statement (a sort, a hash table) keeps in memory before it goes on on disk.", unit="kB", minimum=64),
+    Definition("wal_sender_timeout", "1min", _integer, "Ends a replication connection whose client is inactive for this long; 0 disables this.", unit="ms"),
+    Definition("work_mem", "64MB", _integer, "Memory that a query operation (a sort, a hash table) may use before it spills to disk.", unit="kB", minimum=64),
 )  # fmt: skip
 
 OF_CONNECTION = (
     "client_connection_check_interval", "tcp_keepalives_count", "tcp_keepalives_idle", "tcp_keepalives_interval", "tcp_user_timeout",
 )  # fmt: skip
-"""What `frontend.wire.session_contract.Connection.tune` is told."""
+"""The parameters that are passed to `frontend.wire.session_contract.Connection.tune`."""
 
-_PLANNER = "The planner chooses by its own rules; answers do not depend on it."
-_STRONGER = "Every commit is durable before it is acknowledged, whatever is asked."
+_PLANNER = "The planner ignores this setting; query results do not depend on it."
+_STRONGER = "Every commit is durable before it is acknowledged, regardless of this setting."
 
 _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("jit", "off", _boolean, "Plans are always compiled, to Python."),
@@ -479,7 +486,7 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("max_parallel_maintenance_workers", "2", _integer, "No statement runs in parallel."),
     Definition("synchronous_commit", "on", _boolean_or_choice, _STRONGER, values=("local", "remote_write", "remote_apply", "on", "off")),
     Definition("maintenance_work_mem", "64MB", _integer, "Index builds are bounded by the transaction size limit.", unit="kB"),
-    Definition("temp_buffers", "8MB", _integer, "Temporary tables are in memory as a whole; the setting temporary_bytes_max of the node is their bound.", unit="8kB"),
+    Definition("temp_buffers", "8MB", _integer, "Temporary tables are kept entirely in memory, limited by the node setting temporary_bytes_max.", unit="8kB"),
     Definition("check_function_bodies", "on", _boolean, "There are no user-defined functions."),
     Definition("default_text_search_config", "pg_catalog.english", _string, "There is no text search."),
     Definition("default_table_access_method", "heap", _choice, "There is one access method.", values=("heap",)),
@@ -532,7 +539,10 @@ _FACTS = {
     "boreal.snapshot": "",
 }
 IDENTITY = ("session_authorization", "role")
-"""Who the session is: settings whose stored value is a role's OID in digits ("0": none). `state/identity.py` sets and shows them."""
+"""The parameters that hold the session's identity.
+
+Their stored value is a role OID in decimal, or "0" for none. `state/identity.py` sets and displays them.
+"""
 _REPORTED_FACTS = (
     "in_hot_standby",
     "integer_datetimes",
@@ -554,12 +564,15 @@ def _postgresql_settings() -> dict[str, dict[str, Any]]:
 
 
 def postgresql_fact(lowered: str) -> dict[str, Any] | None:
-    """PostgreSQL's own entry for a parameter: unit, category, context, kind, bounds."""
+    """Return PostgreSQL's pg_settings row for a lower-case parameter name, or None if it has none.
+
+    The row includes the unit, category, context, type and bounds.
+    """
     return _postgresql_settings().get(lowered)
 
 
 def _planner_settings() -> Iterator[Definition]:
-    """PostgreSQL's settings of its planner, with its own checks: they mean nothing here."""
+    """Yield PostgreSQL's planner parameters, which are validated as in PostgreSQL but have no effect."""
     named = {definition.name for definition in _WITHOUT_EFFECT}
     parsers = {"bool": _boolean, "integer": _integer, "real": _real, "enum": _choice}
     for row in _postgresql_settings().values():
@@ -581,7 +594,11 @@ def _internal(name: str, value: str) -> Definition:
 
 @cache
 def definitions() -> dict[str, Definition]:
-    """Every parameter by lower-case name: effective, harmless, facts, then PostgreSQL's others as read-only facts."""
+    """Return the definitions of all built-in parameters, keyed by lower-case name.
+
+    Effective and harmless parameters come first, then Boreal's read-only values, then PostgreSQL's remaining parameters
+    as read-only.
+    """
     table = {definition.name.lower(): definition for definition in (*EFFECTIVE, *HARMLESS)}
     for name, value in _FACTS.items():
         table.setdefault(name, _internal(name, value))
@@ -597,42 +614,45 @@ _SIMPLE_IDENTIFIER = re.compile(r"[^\W\d][\w$]*")
 
 
 def unrecognized(name: str) -> SqlError:
-    """42704 as PostgreSQL says it."""
+    """Build PostgreSQL's error (42704) for an unknown parameter."""
     return SqlError("42704", f'unrecognized configuration parameter "{name}"')
 
 
 class Settings:
-    """The parameters of one session.
+    """The configuration parameters of one session.
 
-    `on_change(lower-case name, reported)` is called for every change, whether by SET, RESET or ROLLBACK. `version`
-    counts changes, so that what was derived from the settings (row encoders, search path) can be kept until it moves.
-    `undo` is what the running transaction has SET: (lower-case name, value before, whether LOCAL).
-    `live` holds what is shown otherwise than it is stored, or not stored at all: lower-case name → what tells the value.
+    Attributes:
+        on_change: Called with (lower-case name, whether it is reported) for every change by SET, RESET or ROLLBACK.
+        version: Counts changes. Values derived from the settings (row encoders, search path) can be cached until it
+            increases.
+        undo: (lower-case name, previous value, whether LOCAL) for each SET in the current transaction.
+        live: Maps a lower-case name to a function that computes the displayed value, for parameters that are not stored
+            or are stored in another form.
     """
 
     __slots__ = ("_base", "_mark", "undo", "_values", "live", "on_change", "version")
 
     def __init__(self, on_change: Callable[[str, bool], None] | None = None) -> None:
-        self._base: dict[str, str] = {}  # what RESET returns to: role and start-up settings
+        self._base: dict[str, str] = {}  # role and startup settings, which RESET restores
         self._values: dict[str, str] = {}
         self.undo: list[tuple[str, str | None, bool]] = []
-        self._mark = 0  # what was SET before it is not for ROLLBACK TO the last savepoint
+        self._mark = 0  # length of `undo` at the latest savepoint
         self.on_change = on_change
         self.version = 0
         self.live: dict[str, Callable[[], str]] = {}
 
     def get(self, name: str) -> str | None:
-        """The text that SHOW prints, None for an unknown name."""
+        """Return the value as SHOW prints it, or None if the name is unknown."""
         lowered = name.lower()
         return self.live[lowered]() if lowered in self.live else self.stored(lowered)
 
     def stored(self, lowered: str) -> str | None:
-        """The value behind `get`."""
+        """Return the stored or default value for a lower-case name, ignoring `live`, or None if it is unknown."""
         value = self._values.get(lowered)
         if value is not None:
             return value
         if lowered in _TRANSACTION_MODES:
-            lowered = "default_" + lowered  # what the next transaction begins with
+            lowered = "default_" + lowered  # the mode that the next transaction will start with
             value = self._values.get(lowered)
             if value is not None:
                 return value
@@ -640,7 +660,7 @@ class Settings:
         return None if definition is None else self._base.get(lowered, definition.default)
 
     def show(self, name: str) -> tuple[str, str]:
-        """(column name, value) of SHOW; 42704 for an unknown name."""
+        """Return (column name, value) for SHOW. Raise SqlError 42704 if the name is unknown."""
         value = self.get(name)
         if value is None:
             raise unrecognized(name)
@@ -648,7 +668,7 @@ class Settings:
         return (definition.name if definition else name), value
 
     def amount(self, name: str) -> int:
-        """An integer parameter in its base unit (ms or kB)."""
+        """Return the value of an integer parameter in its base unit (ms or kB)."""
         return _known_amount(self.get(name) or "0", name.lower())
 
     def reset_value(self, lowered: str) -> str:
@@ -657,12 +677,12 @@ class Settings:
         return self._base.get(lowered, definition.default) if definition.settable else self.get(lowered) or ""
 
     def set_base(self, name: str, value: str) -> None:
-        """A start-up or role setting: where RESET returns to."""
-        self._base[name.lower()] = self.normalise(name, value)
+        """Apply a startup or role setting, which becomes the value that RESET restores."""
+        self._base[name.lower()] = self.normalize(name, value)
         self.version += 1
 
     def set_fact(self, name: str, value: str) -> None:
-        """Change an internal fact, which no transaction undoes, and report it."""
+        """Set a read-only parameter and report the change. Rollback does not undo it."""
         lowered = name.lower()
         if self._base.get(lowered) != value:
             self._base[lowered] = value
@@ -670,8 +690,8 @@ class Settings:
             if self.on_change is not None:
                 self.on_change(lowered, definitions()[lowered].reported)
 
-    def normalise(self, name: str, value: str) -> str:
-        """A value as SHOW will print it; raises what SET raises."""
+    def normalize(self, name: str, value: str) -> str:
+        """Validate `value` and return it as SHOW would print it. Raise the same errors as SET."""
         definition = definitions().get(name.lower())
         if definition is None:
             if "." not in name:
@@ -694,49 +714,55 @@ class Settings:
         if definition.parse is _date_style:
             return _date_style(value, definition, self.get(definition.name) or definition.default)
         if definition.name != name and definition.parse in (_boolean, _integer, _real, _choice):
-            definition = replace(definition, name=name)  # errors name it as it was written
+            definition = replace(definition, name=name)  # errors use the client's spelling of the name
         return definition.parse(value, definition)
 
     def set(self, name: str, value: str | None, *, local: bool = False, in_transaction: bool = False) -> str:
-        """SET [LOCAL] name = value (None: DEFAULT). Returns the value as SHOW prints it."""
+        """Execute SET [LOCAL] and return the new value as SHOW prints it. A `value` of None means DEFAULT."""
         lowered = name.lower()
         if value is None:
             definition = definitions().get(lowered)
             if definition is None and lowered not in self._values:
-                self.normalise(name, "")
+                self.normalize(name, "")
             if definition is not None and not definition.settable:
                 facts = _postgresql_settings().get(lowered)
                 if facts is None or facts["context"] in ("internal", "postmaster", "sighup"):
-                    self.normalise(name, "")
+                    self.normalize(name, "")
             new = self._base.get(lowered, definition.default if definition else "")
         else:
-            new = self.normalise(name, value)
+            new = self.normalize(name, value)
         if in_transaction:
             self._remember(lowered, local)
         self._put(lowered, new)
         return new
 
     def _remember(self, lowered: str, local: bool) -> None:
-        """What ROLLBACK goes back to; once for a function that sets the same parameter for every row."""
+        """Push an undo record for the parameter.
+
+        Consecutive changes of one parameter share a record, because a function may set it for every row.
+        """
         undo = self.undo
         if len(undo) > self._mark and undo[-1][0] == lowered and undo[-1][2] == local:
             return
         undo.append((lowered, self._values.get(lowered), local))
 
     def set_identity(self, lowered: str, oid: int | None, *, local: bool) -> None:
-        """SET [LOCAL] ROLE and SESSION AUTHORIZATION, once it is known to be allowed; None goes back to what the session began with."""
+        """Apply SET [LOCAL] ROLE or SESSION AUTHORIZATION. The caller has already checked privileges.
+
+        An `oid` of None restores the session's initial value.
+        """
         self.undo.append((lowered, self._values.get(lowered), local))
         self._put(lowered, None if oid is None else str(oid))
 
     def pin(self, lowered: str) -> None:
-        """Keep a transaction's mode while the default that it comes from changes."""
+        """Freeze a mode of the current transaction, so that changing its default does not affect it."""
         if lowered not in self._values:
             self.set(lowered, self.get(lowered), local=True, in_transaction=True)
 
     def _put(self, lowered: str, value: str | None) -> None:
         before = self.stored(lowered)
         if value is None and "." in lowered and lowered not in definitions():
-            value = ""  # a custom parameter stays known once it was set
+            value = ""  # a custom parameter stays defined once it has been set
         if value is None:
             self._values.pop(lowered, None)
         else:
@@ -750,7 +776,7 @@ class Settings:
             self.on_change(lowered, definition.reported)
 
     def reset_all(self, *, in_transaction: bool = False) -> None:
-        """RESET ALL."""
+        """Execute RESET ALL, which leaves the transaction modes and the session's identity unchanged."""
         for lowered in list(self._values):
             if lowered in _TRANSACTION_MODES or lowered in IDENTITY:
                 continue
@@ -760,16 +786,16 @@ class Settings:
 
     @property
     def touched(self) -> bool:
-        """Whether the running transaction has SET anything."""
+        """Check whether the current transaction has set any parameter."""
         return bool(self.undo)
 
     def mark(self) -> int:
-        """The present moment, for `rollback_to`."""
+        """Create a savepoint in the undo stack and return its mark, for `rollback_to`."""
         self._mark = len(self.undo)
         return self._mark
 
     def rollback_to(self, mark: int) -> None:
-        """Undo all that was SET since a mark; 0 is the transaction's beginning."""
+        """Undo all changes made since `mark`. Mark 0 is the start of the transaction."""
         self._unwind(mark)
         self._mark = mark
 
@@ -779,7 +805,7 @@ class Settings:
         del self.undo[mark:]
 
     def end_transaction(self, *, committed: bool) -> None:
-        """COMMIT keeps SET and ends SET LOCAL; ROLLBACK undoes both."""
+        """End the transaction. COMMIT keeps SET and reverts SET LOCAL, and ROLLBACK reverts both."""
         if self.undo:
             if committed:
                 self._end_local()
@@ -789,7 +815,10 @@ class Settings:
         self._mark = 0
 
     def _end_local(self) -> None:
-        """A parameter's value after COMMIT is that of its last SET, or, if only SET LOCAL touched it, that of before."""
+        """Revert SET LOCAL at commit.
+
+        Each parameter gets the value of its last plain SET, or its value from before the transaction if there was none.
+        """
         lasting: dict[str, str | None] = {}
         settled: set[str] = set()
         for lowered, before, local in reversed(self.undo):
@@ -803,14 +832,14 @@ class Settings:
             self._put(lowered, value)
 
     def all(self) -> Iterator[tuple[str, str, str]]:
-        """(name, value, what it does here) of every parameter, by name: SHOW ALL."""
+        """Yield (name, value, description) for every built-in parameter, sorted by name, for SHOW ALL."""
         table = definitions()
         for lowered in sorted(table):
             definition = table[lowered]
             yield definition.name, self.get(lowered) or "", definition.effect
 
     def reported(self) -> Iterator[tuple[str, str]]:
-        """The parameters that a new connection is told."""
+        """Yield (name, value) for the parameters that are sent to a new connection as ParameterStatus."""
         for lowered, definition in definitions().items():
             if definition.reported:
                 yield definition.name, self.get(lowered) or ""

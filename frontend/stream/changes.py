@@ -1,10 +1,10 @@
-"""The words of the change stream: what a committed transaction did to rows, as every door tells it.
+"""Shared types of the change stream (CDC): the row changes of a committed transaction, as used by every endpoint.
 
-    event ──decoder──▶ Part of Changes ──┬─▶ pgoutput, to subscribers of PostgreSQL's protocol
+    event ──decoder──▶ Part of Changes ──┬─▶ pgoutput, for PostgreSQL logical replication clients
                                          ├─▶ JSON, over HTTP
                                          └─▶ rows of sys.journal
 
-A transaction is one `Part`. A large one comes in several, so that nobody holds it whole.
+A transaction is normally one `Part`. A large one is split into several, so that it is never in memory as a whole.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from storage.catalog.databases import Catalogs
 from storage.catalog.objects import DATABASE_OID, Catalog
 
 Row = Sequence[Any]
-"""Values by attribute number - 1, as `storage.encoding.rows.row_decoder` gives them."""
+"""Column values indexed by attribute number - 1, as returned by `storage.encoding.rows.row_decoder`."""
 
 
 TableName = tuple[str, str]
-"""Schema and name."""
+"""(schema, table name)."""
 
 
 class Operation(enum.IntEnum):
-    """What happened to a row, or to all of a table's."""
+    """The kind of a change. TRUNCATE applies to a whole table, and the others to one row."""
 
     INSERT = 0
     UPDATE = 1
@@ -37,13 +37,14 @@ class Operation(enum.IntEnum):
 
 
 class Change(NamedTuple):
-    """One change.
+    """One row change or table truncation.
 
     Attributes:
-        lsn: its own, growing, and the same at every replay.
-        operation: an `Operation`.
-        before: the row before an update or delete; None for an update whose row nobody asked for (`Decoder.before_images`).
-        after: the row after an insert or update.
+        lsn: The change's own LSN. LSNs increase through the stream and are the same on every replay.
+        operation: An `Operation` value.
+        before: The row before an update or delete. It is None for an update if no consumer requested before-images
+            (`Decoder.before_images`).
+        after: The row after an insert or update.
     """
 
     lsn: int
@@ -54,7 +55,7 @@ class Change(NamedTuple):
 
 
 class Message(NamedTuple):
-    """What pg_logical_emit_message put into a transaction, in this database."""
+    """A message that pg_logical_emit_message added to a transaction. `database` is the OID of its database."""
 
     prefix: str
     content: bytes
@@ -62,32 +63,37 @@ class Message(NamedTuple):
 
 
 class Definition(NamedTuple):
-    """A table as it is from this transaction on. One that `is_dropped` is there until the transaction's last change."""
+    """A table's schema from this transaction on.
+
+    If `is_dropped`, the table exists until the transaction's last change.
+    """
 
     relation: StreamedRelation
     is_dropped: bool
 
 
 class Part(msgspec.Struct):
-    """A transaction, or a part of a large one.
+    """A decoded transaction, or one part of a large one.
 
     Attributes:
-        position: of its event.
-        commit_ts: µs since the Unix epoch.
-        txid: the transaction's id.
-        node, user, application: who.
-        metadata: what the client had set as boreal.metadata: JSON, or "".
-        lsn: of the event's first byte; end_lsn: of the first one behind it.
-        number: 0, 1, 2 … within a large transaction.
-        more: further parts follow.
-        changes: in an order in which they can be applied one by one.
-        definitions, messages: on the first part.
-        catalogs: as the event left them.
-        catalogs_before: as it found them; None if it did not change them.
-        database: OID of the one whose consumers get it; of the transaction itself where it is for all (see `of`).
-        is_silent: it only says how far a consumer is, or who has an advisory lock.
-        encoded: for doors: what consumers that want the same thing send, made once.
-        parts: of it for the consumers of each database.
+        position: Journal position of the transaction's event.
+        commit_ts: Commit timestamp in microseconds since the Unix epoch.
+        txid: The transaction ID.
+        node, user, application: The origin of the transaction.
+        metadata: The session's boreal.metadata setting: JSON, or "".
+        lsn: LSN of the event's first byte.
+        end_lsn: LSN of the first byte after the event.
+        number: Index of this part within the transaction, from 0.
+        more: True if further parts follow.
+        changes: The changes, in an order in which they can be applied one by one.
+        definitions, messages: Table schema changes and logical messages. Set only on the first part.
+        catalogs: The catalogs after the event.
+        catalogs_before: The catalogs before the event, or None if it did not change them.
+        database: OID of the database that the part was filtered for (see `of`). In an unfiltered part, the
+            transaction's own database.
+        is_silent: True if the transaction only records consumer progress or advisory locks.
+        encoded: Cache of encoded output, shared by consumers that use the same format and options.
+        parts: Cache of the filtered copies that `of` returns, by database OID.
     """
 
     position: int
@@ -112,7 +118,10 @@ class Part(msgspec.Struct):
     parts: dict[int, Part] = {}
 
     def of(self, database: int) -> Part:
-        """What concerns a database, the same object for all who ask. HOT: once a transaction for each consumer."""
+        """Return this part filtered to one database. All callers get the same cached object.
+
+        Hot path: called once per transaction for each consumer.
+        """
         found = self.parts.get(database)
         if found is None:
             found = self.parts[database] = msgspec.structs.replace(
@@ -128,12 +137,12 @@ class Part(msgspec.Struct):
 
     @property
     def catalog(self) -> Catalog:
-        """Of its database, as the event left it; an empty one where the database was made later."""
+        """Return the catalog of the part's database after the event, or an empty one if it did not exist yet."""
         return self.catalogs.of(self.database) or _NOTHING
 
     @property
     def commit_lsn(self) -> int:
-        """PostgreSQL's LSN of the COMMIT: within the event, behind all changes."""
+        """Return the LSN of the COMMIT in PostgreSQL's terms: inside the event and after all its changes."""
         return self.end_lsn - 1
 
 

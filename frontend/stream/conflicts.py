@@ -1,6 +1,7 @@
-"""Conflicts as rows: who lost to whom, on which key (sys.conflicts).
+"""The sys.conflicts table: for each commit conflict, the aborted transaction, the winner and the key.
 
-A role sees those about tables that it may read. Who has the rights of pg_read_all_stats sees all, but no values of keys that it may not read.
+A role sees the conflicts on tables that it may read. A role with the privileges of pg_read_all_stats sees all
+conflicts, but not the values of keys that it may not read.
 """
 
 from __future__ import annotations
@@ -17,16 +18,23 @@ from journal.proposals.transaction_ids import NODE_BITS
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Schema, Table
 
 CLOCKS_APART_US_MAX = 1_000_000
-"""A transaction's id may be of a clock that is ahead of its commit timestamp's."""
+"""Allowance for clock skew: a transaction ID may come from a clock that is ahead of its commit timestamp."""
 
 FindAuthor = Callable[[int, int, int], Generator[float, None, Provenance | None]]
-"""(transaction id, after, through) to who has committed it, if it was between these commit timestamps. Yields while it looks."""
+"""A generator function that looks up the provenance of a committed transaction, yielding while it searches.
+
+Its arguments are (transaction ID, after, through), where the last two bound the commit timestamp. It returns None if
+the transaction is not found in that range.
+"""
 
 
-def losses(conflicts: Iterable[Conflict], context: Context, find: FindAuthor) -> Iterator[list[tuple[Any, ...]]]:
-    """The rows of those that the role may see; an empty list after some milliseconds' work."""
+def conflict_rows(conflicts: Iterable[Conflict], context: Context, find: FindAuthor) -> Iterator[list[tuple[Any, ...]]]:
+    """Yield batches of sys.conflicts rows for the conflicts that the role may see.
+
+    An empty batch marks the end of a time slice.
+    """
     principal = context.principal
-    sees_all = principal.has_rights_of(READ_ALL_STATS_ROLE_OID)
+    sees_all = principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
     for conflict in conflicts:
         if conflict.database != principal.catalog.database_oid:
             continue
@@ -46,7 +54,7 @@ def losses(conflicts: Iterable[Conflict], context: Context, find: FindAuthor) ->
 
 
 def _key(conflict: Conflict, context: Context) -> str | None:
-    """The row's key as jsonb, "" where it is not known; None: the role may not read the table."""
+    """Return the conflicting key as jsonb text, "" if it is unknown or hidden, or None if the table is unreadable."""
     principal, lost = context.principal, conflict.lost
     table = principal.catalog.objects.get(conflict.relation) if lost is None else lost.table
     if not isinstance(table, Table):

@@ -1,10 +1,13 @@
-"""Cursors: what a consumer over HTTP keeps, to go on exactly behind the last line that it has dealt with.
+"""Cursors: the tokens that an HTTP consumer stores to resume exactly after the last line that it processed.
 
-    0/16B3748                    it has everything up to and with what has this LSN
-    0/16B3748-m2                 of the transaction whose first byte has the LSN before, it has two messages and nothing else
-    0/16B3748-t16384-00000001…   in a snapshot of the moment of this LSN, it has the tables before 16384, and that one's rows up to this key
+Each of the three forms says what the consumer has received:
 
-LSNs and keys are the same at every member, and so are cursors. The first form is an LSN as PostgreSQL writes it, so that one from there will do.
+    0/16B3748                    everything up to and including this LSN
+    0/16B3748-m2                 only the first two messages of the transaction that starts one byte before this LSN
+    0/16B3748-t16384-00000001…   of the snapshot at this LSN: the tables before OID 16384, and that one up to this key
+
+LSNs and keys are identical on all cluster members, so a cursor is valid on any node. The first form uses PostgreSQL's
+LSN notation, so an LSN obtained through the PostgreSQL protocol is a valid cursor.
 """
 
 from __future__ import annotations
@@ -15,13 +18,13 @@ LSN_MAX = (1 << 64) - 1
 
 
 class Cursor(NamedTuple):
-    """See the module's text.
+    """A resume point in the change stream. The module docstring lists its text forms.
 
     Attributes:
-        lsn: of the last byte that the consumer has.
-        messages: 0: all of those that stand there.
-        table: OID; 0: it is not in a snapshot.
-        key: of the last row; b"": it has none of the table's.
+        lsn: LSN of the last byte that the consumer has received.
+        messages: Number of logical messages received at that LSN, or 0 for all of them.
+        table: OID of the table being sent in an initial snapshot, or 0 outside a snapshot.
+        key: Key of the last snapshot row received, or b"" if no row of that table was received.
     """
 
     lsn: int
@@ -37,12 +40,12 @@ class Cursor(NamedTuple):
 
 
 def format_lsn(lsn: int) -> str:
-    """As PostgreSQL writes it."""
+    """Format an LSN in PostgreSQL's notation, such as 0/16B3748."""
     return f"{lsn >> 32:X}/{lsn & 0xFFFFFFFF:X}"
 
 
 def parse_cursor(text: str) -> Cursor | None:
-    """None where it is none."""
+    """Parse a cursor. Return None if `text` is not a valid cursor."""
     place, *rest = text.split("-")
     high, slash, low = place.partition("/")
     if not slash or not (_is_word(high) and _is_word(low)):

@@ -1,18 +1,20 @@
-"""Events to row changes: the only place that knows both, used by every door.
+"""Logical decoding: converts journal events to row changes for all change stream endpoints.
 
-The decoder carries the catalogs along, so that each row is read by the schema of its own time.
+This is the only module that knows both representations. The decoder tracks catalog changes, so each row is decoded with
+the schema that was current when it was written.
 
-**Order.** An event has one write for each row: what is left of everything that the transaction did to it. Who applies these one by one may meet two
-rows with the same unique value, when one takes over what another had. Then the removals of that table come first. Two rows that exchange values are
-removed and inserted again.
+**Order.** An event has one write per row, which is the net effect of the transaction on that row. If one row takes over
+a unique value from another, a consumer that applies the changes one by one could see a temporary duplicate. In that
+case the table's deletes are emitted first. Two rows that swap values are deleted and reinserted.
 
-**Rows in a new storage.** TRUNCATE and ALTER TABLE give a table a new storage (`Table.generation` tells them apart). Rows that were only moved
-(`WriteKind.MOVED`) are no changes. Where a transaction has moved rows and changed some, all are removed as they were, and inserted as they are.
+**Table rewrites.** TRUNCATE and ALTER TABLE give a table new storage, and `Table.generation` distinguishes the two
+cases. Rows that were only moved (`WriteKind.MOVED`) produce no changes. If a transaction moved a table's rows and also
+changed some, all old rows are emitted as deletes and all new rows as inserts.
 
-**Numbers.** Changes are numbered from the event's first byte on. An event has at least twelve bytes for each write, and no write makes more than two
-changes, so all fit.
+**LSNs.** Changes are numbered consecutively from the start of the event. An event has at least twelve bytes per write,
+and a write produces at most two changes, so all numbers fall inside the event.
 
-Large events are read twice: first only to see what is in them.
+A large event is read twice. The first pass only surveys its contents.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ from storage.encoding.messages import (
     SLOTS_STORAGE_ID,
     decode_message,
 )
-from storage.view import View, changed_objects
+from storage.view import StorageView, changed_objects
 
 INSERT = int(Operation.INSERT)
 UPDATE = int(Operation.UPDATE)
@@ -60,32 +62,34 @@ _SILENT = tuple(
         for storage in (SLOTS_STORAGE_ID, LOCKS_STORAGE_ID, PRESENCE_STORAGE_ID, JOBS_STORAGE_ID)
     ]
 )
-"""Storages whose transactions do nothing else."""
+"""Key prefixes of internal storage. Transactions that write to these write nothing else."""
 _FIRST_CHANGE = 2
-"""Behind an event's LSN: there stands BEGIN, and the event before ends at the LSN itself."""
+"""Offset of the first change from the event's LSN. The previous event ends at offset 0, and BEGIN is at offset 1."""
 
 CHANGES_PER_PART = 1000
 
 ReadParts = Callable[[], Iterator[Located]]
-"""Reads all parts of a large event, from the first one on."""
+"""A function that iterates over all parts of a large event, starting from the first on every call."""
 
 
 class Decoder:
-    """Decodes the events behind a position, in order.
+    """Decodes consecutive events into `Part` objects.
 
     Args:
-        view: has applied all events that are decoded here.
-        commit_ts: of the last event that is not decoded here: its catalogs are the first ones (µs).
-        before_images: whether updates come with the whole row before. Deletes always do.
-        tables: the only ones whose changes somebody wants, by their names at the time; None: all. Others' changes may be left out.
-        known: tables that another decoder has had.
-        beyond_history: go on where the view has forgotten what rows and tables were. Rows before are None then, or `KeyOnly`, and tables are told
-            as they were when it begins to know them.
+        view: A storage view that has applied every event to be decoded.
+        commit_ts: Commit timestamp, in microseconds, of the event before the first one to decode. The initial catalogs
+            are read at this timestamp.
+        before_images: Whether updates include the complete old row. Deletes always do.
+        tables: The tables whose changes are needed, by their names at the time of the change, or None for all. Changes
+            to other tables may be omitted.
+        known: Table metadata from another decoder, for reuse.
+        beyond_history: Also decode events older than the storage view's retention horizon. Their before-images are None
+            or `KeyOnly`, and they use the table schemas as of the horizon.
     """
 
     def __init__(
         self,
-        view: View,
+        view: StorageView,
         commit_ts: int,
         *,
         before_images: bool,
@@ -95,25 +99,25 @@ class Decoder:
     ) -> None:
         self._view = view
         self._beyond_history = beyond_history
-        self._catalogs_ts = 0  # the moment at which the catalogs were so
+        self._catalogs_ts = 0  # timestamp as of which the current catalogs are valid
         self._relations = Relations(self._catalogs_at(commit_ts), known)
-        self._past = BeforeImages(view)
-        self._removed: _RemovedKeys | None = None  # of an event from before the view's horizon
+        self._old_rows = BeforeImages(view)
+        self._removed: _RemovedKeys | None = None  # set for an event older than the retention horizon
         self.tables = tables
         self._by_prefix = self._wanted()
         self.before_images = before_images
 
     @property
     def relations(self) -> Relations:
-        """The tables as the last event left them."""
+        """Return the tables as of the last decoded event."""
         return self._relations
 
     def release(self) -> None:
-        """Nothing follows for a while: hold no files."""
-        self._past.release()
+        """Release the storage files held for before-images, because the decoder will be idle for a while."""
+        self._old_rows.release()
 
     def decode(self, located: Located) -> Part:
-        """A whole event that came in one part. HOT."""
+        """Decode an event that is stored in a single part. Hot path."""
         event, lsn, end_lsn = located
         node, user, application = event.provenance
         catalogs = self._relations.catalogs
@@ -123,7 +127,7 @@ class Decoder:
         if event.catalog_changes:
             survey = _Survey(self._relations, self._next_relations(event, is_whole=True))
             part.catalogs, part.catalogs_before = survey.after.catalogs, catalogs
-            survey.look(event.writes)
+            survey.add_writes(event.writes)
             self._begin(part, survey)
             part.changes = self._all_changes(survey, event, lsn)
             self._end(survey)
@@ -140,7 +144,7 @@ class Decoder:
                     part.is_silent = True
             if len(rows) > 1 and any(relation.unique or relation.has_unique_expression for relation, _ in rows):
                 survey = _Survey(self._relations, self._relations)
-                survey.look(event.writes)
+                survey.add_writes(event.writes)
                 part.changes = self._all_changes(survey, event, lsn)
             else:
                 number = lsn + _FIRST_CHANGE
@@ -148,11 +152,15 @@ class Decoder:
                     self._change(relation, write, event.commit_ts, number + place)
                     for place, (relation, write) in enumerate(rows)
                 ]
-        self._past.passed(event)
+        self._old_rows.advance_past(event)
         return part
 
     def decode_large(self, read: ReadParts) -> Iterator[Part | None]:
-        """A large event, in parts of bounded size; the last one is empty. None: there is nothing to tell yet, and some milliseconds are over."""
+        """Yield a large event as parts of bounded size. The last part is empty.
+
+        None is yielded after each few milliseconds of work without output, so that the caller can yield to the event
+        loop.
+        """
         read = _with_whole_values(read)
         parts = read()
         first = last = next(parts)
@@ -160,10 +168,10 @@ class Decoder:
         survey = _Survey(
             self._relations, self._next_relations(event, is_whole=False) if event.catalog_changes else self._relations
         )
-        survey.look(event.writes)
+        survey.add_writes(event.writes)
         for last in parts:
             yield None
-            survey.look(last.event.writes)
+            survey.add_writes(last.event.writes)
         node, user, application = event.provenance
         catalogs = survey.after.catalogs
         lsns = first.lsn, last.end_lsn
@@ -187,12 +195,12 @@ class Decoder:
                 yield part
                 part = _following(part, more=True)
         yield part
-        # Before the last part: nobody asks for anything behind it.
+        # Update the state before yielding the last part, because callers do not resume the generator after it.
         self._end(survey)
-        self._past.passed(last.event)
+        self._old_rows.advance_past(last.event)
         yield _following(part, more=False)
 
-    # ── the catalogs ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Catalogs ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _catalogs_at(self, commit_ts: int) -> Catalogs:
         view = self._view
@@ -200,7 +208,11 @@ class Decoder:
         return view.catalogs_at(self._catalogs_ts)
 
     def _next_relations(self, event: Event, *, is_whole: bool) -> Relations:
-        """The tables as an event leaves them that changes some. A whole event says by itself what it has changed: to load all there was takes 0.1 s where there is much."""
+        """Return the tables after an event that changes the catalog.
+
+        If the event is complete (`is_whole`), apply its own catalog changes, because reloading a large catalog takes
+        0.1 s.
+        """
         if not is_whole or event.commit_ts <= self._catalogs_ts:
             return Relations(self._catalogs_at(event.commit_ts), self._relations)
         self._catalogs_ts = event.commit_ts
@@ -222,7 +234,7 @@ class Decoder:
             return by_prefix
         return {prefix: each for prefix, each in by_prefix.items() if (each.schema, each.name) in tables}
 
-    # ── rows ───────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Rows ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _change(self, relation: StreamedRelation, write: Write, commit_ts: int, lsn: int) -> Change:
         key, value, kind = write
@@ -231,7 +243,7 @@ class Decoder:
         if kind == _WRITE_UPDATE and not (self.before_images or relation.is_full):
             return Change(lsn, UPDATE, relation, None, relation.decode(value))
         try:
-            stored = self._past.get(key, commit_ts)
+            stored = self._old_rows.get(key, commit_ts)
         except HistoryRemoved:
             if not self._beyond_history:
                 raise
@@ -247,7 +259,7 @@ class Decoder:
         self._removed = _RemovedKeys(read) if event.commit_ts <= self._view.horizon else None
 
     def _key_only(self, relation: StreamedRelation, key: bytes) -> KeyOnly | None:
-        """What is still known of a row that was deleted before the view's horizon."""
+        """Recover the primary key of a row deleted before the retention horizon, or None if that is impossible."""
         if relation.key_prefix == relation.prefix:
             return relation.key_only(key)
         entry = None if self._removed is None else self._removed.next(relation.key_prefix)
@@ -260,7 +272,7 @@ class Decoder:
     def _changes(
         self, survey: _Survey, read: Callable[[], Iterator[list[Write]]], commit_ts: int, lsn: int
     ) -> Iterator[Change | None]:
-        """All changes of an event, in an order in which they can be applied; None before each part of it."""
+        """Yield an event's changes in an order in which they can be applied, and None before each batch of work."""
         lsn += _FIRST_CHANGE
         for relation in survey.truncated():
             yield Change(lsn, TRUNCATE, relation, None, None)
@@ -291,17 +303,17 @@ class Decoder:
             yield None
             for key, value, kind in writes:
                 prefix = key[:_PREFIX_LENGTH]
-                told = chosen.get(prefix)
-                if told is None or (kind == _WRITE_DELETE and prefix in prefixes):
+                target = chosen.get(prefix)
+                if target is None or (kind == _WRITE_DELETE and prefix in prefixes):
                     continue
                 if prefix in survey.renewed and not value:
-                    continue  # removed again
+                    continue  # deleted later in the same transaction
                 is_new = prefix in survey.renewed or prefix in replaced
-                yield self._change(told, (key, value, _WRITE_INSERT if is_new else kind), commit_ts, lsn)
+                yield self._change(target, (key, value, _WRITE_INSERT if is_new else kind), commit_ts, lsn)
                 lsn += 1
 
     def _rows_before(self, relation: StreamedRelation, commit_ts: int) -> Iterator[list[list[Any]]]:
-        """All rows of a table right before an event."""
+        """Yield, in batches, all rows that the table had just before the event at `commit_ts`."""
         view = self._view
         if commit_ts <= view.horizon:
             if self._beyond_history:
@@ -318,9 +330,9 @@ class Decoder:
         read: Callable[[], Iterator[list[Write]]],
         commit_ts: int,
     ) -> bool:
-        """Whether a new or updated row takes over a unique value from an updated one, or may do so."""
+        """Check whether a new or updated row might take over a unique value from another updated row."""
         if not survey.updates.get(relation.prefix, 0) or commit_ts <= self._view.horizon:
-            return False  # nobody applies what comes from beyond history
+            return False  # changes older than the retention horizon are never applied
         if relation.has_unique_expression or survey.is_large:
             return True
         held: dict[Any, bytes] = {}
@@ -328,7 +340,7 @@ class Decoder:
         for key, value, kind in chain.from_iterable(read()):
             if not value or key[:_PREFIX_LENGTH] != relation.prefix:
                 continue
-            before = self._past.get(key, commit_ts) if kind != _WRITE_INSERT else None
+            before = self._old_rows.get(key, commit_ts) if kind != _WRITE_INSERT else None
             after = relation.decode(value)
             for place, numbers in enumerate(relation.unique):
                 if before is not None:
@@ -347,15 +359,21 @@ def _with_whole_values(read: ReadParts) -> ReadParts:
 
 
 class _RemovedKeys:
-    """The entries that an event takes from primary keys beside the rows: one for each row that it deletes. Which belongs to which row is of no
-    matter, since nothing else is told of these rows."""
+    """The primary key index entries that an event removes, for tables whose primary key is a separate index.
+
+    There is one entry per deleted row. It does not matter which entry is matched with which row, because the key is all
+    that is reported for these rows.
+    """
 
     def __init__(self, read: Callable[[], Iterator[list[Write]]]) -> None:
         self._read = read
         self._entries: dict[bytes, Iterator[bytes]] = {}
 
     def next(self, prefix: bytes) -> bytes | None:
-        """A further one of the index with this prefix. One that is given to a new row in the same event is a `KEY_UPDATE`."""
+        """Return the next removed entry of the index with this key prefix, or None if there are no more.
+
+        An entry that the same event reassigns to a new row appears as a `KEY_UPDATE`.
+        """
         if prefix not in self._entries:
             self._entries[prefix] = (
                 key
@@ -366,15 +384,15 @@ class _RemovedKeys:
 
 
 class _Survey:
-    """What is in an event, before its changes are told.
+    """A summary of an event's writes, collected before its changes are emitted.
 
     Attributes:
-        before, after: the tables as the event found and left them.
-        updates: by prefix of a table's rows: how many updates may have changed a unique value.
-        renewed: prefixes of storages of which all rows are sent, as inserts.
-        replaced: tables, as they were, whose rows are all removed before; `truncated` finds them.
-        messages: writes of the client's messages.
-        is_large: the event came in parts.
+        before, after: The tables before and after the event.
+        updates: For each table's row key prefix, the number of updates that may have changed a unique value.
+        renewed: Key prefixes of new table storage, all of whose rows are emitted as inserts.
+        replaced: Old versions of the tables whose rows are all emitted as deletes first. Filled by `truncated`.
+        messages: The writes that contain the client's logical messages.
+        is_large: True if the event is stored in several parts.
     """
 
     def __init__(self, before: Relations, after: Relations) -> None:
@@ -391,8 +409,8 @@ class _Survey:
         self.is_large = False
         self._looks = 0
 
-    def look(self, writes: Iterable[Write]) -> None:
-        """The event's writes, or those of its next part."""
+    def add_writes(self, writes: Iterable[Write]) -> None:
+        """Add the writes of the event, or of its next part, to the summary."""
         self._looks += 1
         self.is_large = self._looks > 1
         known = (self.after.by_prefix, self.before.by_prefix)
@@ -413,7 +431,7 @@ class _Survey:
                 self.updates[prefix] = self.updates.get(prefix, 0) + 1
 
     def definitions(self) -> list[Definition]:
-        """Tables that are new, others, or gone."""
+        """Return the tables that the event created, altered or dropped."""
         if self.after is self.before:
             return []
         old, new = self.before.by_oid, self.after.by_oid
@@ -421,7 +439,7 @@ class _Survey:
         return changed + [Definition(relation, True) for oid, relation in old.items() if oid not in new]
 
     def truncated(self) -> list[StreamedRelation]:
-        """Tables that TRUNCATE has emptied. From now on `renewed` and `replaced` are known, too."""
+        """Return the tables that TRUNCATE emptied. Also fill `renewed` and `replaced`."""
         found: list[StreamedRelation] = []
         if self.after is self.before:
             return found
@@ -440,7 +458,10 @@ class _Survey:
         return found
 
     def chosen(self) -> dict[bytes, StreamedRelation]:
-        """Whose rows are told, by prefix: all tables', but neither those that were only moved, nor those that stayed behind."""
+        """Return the tables whose writes are emitted, by row key prefix.
+
+        This excludes storage whose rows were only moved, and the old storage of rewritten tables.
+        """
         if self.after is self.before:
             return self.after.by_prefix
         old = {
@@ -453,7 +474,10 @@ class _Survey:
         return old
 
     def removed_first(self, chosen: dict[bytes, StreamedRelation]) -> list[StreamedRelation]:
-        """Tables with unique keys of which the event removes some rows and adds or changes others."""
+        """Return the tables whose deletes must be emitted first.
+
+        These have unique keys, and the event has writes to them that could pass a unique value from one row to another.
+        """
         found = []
         for prefix in self._changed - self.renewed:
             relation = chosen.get(prefix)
@@ -466,14 +490,14 @@ class _Survey:
 
 
 def _following(part: Part, *, more: bool) -> Part:
-    """The next part of the same transaction, empty."""
+    """Return an empty next part of the same transaction."""
     return msgspec.structs.replace(
         part, number=part.number + 1, more=more, changes=[], definitions=[], messages=[], encoded={}, parts={}
     )
 
 
 def _comparable(value: Any) -> Any:
-    """The same for equal values, and fit for a dictionary."""
+    """Return a hashable form of `value` that preserves equality."""
     return tuple([_comparable(item) for item in value]) if isinstance(value, list) else value
 
 

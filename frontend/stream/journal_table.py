@@ -1,11 +1,13 @@
-"""The journal as rows: who changed what, and when (sys.journal).
+"""The sys.journal table: the journal's row changes, with the author and commit time of each.
 
-    conditions ──▶ range of positions ──▶ records of the event log ──▶ Decoder ──▶ rows, some milliseconds' work at a time
+    conditions ──▶ range of positions ──▶ event log records ──▶ Decoder ──▶ rows, in short time slices
 
-Events that concern no table that is asked for are passed over undecoded: their bytes do not have the prefix of its keys. Whoever wants the latest
-transactions first gets them from pieces of the log, each read forwards; the pieces grow as long as they are small enough to be kept.
+An event is skipped without being decoded if its bytes do not contain the key prefix of any requested table. For
+newest-first order, the log is split into chunks, each of which is read forward and then reversed. The chunks grow as
+long as they fit the memory limit.
 
-Rows are told by the schema of their time, as far as the view remembers it. Before that there are no rows before a change.
+Rows are decoded with the schema that was current when they were written, as far back as the storage view retains it.
+Older changes have no before-images.
 """
 
 from __future__ import annotations
@@ -33,55 +35,64 @@ from journal.value_chunks import Joiner
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.encoding.messages import MESSAGES_PREFIX
-from storage.view import CATALOG_PREFIX, View
+from storage.view import CATALOG_PREFIX, StorageView
 
 SLICE_SECONDS = 0.001
 ROWS_MAX = 500
-"""Of a batch."""
+"""Maximum number of rows in a batch."""
 PREFIXES_MAX = 8
-"""To look for more in an event takes longer than to decode it."""
+"""With more tables than this, searching an event for their key prefixes is slower than decoding it."""
 WRITES_MAX = 500
-"""Events of more are decoded in steps."""
-PIECE_MIN, PIECE_MAX = 16, 1024
-"""Positions that are read at once where the latest ones come first."""
-PIECE_BYTES_MAX = 4 << 20
+"""Events with more writes than this are decoded incrementally."""
+CHUNK_MIN, CHUNK_MAX = 16, 1024
+"""Initial and maximum number of positions in a chunk of a newest-first scan."""
+CHUNK_BYTES_MAX = 4 << 20
 
 OPERATIONS = ("insert", "update", "delete", "truncate")
 
 _MOVED = int(WriteKind.MOVED)
 
 ReadRecords = Callable[[int, Place | None], list[Found]]
-"""Some records of the event log from a position, or a place, on; none at its end."""
+"""A function that reads the next event log records from a position or a `Place`.
+
+It returns [] at the end of the log.
+"""
 
 
 def _removed(position: int) -> SqlError:
-    """55000: retention was faster than the reader."""
-    return SqlError("55000", f"position {position} was removed from the journal while it was read", hint="Ask again.")
+    """Build the error (55000) for an event that retention removed while it was being read."""
+    return SqlError(
+        "55000", f"position {position} was removed from the journal while it was read", hint="Retry the query."
+    )
 
 
 Members = tuple[tuple[int, str, int], ...]
-"""(place in a row, the column's name as JSON, its type), in the order of jsonb."""
+"""(index in the row, JSON-encoded column name, type OID) for each column, in jsonb key order."""
 
 
 class _Shown(NamedTuple):
-    """What the role may see of a table. `key`: the primary key's columns; none where it has none, or one of them is hidden."""
+    """The columns of a table that the role may read.
+
+    `key` holds the primary key columns. It is empty if the table has no primary key or the role may not read all of
+    them.
+    """
 
     columns: Members
     key: Members
 
 
 class History:
-    """One reading of the journal.
+    """One scan of sys.journal.
 
     Args:
-        view: has applied everything up to the last position.
-        read: the way to the event log.
-        context: whose rights count, and whose settings give values their text.
-        columns: of `JournalColumn`, those whose values are wanted.
+        view: A storage view that has applied all events up to the last position to be read.
+        read: Reads records from the event log.
+        context: Supplies the role for privilege checks and the settings for formatting values.
+        columns: The `JournalColumn` values that the query needs.
     """
 
     def __init__(
-        self, view: View, read: ReadRecords, context: Context, wanted: JournalRange, columns: frozenset[int]
+        self, view: StorageView, read: ReadRecords, context: Context, wanted: JournalRange, columns: frozenset[int]
     ) -> None:
         self._view = view
         self._read = read
@@ -95,7 +106,7 @@ class History:
         self._prefixes: frozenset[bytes] = frozenset()
 
     def batches(self, first: int, last: int, *, is_reversed: bool) -> Iterator[list[tuple[Any, ...]]]:
-        """The rows of these positions, both included."""
+        """Yield batches of rows for the positions `first` to `last`, inclusive. A batch may be empty."""
         rows = self._backwards(first, last) if is_reversed else self._forwards(first, last)
         batch: list[tuple[Any, ...]] = []
         end = perf_counter() + SLICE_SECONDS
@@ -108,41 +119,41 @@ class History:
                 end = perf_counter() + SLICE_SECONDS
         yield batch
 
-    # ── transactions ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Transactions ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _forwards(self, first: int, last: int) -> Iterator[tuple[Any, ...] | None]:
         for part in self._parts(first, last):
             yield from (None,) if part is None else self._rows(part)
 
     def _backwards(self, first: int, last: int) -> Iterator[tuple[Any, ...] | None]:
-        size = PIECE_MIN
+        size = CHUNK_MIN
         while last >= first:
             begin = max(first, last - size + 1)
             if begin == last:
                 yield from self._forwards(last, last)
             else:
-                parts = yield from self._piece(begin, last)
+                parts = yield from self._read_chunk(begin, last)
                 if parts is None:
                     size = max(size // 4, 1)
                     continue
                 for part in reversed(parts):
                     yield from self._rows(part)
             last = begin - 1
-            size = min(size * 4, PIECE_MAX)
+            size = min(size * 4, CHUNK_MAX)
 
-    def _piece(self, first: int, last: int) -> Generator[None, None, list[Part] | None]:
-        """These transactions; None where they are too large to be kept."""
+    def _read_chunk(self, first: int, last: int) -> Generator[None, None, list[Part] | None]:
+        """Decode the transactions at positions `first` to `last`. Return None if they are too large to buffer."""
         parts: list[Part] = []
         for part in self._parts(first, last):
             yield None
             if part is not None:
-                if part.more or part.end_lsn - (parts or [part])[0].lsn > PIECE_BYTES_MAX:
+                if part.more or part.end_lsn - (parts or [part])[0].lsn > CHUNK_BYTES_MAX:
                     return None
                 parts.append(part)
         return parts
 
     def _parts(self, first: int, last: int) -> Iterator[Part | None]:
-        """What is wanted of these transactions, decoded; None: some work is done."""
+        """Yield the decoded transactions in the range that may be relevant, and None after work without output."""
         decoder: Decoder | None = None
         done = first - 1
         before: Place | None = None
@@ -155,7 +166,7 @@ class History:
                     done = position
                     if decoder is None:
                         decoder = self._decoder(decode_event_head(body).commit_ts - 1)
-                    self._look_at(decoder.relations)
+                    self._update_prefixes(decoder.relations)
                     concerns = self._concerns(body)
                     if record.kind != KIND_EVENTS and not concerns:
                         concerns = yield from self._concerns_later(position, before)
@@ -180,8 +191,8 @@ class History:
             place = found[-1].place
 
     def _parts_of(self, position: int, before: Place | None) -> Iterator[Located]:
-        """A large event, from its beginning."""
-        changes_tables = False  # its first part says so
+        """Yield the parts of the large event at `position`, starting from the first."""
+        changes_tables = False  # known from the first part
         next_part = 0
         joiner = Joiner()
         for found in self._records(position, before):
@@ -208,23 +219,23 @@ class History:
         images = JournalColumn.BEFORE in self._columns
         return Decoder(self._view, commit_ts, before_images=images, known=self._relations, beyond_history=True)
 
-    # ── what is wanted ─────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Filtering ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _look_at(self, relations: Relations) -> None:
-        """From here on there are these tables."""
+    def _update_prefixes(self, relations: Relations) -> None:
+        """Recompute the key prefixes of the requested tables if the set of tables has changed."""
         if relations is not self._looked_at:
             self._looked_at = relations
             self._prefixes = frozenset(
-                [each.prefix for each in relations.by_oid.values() if self._sight(each) is not None]
+                [each.prefix for each in relations.by_oid.values() if self._visible_columns(each) is not None]
             )
 
     def _concerns(self, body: bytes) -> bool:
-        """Whether a part of an event may have rows that are wanted, or changes what tables there are."""
+        """Check whether an encoded event part may contain rows of a requested table or a catalog change."""
         prefixes = self._prefixes
         return len(prefixes) > PREFIXES_MAX or CATALOG_PREFIX in body or any(prefix in body for prefix in prefixes)
 
     def _concerns_later(self, position: int, before: Place | None) -> Generator[None, None, bool]:
-        """The same for all parts of a large event."""
+        """Apply `_concerns` to all parts of a large event, yielding after each record."""
         for found in self._records(position, before):
             yield None
             if found.record.term == position:
@@ -235,9 +246,13 @@ class History:
         return False
 
     def _reduced(self, event: Event, changes_tables: bool) -> Event:
-        """The event without what would only be decoded in vain. The LSNs of changes follow from all of them."""
+        """Remove the writes that need not be decoded from `event`, and return it.
+
+        Writes to other tables are kept if the query needs LSNs, because the LSN of a change depends on all writes
+        before it.
+        """
         if event.commit_ts <= self._view.horizon:
-            # Nobody knows any more that these tables had other rows before.
+            # Beyond the retention horizon, the rewrite that moved these rows is no longer known.
             event.writes = [write for write in event.writes if write[2] != _MOVED]
         if JournalColumn.LSN not in self._columns and not changes_tables:
             length, prefixes = keys.PREFIX_LENGTH, self._prefixes
@@ -246,8 +261,8 @@ class History:
             ]
         return event
 
-    def _sight(self, relation: StreamedRelation) -> _Shown | None:
-        """What is to be told of a table; None: nothing."""
+    def _visible_columns(self, relation: StreamedRelation) -> _Shown | None:
+        """Return the visible columns of a table, or None if it is not requested or not readable."""
         if relation not in self._shown:
             wanted = self._wanted
             is_wanted = (wanted.tables is None or relation.name in wanted.tables) and (
@@ -257,7 +272,10 @@ class History:
         return self._shown[relation]
 
     def _permitted(self, relation: StreamedRelation) -> _Shown | None:
-        """By the rights of now, also for what is long ago. Nothing of other databases."""
+        """Return the columns that the role may read, or None if there are none or the table is in another database.
+
+        The role's current privileges apply, even to old changes.
+        """
         if relation.database != self._principal.catalog.database_oid:
             return None
         numbers = readable_columns(self._principal, relation.oid, [column.number for column in relation.columns])
@@ -267,7 +285,7 @@ class History:
         is_whole = set(key) <= set(numbers)
         return _Shown(members(relation.table, numbers), members(relation.table, key) if is_whole else ())
 
-    # ── rows ───────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Rows ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _rows(self, part: Part) -> Iterator[tuple[Any, ...] | None]:
         lsns = self._wanted.lsns
@@ -275,7 +293,7 @@ class History:
         metadata = part.metadata or None
         for change in part.changes:
             relation = change.relation
-            shown = self._sight(relation)
+            shown = self._visible_columns(relation)
             if shown is None or not lsns[0] <= change.lsn <= lsns[1]:
                 yield None
                 continue
@@ -295,20 +313,20 @@ class History:
             )
 
     def _documents(self, change: Change, shown: _Shown) -> tuple[str | None, str | None, str | None]:
-        """key, before and after."""
+        """Return the jsonb values of the columns (key, before, after). Those not needed or not known are None."""
         columns, context = self._columns, self._context
         after, before = change.after, change.before
         row = after if change.operation != Operation.DELETE else before
-        tells_before = JournalColumn.BEFORE in columns and not isinstance(before, KeyOnly)
+        includes_before = JournalColumn.BEFORE in columns and not isinstance(before, KeyOnly)
         return (
             jsonb_object(row, shown.key, context) if JournalColumn.KEY in columns and shown.key else None,
-            jsonb_object(before, shown.columns, context) if tells_before else None,
+            jsonb_object(before, shown.columns, context) if includes_before else None,
             jsonb_object(after, shown.columns, context) if JournalColumn.AFTER in columns else None,
         )
 
 
 def members(table: Table, numbers: Collection[int]) -> Members:
-    """Some of a table's columns as members of jsonb objects, by attribute number."""
+    """Return the `Members` of the columns with the given attribute numbers, for use with `jsonb_object`."""
     columns = [column for column in table.columns if column.number in numbers]
     return tuple(
         [
@@ -319,7 +337,7 @@ def members(table: Table, numbers: Collection[int]) -> Members:
 
 
 def jsonb_object(row: Row | None, members: Members, context: Context) -> str | None:
-    """A row's columns as jsonb."""
+    """Format the given columns of `row` as the text of a jsonb object. Return None if `row` is None."""
     if row is None:
         return None
     return "{" + ", ".join([name + _jsonb_text(row[place], oid, context) for place, name, oid in members]) + "}"
@@ -329,7 +347,7 @@ _BARE = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.BOOL, oids.JSONB})
 
 
 def _jsonb_text(value: Any, oid: int, context: Context) -> str:
-    """The json text of numbers, of what has other values in it, and of json itself need not be jsonb's."""
+    """Return a value's jsonb text. The json text of numbers, containers and json values may need normalizing."""
     text = to_json_text(value, oid, context)
     is_canonical = value is None or oid in _BARE or (text[0] == '"' and oid != oids.JSON)
     return text if is_canonical else canonical_jsonb(text)

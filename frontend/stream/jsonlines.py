@@ -1,9 +1,9 @@
-"""Transactions as lines of JSON, each with the cursor behind it.
+"""Encodes transactions as lines of JSON. Each line carries the cursor for resuming after it.
 
     Part ──Selection──▶ LineEncoder ──▶ Line, Line …        format: transaction, debezium, dsql
 
-Consumers that get the same changes in the same format share what was encoded (`Part.encoded`), whoever they are. docs/stream.md has the formats
-and their fields.
+Consumers that receive the same changes in the same format share the encoded lines (`Part.encoded`), regardless of their
+roles. docs/stream.md describes the formats and their fields.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ UPDATE = int(Operation.UPDATE)
 DELETE = int(Operation.DELETE)
 TRUNCATE = int(Operation.TRUNCATE)
 READ = 4
-"""A row of a snapshot, beside the operations that events have."""
+"""The operation code of a row in an initial snapshot. It extends `Operation`."""
 
 WORDS = ("insert", "update", "delete", "truncate", "read")
 _LETTERS = (b"c", b"u", b"d", b"t", b"r")
@@ -39,38 +39,38 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Format(enum.Enum):
-    """What a line is."""
+    """The output format of a stream."""
 
     TRANSACTION = "transaction"
-    """A transaction, with who and when."""
+    """One line per transaction, with its author and commit time."""
     DEBEZIUM = "debezium"
-    """A change, in Debezium's envelope."""
+    """One line per change, in Debezium's envelope."""
     DSQL = "dsql"
-    """A change, as Aurora DSQL's streams have it."""
+    """One line per change, in the format of Aurora DSQL's change streams."""
 
 
 class Line(NamedTuple):
-    """A JSON object without line breaks, and what to keep of it."""
+    """One line of output: a JSON object without line breaks, and the cursor for resuming after it."""
 
     cursor: str
     body: bytes
 
 
-class Moment(NamedTuple):
-    """Behind a transaction: of a snapshot, or what a heartbeat tells."""
+class CommitPoint(NamedTuple):
+    """The point just after a committed transaction, as reported by snapshots and heartbeats."""
 
     position: int
     commit_ts: int
     lsn: int
-    """Of the transaction's last byte."""
+    """LSN of the transaction's last byte."""
 
 
 class LineEncoder:
-    """Of one consumer.
+    """Encodes the change stream for one consumer.
 
     Args:
-        behind: what the consumer has.
-        version: of the node, for `source.version`.
+        behind: The consumer's starting cursor. Data up to this cursor is skipped.
+        version: The node's software version, for `source.version`.
     """
 
     def __init__(self, form: Format, selection: Selection, behind: Cursor, version: str) -> None:
@@ -84,10 +84,10 @@ class LineEncoder:
             self._changes = _Envelopes(form, version)
 
     def encode(self, part: Part) -> Sequence[Line]:
-        """What the consumer gets of a transaction or a part of one. HOT.
+        """Return the lines that the consumer receives for a transaction or a part of one. Hot path.
 
         Raises:
-            SqlError: 42501, it may not have it any more.
+            SqlError: The consumer's role no longer has the privilege to read the changes (42501).
         """
         selection, behind = self._selection, self._behind
         selection.renew()
@@ -115,41 +115,42 @@ class LineEncoder:
         return lines
 
     def rows(
-        self, moment: Moment, relation: StreamedRelation, catalog: Catalog, rows: Sequence[tuple[bytes, Row]]
+        self, commit: CommitPoint, relation: StreamedRelation, catalog: Catalog, rows: Sequence[tuple[bytes, Row]]
     ) -> Sequence[Line]:
-        """Rows of a table in a snapshot, each with its key."""
-        return self._changes.rows(moment, relation, catalog, rows)
+        """Encode a table's rows for an initial snapshot. `rows` contains (storage key, row) pairs."""
+        return self._changes.rows(commit, relation, catalog, rows)
 
 
-def heartbeat(cursor: Cursor, moment: Moment, complete_until: int | None) -> Line:
-    """Nothing more has happened up to here.
+def heartbeat(cursor: Cursor, commit: CommitPoint, complete_until: int | None) -> Line:
+    """Build a heartbeat line, which states that there are no further changes up to `cursor`.
 
     Args:
-        complete_until: the time (µs) up to which no other transaction will ever come; None where nobody knows.
+        complete_until: The time, in microseconds since the Unix epoch, up to which no further transaction can appear,
+            or None if unknown.
     """
     text = str(cursor)
     fields = {
-        "position": moment.position,
-        "lsn": format_lsn(moment.lsn),
-        "time": utc_text(moment.commit_ts) if moment.commit_ts else None,
+        "position": commit.position,
+        "lsn": format_lsn(commit.lsn),
+        "time": utc_text(commit.commit_ts) if commit.commit_ts else None,
         "complete_until": utc_text(complete_until) if complete_until is not None else None,
     }
     return Line(text, _encode({"cursor": text, "heartbeat": fields}))
 
 
 def table_name(relation: StreamedRelation) -> str:
-    """As SQL has it, and the parameter `tables`."""
+    """Return the schema-qualified table name, quoted as in SQL and in the `tables` parameter."""
     return f"{quote_identifier(relation.schema)}.{quote_identifier(relation.name)}"
 
 
-# ── whole transactions ──────────────────────────────────────────────────────────────────────────────────────────────
+# ── One line per transaction ─────────────────────────────────────────────────────────────────────────────────────
 
 
 class _Transactions:
-    """A line for each; for a large one, a line for each of its parts that has something, and one at its end."""
+    """Encodes one line per transaction. A large transaction gets one line per non-empty part and a final line."""
 
     def __init__(self) -> None:
-        self._is_open = False  # the consumer has had a part of the large transaction under way
+        self._is_open = False  # True if part of the current large transaction has been sent
 
     def encode(
         self,
@@ -191,14 +192,14 @@ class _Transactions:
         return (Line(cursor, b'%b,"changes":[%b]}' % (_encode(head)[:-1], encoded)),)
 
     def rows(
-        self, moment: Moment, relation: StreamedRelation, catalog: Catalog, rows: Sequence[tuple[bytes, Row]]
+        self, commit: CommitPoint, relation: StreamedRelation, catalog: Catalog, rows: Sequence[tuple[bytes, Row]]
     ) -> Sequence[Line]:
-        cursor = str(Cursor(moment.lsn, table=relation.oid, key=rows[-1][0]))
+        cursor = str(Cursor(commit.lsn, table=relation.oid, key=rows[-1][0]))
         head = {
             "cursor": cursor,
-            "position": moment.position,
-            "lsn": format_lsn(moment.lsn),
-            "time": utc_text(moment.commit_ts) if moment.commit_ts else None,
+            "position": commit.position,
+            "lsn": format_lsn(commit.lsn),
+            "time": utc_text(commit.commit_ts) if commit.commit_ts else None,
             "snapshot": True,
         }
         reads = [_plain_change(Change(0, READ, relation, None, row), catalog) for _, row in rows]
@@ -223,12 +224,12 @@ def _plain_change(change: Change, catalog: Catalog) -> bytes:
 
 def _defined(definition: Definition) -> dict[str, Any]:
     relation = definition.relation
-    told: dict[str, Any] = {"table": table_name(relation), "oid": relation.oid}
+    fields: dict[str, Any] = {"table": table_name(relation), "oid": relation.oid}
     if definition.is_dropped:
-        return {**told, "dropped": True}
-    told["columns"] = [{"name": column.name, "type": _type_name(relation, column)} for column in relation.columns]
-    told["identity"] = [relation.table.columns[number - 1].name for number in relation.identity]
-    return told
+        return {**fields, "dropped": True}
+    fields["columns"] = [{"name": column.name, "type": _type_name(relation, column)} for column in relation.columns]
+    fields["identity"] = [relation.table.columns[number - 1].name for number in relation.identity]
+    return fields
 
 
 def _type_name(relation: StreamedRelation, column: Column) -> str:
@@ -240,18 +241,18 @@ def _type_name(relation: StreamedRelation, column: Column) -> str:
 
 
 def _readable(content: bytes) -> str | bytes:
-    """Text as it is; anything else in base64."""
+    """Decode `content` as UTF-8 if possible. Otherwise return the bytes, which JSON encodes as base64."""
     try:
         return content.decode()
     except UnicodeDecodeError:
         return content
 
 
-# ── single changes ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── One line per change ──────────────────────────────────────────────────────────────────────────────────────────
 
 
 class _Envelopes:
-    """A line for each change, in the envelope of Debezium or of Aurora DSQL."""
+    """Encodes one line per change, in the envelope of Debezium or Aurora DSQL."""
 
     def __init__(self, form: Format, version: str) -> None:
         self._is_dsql = form is Format.DSQL
@@ -289,21 +290,21 @@ class _Envelopes:
         return lines
 
     def rows(
-        self, moment: Moment, relation: StreamedRelation, catalog: Catalog, rows: Sequence[tuple[bytes, Row]]
+        self, commit: CommitPoint, relation: StreamedRelation, catalog: Catalog, rows: Sequence[tuple[bytes, Row]]
     ) -> Sequence[Line]:
         now = time.time_ns()
         encode = object_encoder(relation, self._mapping, catalog)
         if self._is_dsql:
-            source = self._dsql_source(catalog, moment.commit_ts, 0, relation)
+            source = self._dsql_source(catalog, commit.commit_ts, 0, relation)
             tail = b'"source":%b,%b}' % (source, _times(now // 1000))
         else:
-            source = self._source(catalog, moment.commit_ts, b"true", None)
+            source = self._source(catalog, commit.commit_ts, b"true", None)
             tail = b'"source":%b,%b,"lsn":%d},"transaction":null,%b}' % (
-                source, _named(relation), moment.lsn, _times(now // 1000),
+                source, _named(relation), commit.lsn, _times(now // 1000),
             )  # fmt: skip
         lines = []
         for key, row in rows:
-            cursor = str(Cursor(moment.lsn, table=relation.oid, key=key))
+            cursor = str(Cursor(commit.lsn, table=relation.oid, key=key))
             head = b'{"cursor":"%b",%b"op":"r","before":null,"after":%b,' % (
                 cursor.encode(), b'"type":"full",' if self._is_dsql else b"", encode(row),
             )  # fmt: skip
@@ -313,7 +314,7 @@ class _Envelopes:
     # ── Debezium ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _source(self, catalog: Catalog, commit_ts: int, snapshot: bytes, txid: int | None) -> bytes:
-        """Without its end."""
+        """Return the start of Debezium's `source` object. The caller adds the remaining fields and closes it."""
         return b'{"version":%b,"connector":"boreal","name":"boreal",%b,"snapshot":"%b","db":%b,"txId":%b' % (
             self._version, _times(commit_ts), snapshot, _encode(catalog.database.name), b"null" if txid is None else b"%d" % txid,
         )  # fmt: skip

@@ -1,9 +1,9 @@
-"""Rows as JSON objects: one generated function for each version of a table, type mapping and set of columns.
+"""Encodes rows as JSON objects, using one generated function per table version, type mapping and column set.
 
     encode = object_encoder(relation, DEBEZIUM, catalog)
     encode([1, "a", Decimal("2.50")])  ->  b'{"id":1,"name":"a","price":"2.50"}'
 
-HOT: a row of four plain columns costs 0.4 µs. docs/stream.md has the table of types.
+Hot path: a row of four simple columns takes 0.4 µs. docs/stream.md lists the mapping of each type.
 """
 
 from __future__ import annotations
@@ -33,33 +33,36 @@ ObjectEncoder = Callable[[Sequence[Any]], bytes]
 Converter = Callable[[Any], Any]
 
 _DATE_INFINITIES = (2**31 - 1, -(2**31))
-_MONTH_DAYS = 30.4375  # a twelfth of 365.25: Debezium's
+_MONTH_DAYS = 30.4375  # 365.25 / 12, as in Debezium
 
 _encode = msgspec.json.Encoder().encode
 
 
 class Mapping(enum.Enum):
-    """How values of SQL become values of JSON."""
+    """A mapping from SQL values to JSON values."""
 
     PLAIN = "plain"
-    """For people: dates and times in ISO 8601, json as what it is."""
+    """Human-readable: dates and times in ISO 8601, and json values embedded as JSON."""
     DEBEZIUM = "debezium"
-    """As Debezium's connector for PostgreSQL has them, with decimal.handling.mode=string."""
+    """The mapping of Debezium's PostgreSQL connector with decimal.handling.mode=string."""
     DSQL = "dsql"
-    """As Aurora DSQL's streams have them."""
+    """The mapping of Aurora DSQL's change streams."""
 
 
 _AS_THEY_ARE = (
     frozenset({oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.XID, oids.CID, oids.BYTEA})
     | oids.STRING_TYPES
 )
-"""bytea is encoded as base64."""
+"""Types whose values need no conversion. The JSON encoder writes bytea as base64."""
 
 
 def object_encoder(
     relation: StreamedRelation, mapping: Mapping, catalog: Catalog, *, identity: bool = False
 ) -> ObjectEncoder:
-    """The function for rows of a table. `identity`: only with the columns that tell a row apart."""
+    """Return the cached function that encodes a row of `relation` as a JSON object.
+
+    With `identity`, the object contains only the replica identity columns.
+    """
     key = ("json", mapping, identity)
     found: ObjectEncoder | None = relation.encoders.get(key)
     if found is None:
@@ -82,7 +85,7 @@ def object_encoder(
 
 
 def value_converter(type_oid: int, mapping: Mapping, catalog: Catalog) -> Converter | None:
-    """A type's value, not NULL, to what is encoded; None where that is the value itself."""
+    """Return the function that prepares a non-NULL value for the JSON encoder, or None if none is needed."""
     if type_oid in _AS_THEY_ARE:
         return None
     if type_oid in (oids.JSON, oids.JSONB):
@@ -104,7 +107,7 @@ def _list_converter(element: Converter) -> Converter:
     return convert
 
 
-# ── single types ────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Converters by type ───────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _text(value: Any) -> str:
@@ -112,7 +115,7 @@ def _text(value: Any) -> str:
 
 
 def _json(value: str) -> msgspec.Raw:
-    """Line breaks can stand between tokens only; a line of the stream has none."""
+    """Embed a JSON value on one line. Line breaks can occur only between tokens, so spaces can replace them."""
     return msgspec.Raw(value.replace("\n", " ").replace("\r", " ").encode())
 
 
@@ -123,7 +126,7 @@ def _float8(value: float) -> float | str:
 
 
 def _float4_converter(text: Converter) -> Converter:
-    """The shortest digits that mean it, not those of the double."""
+    """Return a converter that uses the shortest digits of the float4 value instead of those of the double."""
     return lambda value: float(text(value)) if math.isfinite(value) else text(value)
 
 
@@ -141,7 +144,7 @@ def _in_utc(text: str) -> str:
 
 
 def utc_text(unix_us: int) -> str:
-    """A moment, µs since the Unix epoch."""
+    """Format microseconds since the Unix epoch as an ISO 8601 timestamp in UTC."""
     return _timestamptz(unix_us + UNIX_EPOCH_MICROSECONDS)
 
 

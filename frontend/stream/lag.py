@@ -1,4 +1,4 @@
-"""How long a consumer takes: from the moment when an LSN was sent to the one when the consumer says that it has written, flushed or applied it."""
+"""Replication lag: the time from sending an LSN until the consumer reports it as written, flushed or applied."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ SAMPLES_MAX = 1000
 
 
 class Lag:
-    """One of a consumer's three lags.
+    """Measures one of a consumer's three lags: write, flush or replay.
 
     Attributes:
-        seconds: as of what it has said last; None where it has said nothing, or has long had everything.
+        seconds: The lag as of the consumer's last report. None if it has not reported yet, or is caught up and idle.
     """
 
     __slots__ = ("_is_idle", "_sent", "seconds")
@@ -22,11 +22,14 @@ class Lag:
         self.seconds: float | None = None
 
     def sent(self, lsn: int, now: float) -> None:
-        """Everything before an LSN goes out now."""
+        """Record that everything before `lsn` was sent at time `now`, in seconds."""
         self._sent.append((lsn, now))
 
-    def heard(self, lsn: int, now: float) -> None:
-        """The consumer has everything before an LSN. An old lag is forgotten when it has said so twice, and nothing was sent between."""
+    def acknowledged(self, lsn: int, now: float) -> None:
+        """Record the consumer's report that it has everything before `lsn`, and update the lag.
+
+        The lag is reset to None after two further reports with nothing sent in between.
+        """
         sent = self._sent
         since = None
         while sent and sent[0][0] <= lsn:

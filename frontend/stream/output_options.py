@@ -1,6 +1,7 @@
-"""The options of the output plugin pgoutput, as START_REPLICATION and the functions on slots take them (PostgreSQL's pgoutput.c).
+"""Options of the pgoutput plugin, for START_REPLICATION and the SQL slot functions (PostgreSQL's pgoutput.c).
 
-`streaming`, `two_phase` and `origin` are read, and satisfied by whole committed transactions, which is all that is ever sent.
+`streaming`, `two_phase` and `origin` are validated but have no effect. Boreal sends only complete, committed
+transactions, which satisfies all of them.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ _BOOLEANS = {"true": True, "on": True, "false": False, "off": False}
 _DIGITS = frozenset(string.digits)
 
 Option = tuple[str, str | None]
-"""A name, and its value if it has one."""
+"""(option name, value or None)."""
 
 
 class OutputOptions(NamedTuple):
-    """What a client wants of pgoutput."""
+    """The pgoutput options that affect the output."""
 
     publications: list[str]
     binary: bool
@@ -34,7 +35,7 @@ class OutputOptions(NamedTuple):
 
 
 def output_of(options: Sequence[Option], slot: str) -> OutputOptions:
-    """What the options say; SqlError as PostgreSQL, where it would come from its plugin."""
+    """Validate and parse pgoutput options. Raise the SqlError that PostgreSQL's plugin would raise."""
     try:
         return _read(options)
     except SqlError as error:
@@ -80,7 +81,7 @@ def _read(options: Sequence[Option]) -> OutputOptions:
 
 
 def _version(text: str) -> int:
-    """As strtoul reads it: with blanks and a sign in front."""
+    """Parse proto_version as strtoul does, allowing leading whitespace and a sign."""
     digits = text.lstrip()
     is_negative = digits.startswith("-")
     digits = digits.removeprefix("-") if is_negative else digits.removeprefix("+")

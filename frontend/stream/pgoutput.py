@@ -1,11 +1,15 @@
-"""Transactions as PostgreSQL's logical replication sends them: pgoutput, protocol version 1, which every later one contains.
+"""Encodes transactions in pgoutput, PostgreSQL's logical replication format.
 
-    Part ──Publication's choice──▶ Begin, (Relation,) Insert | Update | Delete | Truncate | Message …, Commit     each in XLogData, in CopyData
+    Part ──publication filters──▶ Begin, (Relation,) Insert | Update | Delete | Truncate | Message …, Commit
 
-Messages are in PostgreSQL's manual, chapter "Logical Replication Message Formats". What consumers of the same publications send is encoded once.
-Only the Relation messages are a connection's own: one comes before the first change of a table, and again when the table has changed.
+The output uses protocol version 1, which is a subset of all later versions. Each message is wrapped in XLogData inside
+CopyData. See "Logical Replication Message Formats" in the PostgreSQL manual.
 
-A row that an update brings into a publication's filter is an insert, one that leaves it is deleted.
+Output is encoded once for all consumers of the same publications. Only Relation messages are specific to a connection:
+one is sent before the first change to a table, and again after the table's schema changes.
+
+An update that moves a row into a publication's row filter is sent as an insert. One that moves it out is sent as a
+delete.
 """
 
 from __future__ import annotations
@@ -45,13 +49,13 @@ TRUNCATE = int(Operation.TRUNCATE)
 
 
 class Encoded(NamedTuple):
-    """A part of a transaction, for all who follow the same.
+    """An encoded transaction part, shared by all consumers with the same publications and options.
 
     Attributes:
-        relations: whose Relation messages must have come before the changes, with the columns that are sent.
-        last: versions of the same tables that the changes themselves introduce, by OID.
-        begin: of a transaction that is no large one.
-        whole: `begin`, the changes, and the Commit of such a transaction; empty if nothing of it is published.
+        relations: The tables whose Relation messages must precede the changes, each with its published columns.
+        last: By OID, newer versions of those tables whose Relation messages are embedded among the changes.
+        begin: The Begin message. Empty for a part of a large transaction.
+        whole: The changes, enclosed in Begin and Commit unless the transaction is large. Empty if nothing is published.
     """
 
     relations: dict[StreamedRelation, tuple[int, ...]]
@@ -60,12 +64,12 @@ class Encoded(NamedTuple):
     whole: bytes
 
 
-class _Told(NamedTuple):
-    """What consumers are told of one table.
+class _TableEncoding(NamedTuple):
+    """Cached information on how one table is published and encoded.
 
     Attributes:
-        is_plain: of every row, whatever happens to it.
-        insert, update: how the messages begin.
+        is_plain: True if all inserts and updates are published, without row filters.
+        insert, update: The headers of the table's Insert and Update messages.
     """
 
     table: PublishedTable | None
@@ -77,15 +81,15 @@ class _Told(NamedTuple):
 
 
 class PgOutput:
-    """The output plugin of one connection.
+    """The pgoutput plugin of one replication connection.
 
     Args:
-        names: of publications.
-        binary: values in binary form.
-        messages: with those of pg_logical_emit_message.
-        newest: the catalog as it is now. A publication that is younger than a transaction publishes nothing of it; one that there is not now either is
-            an error.
-        permission: of the consumer; asked before anything of a transaction is sent.
+        names: Publication names.
+        binary: Send values in binary format.
+        messages: Include the messages of pg_logical_emit_message.
+        newest: Returns the current catalog. A publication created after a transaction publishes nothing of it. A
+            publication that is also missing from the current catalog is an error.
+        permission: The consumer's privilege checks, applied before any data of a transaction is sent.
     """
 
     def __init__(
@@ -104,14 +108,14 @@ class PgOutput:
         self._messages = messages
         self._known: dict[int, StreamedRelation] = {}
         self._publications: Publications | None = None
-        self._told: dict[StreamedRelation, _Told] = {}
+        self._encodings: dict[StreamedRelation, _TableEncoding] = {}
         self._open = False
 
     def encode(self, part: Part) -> bytes:
-        """What to send; nothing where nothing is published.
+        """Return the CopyData messages for `part`, or b"" if there is nothing to send.
 
         Raises:
-            SqlError: 42704, a publication does not exist; or what a row filter raises.
+            SqlError: A publication does not exist (42704), the role lacks a privilege (42501), or a row filter failed.
         """
         key = ("pgoutput", self._names, self._format, self._messages)
         encoded: Encoded | None = part.encoded.get(key)
@@ -130,29 +134,36 @@ class PgOutput:
         return begin + changes + (self._commit(part) if ends else b"")
 
     def forget(self) -> None:
-        """The client may have been told of other relations than those that are known here: each is told again."""
+        """Forget which Relation messages were sent, because the client may have received other versions.
+
+        Each table's Relation message is sent again before its next change.
+        """
         self._known.clear()
 
-    # ── frames ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Framing ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _begin(self, part: Part) -> bytes:
         time = part.commit_ts - POSTGRES_EPOCH_US
         return _framed(part.lsn + 1, time, _BEGIN(b"B", part.commit_lsn, time, part.txid & 0xFFFFFFFF))
 
     def _commit(self, part: Part) -> bytes:
-        """As in PostgreSQL it has the LSN behind the transaction: many clients confirm what came with the last message."""
+        """Build the Commit message.
+
+        As in PostgreSQL, it carries the transaction's end LSN, because many clients confirm the LSN of the last
+        message.
+        """
         time = part.commit_ts - POSTGRES_EPOCH_US
         return _framed(part.end_lsn, time, _COMMIT(b"C", 0, part.commit_lsn, part.end_lsn, time))
 
     def _with_relations(self, part: Part, encoded: Encoded) -> bytes:
         known = self._known
-        untold = [relation for relation in encoded.relations if known.get(relation.oid) is not relation]
+        unsent = [relation for relation in encoded.relations if known.get(relation.oid) is not relation]
         if encoded.last:
             known.update(encoded.last)
-        if not untold:
+        if not unsent:
             return encoded.whole
-        known.update({relation.oid: relation for relation in untold if relation.oid not in encoded.last})
-        messages = [self._relation(part, relation, encoded.relations[relation]) for relation in untold]
+        known.update({relation.oid: relation for relation in unsent if relation.oid not in encoded.last})
+        messages = [self._relation(part, relation, encoded.relations[relation]) for relation in unsent]
         return b"".join((encoded.begin, *messages, encoded.whole[len(encoded.begin) :]))
 
     def _relation(self, part: Part, relation: StreamedRelation, numbers: tuple[int, ...]) -> bytes:
@@ -167,7 +178,7 @@ class PgOutput:
         time = part.commit_ts - POSTGRES_EPOCH_US
         return _types(relation, numbers, time) + _framed(0, time, b"".join(parts))
 
-    # ── changes ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Changes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _chosen(self, part: Part) -> Publications:
         chosen = self._publications
@@ -175,16 +186,16 @@ class PgOutput:
             names = [name for name in self._names if part.catalog.publication(name) is not None]
             Publications(self._newest(), [name for name in self._names if name not in names])
             chosen = self._publications = Publications(part.catalog, names)
-            self._told = {}
+            self._encodings = {}
         return chosen
 
     def compares_rows(self, catalog: Catalog) -> bool:
-        """Whether updates have to come with the row before: a publication chooses rows."""
+        """Check whether updates need before-images because a publication has a row filter."""
         found = [catalog.publication(name) for name in self._names]
         return any(entry.filter for publication in found if publication is not None for entry in publication.tables)
 
     def _encode(self, part: Part) -> Encoded:
-        """HOT: once for each transaction and set of publications."""
+        """Encode a transaction part. Hot path: called once per transaction and set of publications."""
         relations: dict[StreamedRelation, tuple[int, ...]] = {}
         versions: dict[int, StreamedRelation] = {}
         last: dict[int, StreamedRelation] = {}
@@ -200,30 +211,30 @@ class PgOutput:
                 append(_framed(part.lsn + 1 + place, time, head + message.content))
         if part.changes:
             chosen = self._chosen(part)
-            known = self._told
+            known = self._encodings
             for change in part.changes:
                 lsn, operation, relation, before, after = change
-                told = known.get(relation) or self._tell(relation, chosen, part.catalog)
-                if told.is_plain and before is None and after is not None:
-                    data = (told.update if operation == UPDATE else told.insert) + told.encode(after)
-                elif told.table is None:
+                encoding = known.get(relation) or self._prepare_table(relation, chosen, part.catalog)
+                if encoding.is_plain and before is None and after is not None:
+                    data = (encoding.update if operation == UPDATE else encoding.insert) + encoding.encode(after)
+                elif encoding.table is None:
                     continue
                 elif operation == TRUNCATE:
-                    if told.table.truncates:
+                    if encoding.table.truncates:
                         truncated.append(change)
-                        relations[relation] = told.columns
+                        relations[relation] = encoding.columns
                     continue
-                elif not (data := self._change(change, told.table, told.encode)):
+                elif not (data := self._change(change, encoding.table, encoding.encode)):
                     continue
                 if truncated:
                     append(_truncation(truncated, time))
                     truncated = []
                 if relation not in relations:
                     if versions.setdefault(relation.oid, relation) is relation:
-                        relations[relation] = told.columns
+                        relations[relation] = encoding.columns
                     elif last.get(relation.oid) is not relation:
                         last[relation.oid] = relation
-                        append(self._relation(part, relation, told.columns))
+                        append(self._relation(part, relation, encoding.columns))
                 append(_XLOG_DATA(b"d", _XLOG_DATA_BYTES + len(data), b"w", lsn, lsn, time))
                 append(data)
         if truncated:
@@ -234,7 +245,7 @@ class PgOutput:
             append(self._commit(part))
         return Encoded(relations, last, begin, b"".join(out))
 
-    def _tell(self, relation: StreamedRelation, chosen: Publications, catalog: Catalog) -> _Told:
+    def _prepare_table(self, relation: StreamedRelation, chosen: Publications, catalog: Catalog) -> _TableEncoding:
         table = chosen.table(relation.table)
         columns = table.columns if table is not None else ()
         encode = self._tuples(relation, columns, catalog)
@@ -246,11 +257,11 @@ class PgOutput:
             and table.update_filter is None
         )
         insert, update = _CHANGE(b"I", relation.oid, b"N"), _CHANGE(b"U", relation.oid, b"N")
-        told = self._told[relation] = _Told(table, columns, encode, is_plain, insert, update)
-        return told
+        encoding = self._encodings[relation] = _TableEncoding(table, columns, encode, is_plain, insert, update)
+        return encoding
 
     def _change(self, change: Change, table: PublishedTable, encode: TupleEncoder) -> bytes:
-        """A change of which not every consumer hears, or which says something of the old row; empty where nothing is to be said."""
+        """Encode a change that may be filtered out or that includes the old row. Return b"" if it is filtered out."""
         _, operation, relation, before, after = change
         if operation == UPDATE and table.update_filter is not None:
             is_in = table.update_filter(after or ())
@@ -291,7 +302,7 @@ class PgOutput:
 
 
 def _types(relation: StreamedRelation, numbers: tuple[int, ...], time: int) -> bytes:
-    """Type messages, which tell the names of types that consumers cannot know."""
+    """Build the Type messages that name the user-defined types of the given columns."""
     messages = []
     for oid in dict.fromkeys([relation.table.columns[number - 1].type for number in numbers]):
         made = relation.types.get(oid)
@@ -302,13 +313,13 @@ def _types(relation: StreamedRelation, numbers: tuple[int, ...], time: int) -> b
 
 
 def _truncation(changes: Sequence[Change], time: int) -> bytes:
-    """One message for all tables: they may refer to each other."""
+    """Build a single Truncate message for all the tables, because they may reference each other."""
     oids = b"".join([_U32(change.relation.oid) for change in changes])
     return _framed(changes[0].lsn, time, _TRUNCATE(b"T", len(changes), 0) + oids)
 
 
 def _old(operation: bytes, relation: StreamedRelation, encode: TupleEncoder, before: Row | None) -> bytes:
-    """What an update or delete says of the old row: all of it, or the columns that tell it apart."""
+    """Encode the start of an Update or Delete message: the whole old row, or only its replica identity."""
     row = before or ()
     if relation.is_full:
         return _CHANGE(operation, relation.oid, b"O") + encode(row)
@@ -323,26 +334,29 @@ def _moved(relation: StreamedRelation, before: Row, after: Row) -> bool:
 
 
 def empty_transaction(end_lsn: int, time_us: int) -> bytes:
-    """One without a change of anything published, which ends at a position."""
+    """Encode a transaction without changes that ends at `end_lsn`. `time_us` counts from the Unix epoch."""
     time, commit_lsn = time_us - POSTGRES_EPOCH_US, end_lsn - 1
     begin = _framed(commit_lsn, time, _BEGIN(b"B", commit_lsn, time, 0))
     return begin + _framed(end_lsn, time, _COMMIT(b"C", 0, commit_lsn, end_lsn, time))
 
 
 def messages_of(data: bytes, txid: int) -> Iterator[tuple[int, int, bytes]]:
-    """What `PgOutput.encode` gives, taken apart: LSN, transaction id and message. A Relation has the LSN of what follows it."""
+    """Split the output of `PgOutput.encode` into (LSN, transaction ID, message) tuples.
+
+    A Relation message gets the LSN of the message that follows it.
+    """
     place, end = 0, len(data)
-    untold: list[bytes] = []
+    pending: list[bytes] = []
     while place < end:
         length, lsn = _XLOG_HEAD(data, place)
         message = data[place + 1 + _XLOG_DATA_BYTES : place + 1 + length]
         place += 1 + length
-        untold.append(message)
+        pending.append(message)
         if lsn:
-            yield from ((lsn, txid, each) for each in untold)
-            untold.clear()
+            yield from ((lsn, txid, each) for each in pending)
+            pending.clear()
 
 
 def _framed(lsn: int, time: int, message: bytes) -> bytes:
-    """XLogData in CopyData."""
+    """Wrap `message` in XLogData inside CopyData."""
     return _XLOG_DATA(b"d", _XLOG_DATA_BYTES + len(message), b"w", lsn, lsn, time) + message

@@ -1,8 +1,8 @@
 """Privilege checks for change streams.
 
-A consumer needs SELECT now; a table that was dropped since is judged as it was when it was dropped. Without the HISTORY
-privilege it also needs to have had SELECT when the change was committed. So a consumer can always resume where it
-stopped, but a new grant does not open earlier changes.
+A consumer must currently have SELECT on a table. For a dropped table, the privileges at the time of the drop apply.
+Without the HISTORY privilege, the consumer must also have had SELECT when the change was committed. A consumer can
+therefore always resume where it stopped, but a new grant does not expose earlier changes.
 """
 
 from __future__ import annotations
@@ -11,30 +11,38 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from frontend.access.acl import HISTORY
-from frontend.access.privileges import Principal, could_read, denied, earlier_principal, history_denied, may_tell
+from frontend.access.privileges import (
+    Principal,
+    could_read,
+    denied,
+    earlier_principal,
+    history_denied,
+    may_reveal_values,
+)
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
 
 if TYPE_CHECKING:
     from frontend.stream.changes import Part
     from frontend.stream.relations import StreamedRelation
     from storage.catalog.databases import Catalogs
-    from storage.view import View
+    from storage.view import StorageView
 
 
-def has_history(view: View, principal: Principal, relation: StreamedRelation) -> bool:
+def has_history(view: StorageView, principal: Principal, relation: StreamedRelation) -> bool:
     """Check whether the role has HISTORY on a table, or had it when the table was dropped."""
     table = view.last_known(relation.oid)
-    return HISTORY in principal.relation_rights(table) if isinstance(table, Table) else principal.reads_all_history
+    return HISTORY in principal.relation_privileges(table) if isinstance(table, Table) else principal.reads_all_history
 
 
 def could_follow(
-    principal: Principal, relation: StreamedRelation, columns: Sequence[int], moments: Sequence[Catalogs | None]
+    principal: Principal, relation: StreamedRelation, columns: Sequence[int], versions: Sequence[Catalogs | None]
 ) -> bool:
-    """Check whether the role could read these columns (attribute numbers) at each moment at which the table existed.
+    """Check whether the role could read `columns` in every catalog version in which the table existed.
 
-    A transaction has two moments, because it may overwrite a secret and grant SELECT at once.
+    `columns` are attribute numbers. A transaction is checked against the catalogs both before and after it, because a
+    single transaction may overwrite a secret and grant SELECT.
     """
-    catalogs = [each.of(relation.database) for each in moments if each is not None]
+    catalogs = [each.of(relation.database) for each in versions if each is not None]
     found = [(catalog, catalog.objects.get(relation.oid)) for catalog in catalogs if catalog is not None]
     answers = [could_read(principal, catalog, table, columns) for catalog, table in found if isinstance(table, Table)]
     return bool(answers) and all(answers)
@@ -43,7 +51,7 @@ def could_follow(
 def reads_messages(principal: Principal) -> bool:
     """Check whether the role may read the messages of pg_logical_emit_message."""
     role = principal.catalog.objects.get(principal.role)
-    return principal.has_rights_of(READ_ALL_DATA_ROLE_OID) or (isinstance(role, Role) and role.replication)
+    return principal.has_privileges_of(READ_ALL_DATA_ROLE_OID) or (isinstance(role, Role) and role.replication)
 
 
 def could_read_messages(principal: Principal, part: Part) -> bool:
@@ -55,38 +63,38 @@ def could_read_messages(principal: Principal, part: Part) -> bool:
 
 
 class Permission:
-    """Of one consumer.
+    """The privilege checks for one logical replication consumer.
 
     Args:
-        database: OID of the one that is followed.
-        role: OID of who asks, at this moment.
+        database: OID of the database being streamed.
+        role: Returns the OID of the consumer's current role.
     """
 
-    def __init__(self, view: View, database: int, role: Callable[[], int]) -> None:
+    def __init__(self, view: StorageView, database: int, role: Callable[[], int]) -> None:
         self._view = view
         self._newest = view.current_catalog(database)
         self._role = role
         self._permitted: set[StreamedRelation] = set()
-        self._moments: tuple[object, ...] = ()
+        self._catalog_versions: tuple[object, ...] = ()
 
     def require(self, relation: StreamedRelation, columns: tuple[int, ...], part: Part) -> None:
         """Raise 42501 unless the role may see these columns of all rows. Hot path: once per table and transaction."""
         catalog = self._newest.catalog
-        moments = catalog, part.catalogs, part.catalogs_before
-        if moments != self._moments:
-            self._moments = moments
+        versions = catalog, part.catalogs, part.catalogs_before
+        if versions != self._catalog_versions:
+            self._catalog_versions = versions
             self._permitted.clear()
         if relation not in self._permitted:
             principal = Principal(catalog, self._role())
             known = self._view.last_known(relation.oid)
             table = known if isinstance(known, Table) else relation.table
             schema = catalog.objects.get(table.schema)
-            if isinstance(schema, Schema) and "U" not in principal.schema_rights(schema.oid):
+            if isinstance(schema, Schema) and "U" not in principal.schema_privileges(schema.oid):
                 raise denied("schema", schema.name)
-            if not may_tell(principal, table, columns):
+            if not may_reveal_values(principal, table, columns):
                 raise denied("table", relation.name)
             if not (
-                has_history(self._view, principal, relation) or could_follow(principal, relation, columns, moments[1:])
+                has_history(self._view, principal, relation) or could_follow(principal, relation, columns, versions[1:])
             ):
                 raise history_denied("table", relation.name)
             self._permitted.add(relation)

@@ -1,10 +1,13 @@
-"""What a set of publications publishes: which tables, columns, operations and rows a follower gets.
+"""Combines a set of publications to determine which tables, columns, operations and rows a consumer receives.
 
     Publications(catalog, names).table(table) ──▶ PublishedTable: columns, operations, a filter for each operation
 
-The combination is PostgreSQL's (pgoutput.c): an operation is published if one publication publishes it; a row if one of these has no
-filter on the table, or one whose filter is true; column lists must agree. Filters are compiled once a table, take about a microsecond a
-row, and need no session, since nothing but the row decides (`sql/binder/row_filters.py`).
+The rules are PostgreSQL's (pgoutput.c). An operation is published if any publication publishes it. A row is published
+if one of those publications has no row filter for the table, or has a filter that is true. Column lists must be
+identical.
+
+Filters are compiled once per table and take about a microsecond per row. They need no session, because they depend only
+on the row (`sql/binder/row_filters.py`).
 """
 
 from __future__ import annotations
@@ -22,15 +25,18 @@ if TYPE_CHECKING:
     from storage.catalog.objects import Catalog, Publication, PublishedRelation, Table
 
 Filter = Callable[[Sequence[Any]], bool]
-"""Whether a row is published; it takes the row's values by attribute number - 1. Raises SqlError where the condition fails."""
+"""A row filter. It takes values indexed by attribute number - 1 and returns True if the row is published.
+
+It raises SqlError if evaluating the condition fails.
+"""
 
 
 class PublishedTable(NamedTuple):
-    """What is sent of a table.
+    """The published columns, operations and rows of a table.
 
     Attributes:
-        columns: attribute numbers in order; no dropped and no generated ones.
-        insert_filter, update_filter, delete_filter: None: every row.
+        columns: Attribute numbers in order, excluding dropped and generated columns.
+        insert_filter, update_filter, delete_filter: The operation's row filter, or None if all rows are published.
     """
 
     columns: tuple[int, ...]
@@ -44,10 +50,10 @@ class PublishedTable(NamedTuple):
 
 
 class Publications:
-    """Some publications of one catalog, which is `catalog`.
+    """A set of publications as defined in one catalog version, `catalog`.
 
     Raises:
-        SqlError: 42704 where the catalog has none of such a name.
+        SqlError: One of the named publications does not exist (42704).
     """
 
     def __init__(self, catalog: Catalog, names: Sequence[str]) -> None:
@@ -61,10 +67,10 @@ class Publications:
         self._tables: dict[int, tuple[Table, PublishedTable | None]] = {}
 
     def table(self, table: Table) -> PublishedTable | None:
-        """What is sent of a table; None where it is not published. Remembered until the table changes.
+        """Return how `table` is published, or None if it is not. The result is cached until the table changes.
 
         Raises:
-            SqlError: 0A000 where the publications have different column lists for it.
+            SqlError: The publications have different column lists for the table (0A000).
         """
         known, published = self._tables.get(table.oid, (None, None))
         if known is not table:
@@ -102,7 +108,10 @@ class Publications:
         publishing: Sequence[tuple[Publication, PublishedRelation | None]],
         operation: Literal["inserts", "updates", "deletes"],
     ) -> Filter | None:
-        """The filters of those that publish the operation, joined by OR; None where one of them has no filter."""
+        """Combine with OR the row filters of the publications that publish `operation`.
+
+        Return None if any of them has no filter.
+        """
         texts = [
             None if entry is None else entry.filter
             for publication, entry in publishing

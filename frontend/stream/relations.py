@@ -1,4 +1,4 @@
-"""A table as one moment's events know it: how its rows are read, and what tells them apart."""
+"""Table metadata for logical decoding: how to decode and identify the rows of one version of a table."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from storage.encoding.rows import table_decoder
 
 
 class KeyOnly(list[Any]):
-    """A row of which nothing but the primary key is known."""
+    """A row of which only the primary key is known."""
 
 
 class StreamedType(NamedTuple):
-    """A type that users made, with its schema's name."""
+    """A user-defined type and the name of its schema."""
 
     schema: str
     record: UserType
@@ -33,21 +33,26 @@ def _types_of(table: Table, catalog: Catalog) -> dict[int, StreamedType]:
 
 
 class StreamedRelation:
-    """A version of a table. Two of the same table are different objects if anything differs that a consumer can see.
+    """One version of a table. Any change that a consumer can see produces a new object.
 
     Attributes:
-        table: the catalog's record; schema: its schema's name; database: OID of the one that has it.
-        prefix: of the keys of its rows.
-        key_prefix: of the keys that have its primary key's values: the same, unless that is an index beside the rows.
-        columns: those that there are, in order.
-        identity: attribute numbers of the columns by which a consumer finds an old row, as REPLICA IDENTITY says.
-        is_full: these are all columns: with FULL, and where there is nothing better. So no update or delete is ever without an identity.
-        unique: attribute numbers of each unique key of columns besides the one that the rows are stored under.
-        has_unique_expression: there are further unique keys, which the row alone does not tell.
-        moves_silently: a unique key may have changed in any update, not only in a `KEY_UPDATE`: one that no foreign key can refer to.
-        decode: a stored row to its values.
-        types: those of its columns that users made, by the columns' type; an array type has its elements'.
-        encoders: for doors: what they made for rows of this version.
+        table: The table's catalog record.
+        schema: The name of its schema.
+        database: The OID of its database.
+        prefix: The key prefix of its rows.
+        key_prefix: The prefix of the keys that contain its primary key values. It equals `prefix` unless the primary
+            key is a separate index.
+        columns: Its columns in order, excluding dropped ones.
+        identity: Attribute numbers of the REPLICA IDENTITY columns, by which a consumer finds an old row.
+        is_full: True if the identity is the whole row: with REPLICA IDENTITY FULL, or if there is no usable key. Every
+            update and delete therefore has an identity.
+        unique: Attribute numbers of each unique key on plain columns, except the key that the rows are stored under.
+        has_unique_expression: True if the table also has unique indexes on expressions.
+        moves_silently: True if any update, not only a `KEY_UPDATE`, may change a unique key. This applies to unique
+            keys that no foreign key can reference.
+        decode: Decodes a stored row to its values.
+        types: The user-defined types of its columns, by column type OID. An array type maps to its element type.
+        encoders: Cache for the row encoders that stream endpoints build for this version.
     """
 
     __slots__ = (
@@ -88,7 +93,10 @@ class StreamedRelation:
         return variant
 
     def key_only(self, key: bytes) -> KeyOnly | None:
-        """What a key under `key_prefix` tells of a row; None: nothing."""
+        """Build a row from the primary key values in `key`, or return None if they cannot be recovered.
+
+        `key` must start with `key_prefix`.
+        """
         numbers = self.table.key_columns
         values = keys.row_key_values(key, [self.table.columns[number - 1].type for number in numbers])
         if not values:
@@ -100,12 +108,12 @@ class StreamedRelation:
 
     @property
     def name(self) -> str:
-        """Without its schema."""
+        """Return the table name without its schema."""
         return self.table.name
 
 
 def _identity(table: Table, indexes: list[Index]) -> tuple[int, ...]:
-    """The key of an index that identifies rows; nothing where there is none, or it is not to be used."""
+    """Return the attribute numbers of the replica identity index, or () if no index serves as the identity."""
     kind = table.replica_identity
     for index in indexes:
         if index.primary if kind == "d" else kind == "i" and index.oid == table.replica_index and index.valid:
@@ -114,10 +122,12 @@ def _identity(table: Table, indexes: list[Index]) -> tuple[int, ...]:
 
 
 class Relations:
-    """The tables of all databases at one moment, by the prefix of their rows' keys. Materialized views are none: consumers have what they are made of.
+    """The tables of all databases in one catalog version, by OID and by row key prefix.
+
+    Materialized views are excluded, because consumers receive the tables that they are computed from.
 
     Args:
-        before: those of the moment before; tables that have not changed are the same objects.
+        before: The previous version. Unchanged tables keep their `StreamedRelation` objects.
     """
 
     __slots__ = ("by_oid", "by_prefix", "catalogs")

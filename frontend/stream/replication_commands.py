@@ -1,8 +1,9 @@
-"""The commands of a replication connection, as PostgreSQL's manual has them (chapter "Streaming Replication Protocol").
+"""Parser for the commands of a replication connection (PostgreSQL manual, "Streaming Replication Protocol").
 
-    read_command('CREATE_REPLICATION_SLOT "s" LOGICAL pgoutput (SNAPSHOT \\'use\\')')  ──▶  CreateSlot(name='s', plugin='pgoutput', snapshot='use', …)
+    read_command('CREATE_REPLICATION_SLOT "s" LOGICAL pgoutput (SNAPSHOT \\'use\\')')
+        ──▶  CreateSlot(name='s', plugin='pgoutput', snapshot='use', …)
 
-A text that does not begin with one of them is SQL, which such a connection takes, too.
+Text that does not start with a replication command is SQL, which a replication connection also accepts.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ class IdentifySystem(NamedTuple):
 
 
 class ReadSlot(NamedTuple):
-    """READ_REPLICATION_SLOT, which is about physical slots."""
+    """READ_REPLICATION_SLOT, which applies only to physical slots."""
 
     name: str
 
 
 class CreateSlot(NamedTuple):
-    """CREATE_REPLICATION_SLOT … LOGICAL. The options that are not here concern physical replication or standbys."""
+    """CREATE_REPLICATION_SLOT ... LOGICAL. Options for physical replication and standbys are not represented."""
 
     name: str
     plugin: str
@@ -45,14 +46,14 @@ class CreateSlot(NamedTuple):
 
 
 class DropSlot(NamedTuple):
-    """DROP_REPLICATION_SLOT; `wait`: until nobody streams from it any more."""
+    """DROP_REPLICATION_SLOT. With `wait`, the command waits until the slot is no longer active."""
 
     name: str
     wait: bool
 
 
 class StartReplication(NamedTuple):
-    """START_REPLICATION SLOT … LOGICAL, with the output plugin's options: each a name, and its value if it has one."""
+    """START_REPLICATION SLOT ... LOGICAL. `options` holds (name, value or None) for each output plugin option."""
 
     name: str
     lsn: int
@@ -63,14 +64,14 @@ ReplicationCommand = IdentifySystem | ReadSlot | CreateSlot | DropSlot | StartRe
 
 
 class Token(NamedTuple):
-    """A word, a quoted name, a string, a character, or the end; `value` without its quotes."""
+    """A token of a replication command. For quoted names and strings, `value` excludes the quotes."""
 
     kind: Literal["word", "name", "string", "character", "end"]
     value: str
 
 
 def tokens_of(text: str) -> list[Token]:
-    """42601 for a quote without its end."""
+    """Split `text` into tokens, ending with an "end" token. Raise SqlError 42601 for an unterminated quote."""
     found: list[Token] = []
     place, end = 0, len(text)
     while place < end:
@@ -93,7 +94,7 @@ def tokens_of(text: str) -> list[Token]:
 
 
 def _quoted(text: str, begin: int) -> tuple[str, int]:
-    """What stands between quotes, doubled ones being one, and the place behind it."""
+    """Read the quoted text that starts at `begin`. Return (unescaped content, offset after the closing quote)."""
     quote, pieces, place = text[begin], [], begin + 1
     while True:
         closing = text.find(quote, place)
@@ -106,18 +107,22 @@ def _quoted(text: str, begin: int) -> tuple[str, int]:
 
 
 def is_command(text: str) -> bool:
-    """Whether a text is one for `read_command`."""
+    """Check whether `text` starts with a replication command, as opposed to SQL."""
     words = text.split(maxsplit=1)
     return bool(words) and words[0].rstrip(";") in _COMMANDS
 
 
 def read_command(text: str) -> ReplicationCommand:
-    """Raises SqlError: 42601 where it is none, 0A000 for what there is not."""
+    """Parse a replication command.
+
+    Raises:
+        SqlError: Syntax error (42601), or an unsupported command or option (0A000).
+    """
     return _Reader(tokens_of(text)).read()
 
 
 def identifiers(text: str) -> list[str]:
-    """A list of names as the option publication_names has it; 42602 where it is none."""
+    """Parse a comma-separated list of names, as in publication_names. Raise SqlError 42602 if it is malformed."""
     try:
         tokens = tokens_of(text)
     except SqlError:
@@ -143,7 +148,7 @@ def _no_names() -> SqlError:
 
 
 def name_of(token: Token) -> str:
-    """What a word or a quoted name means: at most 63 bytes, and a word in lower case."""
+    """Return the identifier in `token`, truncated to 63 bytes and folded to lower case unless it is quoted."""
     name = token.value if token.kind == "name" else token.value.lower()
     return name.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
 
@@ -210,7 +215,7 @@ class _Reader:
         return int(digits, 16) & 0xFFFFFFFF
 
     def _options(self, kinds: tuple[str, ...]) -> list[tuple[str, str | None]]:
-        """Up to the closing parenthesis: names, each with a value of these kinds or for itself."""
+        """Parse options up to the closing parenthesis. Each is a name with an optional value of one of `kinds`."""
         options: list[tuple[str, str | None]] = []
         while True:
             name = self._name()
@@ -272,11 +277,14 @@ _OLD_OPTIONS = {
 
 
 def _snapshot_use(options: list[tuple[str, str | None]]) -> SnapshotUse:
-    """What CREATE_REPLICATION_SLOT's options say. Later releases' `failover` is accepted: every slot goes on at another node."""
+    """Validate the options of CREATE_REPLICATION_SLOT and return the snapshot action.
+
+    The `failover` option of newer PostgreSQL releases is accepted, because every slot can be resumed on another node.
+    """
     snapshot: SnapshotUse = "export"
     names = [name for name, _ in options]
     for place, (name, value) in enumerate(options):
-        if name in names[:place] or name == "reserve_wal":  # which only physical slots have
+        if name in names[:place] or name == "reserve_wal":  # reserve_wal is only for physical slots
             raise SqlError("42601", "conflicting or redundant options")
         if name == "snapshot":
             if value not in _SNAPSHOT_USES:

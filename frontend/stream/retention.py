@@ -1,18 +1,19 @@
-"""What replication slots hold back, and when one is given up.
+"""Retention for replication slots: what a slot keeps from being deleted, and when the slot is invalidated.
 
-    the events behind a slot's LSN ──▶ segments of the event log must stay
-    the rows as they were before   ──▶ garbage collection stops at the commit timestamp of the first of these events
+    events after the slot's LSN ──▶ their event log segments are kept
+    their before-images         ──▶ garbage collection stops at the commit timestamp of the first of these events
 
-A node keeps both for `retention_hours` in any case, so that a slot that is no further behind costs nothing. One that is further behind is
-kept up to a number of bytes, counted in LSNs, which mean the same at every node. Beyond, the next collection gives it up: the slot is *lost*, and
-says so. Any node may write that, since all would come to the same; the second one finds nothing to be written.
+A node keeps both for `retention_hours` in any case, so a slot that lags by less costs nothing. A slot that lags by more
+is honored up to a limit in bytes, measured in LSNs, which are the same on every node. Beyond that limit, the next
+garbage collection invalidates the slot, which is then reported as *lost*. Any node may write the invalidation, because
+all nodes reach the same decision. A second node finds nothing left to write.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from journal.log.lookup import event_behind
+from journal.log.lookup import event_at_lsn
 
 if TYPE_CHECKING:
     from frontend.errors import SqlError
@@ -21,27 +22,33 @@ if TYPE_CHECKING:
     from journal.log.event_log import EventLog
 
 Status = Literal["reserved", "extended", "unreserved", "lost"]
-"""pg_replication_slots.wal_status: kept anyway; kept for the slot; about to be given up; given up."""
+"""pg_replication_slots.wal_status.
+
+"reserved": within normal retention. "extended": retained only for the slot. "unreserved": about to be invalidated.
+"lost": invalidated.
+"""
 
 
 FOUND_MAX = 2000
-"""LSNs whose events are remembered: more than there can be slots."""
+"""Size of the LSN-to-event cache. It exceeds the maximum number of slots."""
 
 
 class Needed(NamedTuple):
-    """The first event that somebody still needs: where it begins, and its commit timestamp (µs since the Unix epoch), before which the rows that
-    it has changed must stay readable."""
+    """The oldest event that a consumer still needs: its start LSN and its commit timestamp.
+
+    The timestamp is in microseconds since the Unix epoch. The row versions that the event replaced must stay readable.
+    """
 
     lsn: int
     commit_ts: int
 
 
 class SlotRetention:
-    """Of one node.
+    """Applies the retention rules for replication slots on one node.
 
     Args:
-        bytes_max: how far behind a slot may be.
-        retention_us: what is kept in any case; 0: everything.
+        bytes_max: How far a slot may lag, in bytes of events.
+        retention_us: How long history is kept regardless of slots, or 0 to keep it forever.
     """
 
     def __init__(self, slots: Slots, log: EventLog, *, bytes_max: int, retention_us: int) -> None:
@@ -49,32 +56,32 @@ class SlotRetention:
         self._log = log
         self._bytes_max = bytes_max
         self._retention_us = retention_us
-        self._found: dict[int, Needed] = {}  # by the LSN that was looked for
+        self._found: dict[int, Needed] = {}  # cache, keyed by the LSN that was looked up
 
     def needed(self) -> Needed | None:
-        """The oldest event that any slot still needs; None where all have everything."""
+        """Return the oldest event that any slot still needs, or None if all slots are caught up."""
         if self._log.large_behind:
             return Needed(
                 self._log.first_lsn, 0
-            )  # looking would write all of it at once, so for the moment everything is needed
+            )  # a lookup would write out the whole pending large event, so keep everything for now
         slots = [slot for slot in self._slots.all() if not slot.lost]
         return self._first_of(min(slots, key=lambda slot: slot.confirmed_lsn)) if slots else None
 
-    def give_up(self, now_us: int) -> None:
-        """Write off the slots that hold back too much.
+    def invalidate_lagging(self, now_us: int) -> None:
+        """Invalidate the slots that lag beyond both the byte limit and the retention period.
 
         Args:
-            now_us: the journal's clock, µs since the Unix epoch.
+            now_us: The journal's clock, in microseconds since the Unix epoch.
         """
         if self._log.large_behind:
             return
         for slot in self._slots.all():
             if self.status(slot, now_us) == "unreserved" and self._is_old(slot, now_us):
                 limit = f"{self._bytes_max >> 20} MB"
-                self._slots.lose(slot, f"Its consumer was more than {limit} (slot_bytes_max) behind", _ignore)
+                self._slots.invalidate(slot, f"Its consumer was more than {limit} (slot_bytes_max) behind", _ignore)
 
     def status(self, slot: Slot, now_us: int) -> Status:
-        """See `Status`."""
+        """Return the slot's pg_replication_slots.wal_status (see `Status`)."""
         if slot.lost:
             return "lost"
         if self._retention_us and self.safe_bytes(slot) < 0:
@@ -82,11 +89,14 @@ class SlotRetention:
         return "extended" if self._is_old(slot, now_us) else "reserved"
 
     def safe_bytes(self, slot: Slot) -> int:
-        """How many bytes of events may still be written before the slot is in danger; below 0: it is."""
+        """Return how many more bytes of events can be written before the slot exceeds its limit.
+
+        The result is negative if the limit is already exceeded.
+        """
         return self._bytes_max - (self._log.written_lsn - slot.confirmed_lsn)
 
     def _is_old(self, slot: Slot, now_us: int) -> bool:
-        """Whether only the slot holds back what it needs."""
+        """Check whether the slot needs events that are older than the retention period."""
         if not self._retention_us or self._log.large_behind:
             return False
         needed = self._first_of(slot)
@@ -96,7 +106,7 @@ class SlotRetention:
         lsn = max(slot.confirmed_lsn, self._log.first_lsn)
         needed = self._found.get(lsn)
         if needed is None:
-            located = event_behind(self._log, lsn)
+            located = event_at_lsn(self._log, lsn)
             if located is None:
                 return None
             if len(self._found) >= FOUND_MAX:
@@ -106,4 +116,4 @@ class SlotRetention:
 
 
 def _ignore(result: SqlError | Verdict) -> None:
-    """Without a majority nothing is written, and the next collection tries again."""
+    """Ignore the result. If the write failed for lack of a quorum, the next garbage collection retries it."""

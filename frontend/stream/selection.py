@@ -1,8 +1,9 @@
-"""What one consumer gets: the tables and operations that it wants, as far as its role may read them now.
+"""Selects the changes for one consumer: the requested tables and operations that its role may currently read.
 
-A role may follow what it may SELECT whole: with the right on the table or on each of its columns, with USAGE on the schema, and where no row
-security applies to it. `frontend.stream.privileges` has the rule for changes in the past. A consumer chooses its own
-cursor, so without HISTORY it does not get columns that have been dropped since.
+A role can stream a table only if it may SELECT all of it. That requires the privilege on the table or on every column,
+USAGE on the schema, and that row-level security does not apply to the role. `frontend.stream.privileges` has the rule
+for earlier changes. Because a consumer chooses its own cursor, columns that have since been dropped are hidden unless
+the role has HISTORY.
 """
 
 from __future__ import annotations
@@ -20,13 +21,17 @@ from frontend.stream.privileges import could_follow, could_read_messages, has_hi
 from frontend.stream.relations import StreamedRelation
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Catalog, Role, Schema, Table
-from storage.view import View
+from storage.view import StorageView
 
 OPERATIONS = frozenset({int(operation) for operation in Operation})
 
 
 def parse_tables(text: str) -> frozenset[TableName]:
-    """A list of tables as SQL has it; those without a schema are in `public`. 22023 for what is none."""
+    """Parse a comma-separated list of SQL table names. Unqualified names are in schema `public`.
+
+    Raises:
+        SqlError: The list is malformed (22023).
+    """
     try:
         parser = Cursor(tokenize(text))
         names = parser.qualified_names()
@@ -43,21 +48,22 @@ def parse_tables(text: str) -> frozenset[TableName]:
 
 
 class Selection:
-    """Of one consumer.
+    """The table filter and privilege checks of one consumer.
 
     Args:
-        who: has logged in, and where.
-        tables: by the names that they have when they are changed; None: all that the role may read.
-        operations: of `Operation`.
-        messages: with those of pg_logical_emit_message, if the role may read them.
+        who: The consumer's role and database.
+        tables: The requested tables, by their names at the time of each change, or None for all readable tables.
+        operations: The requested `Operation` values.
+        messages: Include the messages of pg_logical_emit_message, if the role may read them.
 
     Attributes:
-        has_hidden_columns: the consumer has got rows without some columns, so their encoding is its own.
+        has_hidden_columns: True once columns have been hidden from the consumer, so that it cannot share encoded output
+            with other consumers.
     """
 
     def __init__(
         self,
-        view: View,
+        view: StorageView,
         who: LoggedIn,
         tables: Collection[TableName] | None = None,
         operations: Collection[int] = OPERATIONS,
@@ -72,18 +78,18 @@ class Selection:
         self._wants_messages = messages
         self._catalog: Catalog | None = None
         self._shown: dict[StreamedRelation, bool] = {}
-        self._moments: tuple[Catalogs | None, ...] = ()
-        self._visible: dict[StreamedRelation, StreamedRelation | None] = {}  # at those moments
+        self._catalog_versions: tuple[Catalogs | None, ...] = ()
+        self._visible: dict[StreamedRelation, StreamedRelation | None] = {}  # valid for those catalog versions
         self._principal = Principal(self._newest.catalog, who.role)
         self._messages = self.has_hidden_columns = False
         self.renew()
 
     def renew(self) -> None:
-        """Look whether the role still may do what it did.
+        """Recheck the role's privileges if the catalog has changed.
 
         Raises:
-            SqlError: 42501, it was dropped, or may not read any more what it was given. 28000: it may not log in any more. 3D000: the database was
-                dropped.
+            SqlError: The role may no longer read a table that it was receiving (42501), the role was dropped or may no
+                longer log in (28000), or the database was dropped (3D000).
         """
         catalog = self._newest.catalog
         if catalog is self._catalog:
@@ -102,15 +108,15 @@ class Selection:
             self.require(relation)
 
     def move_to(self, catalogs: Catalogs, before: Catalogs | None = None) -> None:
-        """Judge what follows by the privileges of a moment, and by those of just before it. Hot path."""
-        if (catalogs, before) != self._moments:
-            self._moments, self._visible = (catalogs, before), {}
+        """Set the catalog versions, after and before a transaction, for the next privilege checks. Hot path."""
+        if (catalogs, before) != self._catalog_versions:
+            self._catalog_versions, self._visible = (catalogs, before), {}
 
     def changes(self, part: Part) -> list[Change]:
-        """Return the changes of a part that the consumer gets, after `move_to`. Hot path.
+        """Return the changes in `part` that the consumer receives. Call `move_to` first. Hot path.
 
         Raises:
-            SqlError: 42501, it has named a table that it may not read.
+            SqlError: The consumer requested a table by name that it may not read (42501).
         """
         operations, known = self._operations, self._visible
         return [
@@ -121,23 +127,23 @@ class Selection:
         ]
 
     def definitions(self, part: Part) -> list[Definition]:
-        """Return the table definitions of a part that the consumer gets. Those that it may not see are left out."""
+        """Return the table definitions in `part`, omitting those that the consumer may not see."""
         found = []
         for relation, is_dropped in part.definitions:
-            moment = part.catalogs_before if is_dropped else part.catalogs
-            if self.shows(relation) and (visible := self._at(relation, (moment,))):
+            catalogs = part.catalogs_before if is_dropped else part.catalogs
+            if self.shows(relation) and (visible := self._at(relation, (catalogs,))):
                 found.append(Definition(visible, is_dropped))
         return found
 
     def messages(self, part: Part) -> list[Message]:
-        """Return the messages of a part that the consumer gets."""
+        """Return the logical messages in `part` that the consumer receives."""
         return part.messages if self._messages and could_read_messages(self._principal, part) else []
 
     def snapshot_relations(self, relations: Iterable[StreamedRelation]) -> list[StreamedRelation]:
-        """Return the tables of a snapshot as the consumer gets them, after `move_to`.
+        """Return the tables of an initial snapshot as the consumer sees them. Call `move_to` first.
 
         Raises:
-            SqlError: 42501, as `changes`, or a key column is hidden: the cursors of a snapshot contain the rows' keys.
+            SqlError: 42501, as for `changes`, or because a key column is hidden. Snapshot cursors would reveal the key.
         """
         found = list(filter(None, map(self.visible, relations)))
         for relation in found:
@@ -146,20 +152,23 @@ class Selection:
         return found
 
     def visible(self, relation: StreamedRelation) -> StreamedRelation | None:
-        """Return the table as the consumer gets it at the moment of `move_to`, or None. Raises as `changes`."""
+        """Return the table as the consumer may see it under the catalogs set by `move_to`, or None if hidden.
+
+        Raises the same errors as `changes`.
+        """
         if relation not in self._visible:
             is_shown = self.shows(relation)
-            found = self._at(relation, self._moments) if is_shown else None
+            found = self._at(relation, self._catalog_versions) if is_shown else None
             if is_shown and found is None and self._tables is not None:
                 raise history_denied("table", relation.name)
             self._visible[relation] = found
         return self._visible[relation]
 
-    def _at(self, relation: StreamedRelation, moments: tuple[Catalogs | None, ...]) -> StreamedRelation | None:
+    def _at(self, relation: StreamedRelation, versions: tuple[Catalogs | None, ...]) -> StreamedRelation | None:
         if has_history(self._view, self._principal, relation):
             return relation
         numbers = [column.number for column in relation.columns]
-        if not could_follow(self._principal, relation, numbers, moments):
+        if not could_follow(self._principal, relation, numbers, versions):
             return None
         now = self._view.last_known(relation.oid)
         dropped = {column.number for column in now.columns if column.dropped} if isinstance(now, Table) else set()
@@ -169,7 +178,7 @@ class Selection:
         return relation.without(dropped)
 
     def shows(self, relation: StreamedRelation) -> bool:
-        """Whether the consumer gets what happens to a table. Raises as `changes`."""
+        """Check whether the consumer receives the table's changes. Raises the same errors as `changes`."""
         found = self._shown.get(relation)
         if found is None:
             if relation.database != self._newest.catalog.database_oid:
@@ -184,12 +193,12 @@ class Selection:
         return found
 
     def require(self, relation: StreamedRelation) -> None:
-        """42501 where the role may not read the whole table."""
+        """Raise SqlError 42501 unless the role may read the whole table."""
         refusal = self._refusal(relation)
         if refusal is not None:
             raise refusal
 
-    # ── rights ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Privileges ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _refusal(self, relation: StreamedRelation) -> SqlError | None:
         principal = self._principal
@@ -197,21 +206,21 @@ class Selection:
             return None
         table = self._view.last_known(relation.oid)
         schema = self._view.last_known(table.schema) if isinstance(table, Table) else None
-        reads_all = principal.has_rights_of(READ_ALL_DATA_ROLE_OID)
+        reads_all = principal.has_privileges_of(READ_ALL_DATA_ROLE_OID)
         if not (isinstance(table, Table) and isinstance(schema, Schema)):
             return None if reads_all else denied("table", relation.name)
         if not reads_all and "U" not in principal.held(access_of(schema)):
             return denied("schema", schema.name)
-        # A column that was dropped since has no rights of its own any more.
-        if "r" not in principal.relation_rights(table) and not all(
-            "r" in principal.column_rights(table, column.number) and not table.columns[column.number - 1].dropped
+        # A column that has since been dropped no longer has column privileges.
+        if "r" not in principal.relation_privileges(table) and not all(
+            "r" in principal.column_privileges(table, column.number) and not table.columns[column.number - 1].dropped
             for column in relation.columns
         ):
             return denied("table", table.name)
         if is_secured(table, principal):
             return SqlError(
                 "42501",
-                f'row-level security of table "{table.name}" applies to this role, and a change stream has whole tables',
-                hint="Follow it as a role that has BYPASSRLS, or that owns the table.",
+                f'row-level security of table "{table.name}" applies to this role, and a change stream cannot filter rows by policy',
+                hint="Use a role that has BYPASSRLS or owns the table.",
             )
         return None

@@ -1,17 +1,19 @@
-"""Replication slots: how far consumers are, known to every node.
+"""Replication slots: the progress of change stream consumers, replicated to every node.
 
-A slot is a row of a reserved storage, so that it is committed, replicated and read like any other, and a consumer goes on at any node. Its position
-is an LSN, which means the same everywhere.
+A slot is a row in reserved storage. It is committed, replicated and read like any other row, so a consumer can resume
+on any node. Its position is an LSN, which is the same on all nodes.
 
-**Who uses it.** The row names the session that streams from the slot. At the same node a second one is refused, as in PostgreSQL. At another node the
-newest one gets it, and may drop it: mostly it is the same consumer, whose old connection or node is gone, and it need not wait until somebody has
-noticed. The older session ends as soon as its node has seen the row. Who of its own sessions still streams a node knows better than the row (`Slots.held`).
+**Ownership.** The row names the session that is streaming from the slot. A second session on the same node is rejected,
+as in PostgreSQL. A newer session on another node takes the slot over, and may also drop it. That is usually the same
+consumer after losing its connection or node, and it should not have to wait until the failure is detected. The older
+session ends as soon as its node applies the new row. For a node's own sessions, `Slots.held` is more current than the
+row.
 
-**What it holds back.** Events and old versions of rows that a slot needs are kept, up to a limit (`frontend.stream.retention`). Then the slot is lost,
-and says so.
+**Retention.** The events and old row versions that a slot needs are kept up to a limit (`frontend.stream.retention`).
+Beyond it, the slot is invalidated and reported as lost.
 
-Progress is written now and then (`PROGRESS_SECONDS`), and only if the consumer has got something since: a write that only says how far a consumer is
-would itself be something to get past, for ever.
+Progress is written every `PROGRESS_SECONDS`, and only if the consumer has received something since the last write.
+Otherwise each progress write, being a transaction itself, would trigger another one forever.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ from journal.log.timelines import Timelines
 from storage.catalog.objects import DATABASE_OID
 from storage.encoding import keys
 from storage.encoding.messages import SLOTS_STORAGE_ID
-from storage.view import View
+from storage.view import StorageView
 
 PROGRESS_SECONDS = 1.0
 SLOTS_MAX = 1000
@@ -47,18 +49,18 @@ _LOST = frozenset({Outcome.CONFLICT, Outcome.TOO_OLD, Outcome.GIVEN_UP})
 
 
 class Slot(msgspec.Struct, array_like=True, frozen=True):
-    """One slot.
+    """The stored row of a replication slot.
 
     Attributes:
-        confirmed_lsn: the consumer has everything before it.
-        owner: OID of the role that made it.
-        created_us: when, µs since the Unix epoch.
-        definition: of what the node itself does for the consumer; b"" where that is somebody's client (`frontend.stream.webhooks`).
-        node, pid: the session that streams from it, or did when its node went down; 0: none.
-        lost: why it cannot be used any more; "": it can.
-        database: OID of the one whose changes it is for.
-        is_temporary: dropped with the session that made it, which `node` and `pid` name.
-        is_paused: a webhook that sends nothing until `sys.resume_webhook` is called.
+        confirmed_lsn: The consumer has confirmed everything before this LSN.
+        owner: OID of the role that created the slot.
+        created_us: Creation time in microseconds since the Unix epoch.
+        definition: The encoded webhook (`frontend.stream.webhooks`), or b"" if the consumer is an external client.
+        node, pid: The session that is streaming from the slot, or was when its node failed. 0 if there is none.
+        lost: The reason why the slot was invalidated, or "" if it is usable.
+        database: OID of the database whose changes the slot streams.
+        is_temporary: True if the slot is dropped when the creating session, given by `node` and `pid`, ends.
+        is_paused: True for a webhook that sends nothing until `sys.resume_webhook` is called.
     """
 
     name: str
@@ -76,7 +78,7 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def is_active(self) -> bool:
-        """Whether somebody streams from it, as far as is known."""
+        """Check whether the row records a session as using the slot."""
         return bool(self.pid)
 
 
@@ -85,10 +87,11 @@ _decode = msgspec.msgpack.Decoder(Slot).decode
 
 
 def decode_slot(value: bytes, timelines: Timelines) -> Slot:
-    """Decode a slot's row as the current timeline sees it.
+    """Decode a slot's row and adjust it to the current timeline.
 
     The consumer of a slot from before a restore may have received transactions that the restore discarded. Such a slot
-    is lost, and such a webhook is paused. The row's LSN tells its timeline, so a restore need not change any row.
+    is reported as lost, and such a webhook as paused. The row's LSN identifies its timeline, so a restore does not need
+    to change any row.
     """
     slot = _decode(value)
     if slot.confirmed_lsn >= timelines.offset:
@@ -114,17 +117,17 @@ def guard_key(name: str) -> bytes:
 
 
 class Journal(Protocol):
-    """The way to the journal."""
+    """The journal interface that slots use."""
 
     def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Order the proposal; the callback comes when this node's view has applied its event."""
+        """Submit the proposal. `callback` gets the verdict once this node's storage view has applied the event."""
 
 
 class Node(Protocol):
-    """What slots need of the gateway."""
+    """The parts of the gateway that slots use."""
 
     @property
-    def view(self) -> View: ...
+    def view(self) -> StorageView: ...
 
     @property
     def journal(self) -> Journal: ...
@@ -143,10 +146,10 @@ Done = Callable[[SqlError | Verdict], None]
 
 
 class Point(NamedTuple):
-    """A moment at which a consumer can begin: what a snapshot there has, and what comes from the LSN on, is everything, once.
+    """A consistent starting point: the snapshot and the stream from `lsn` together contain every change once.
 
     Attributes:
-        snapshot: commit timestamp of the last event before (µs).
+        snapshot: Commit timestamp, in microseconds, of the last event before the point.
     """
 
     position: int
@@ -155,12 +158,15 @@ class Point(NamedTuple):
 
 
 def snapshot_name(position: int) -> str:
-    """What the event at a position has left, as SET TRANSACTION SNAPSHOT takes it, at any node."""
+    """Return the SET TRANSACTION SNAPSHOT identifier for the state after the event at `position`.
+
+    The identifier is valid on every node.
+    """
     return f"{position >> 32:08X}-{position & 0xFFFFFFFF:08X}-1"
 
 
 def position_of_snapshot(name: str) -> int:
-    """The inverse of `snapshot_name`; 22023 where it is none."""
+    """Return the position in a `snapshot_name` identifier. Raise SqlError 22023 if it is invalid."""
     parts = name.split("-")
     try:
         if len(parts) == 3 and len(parts[0]) == len(parts[1]) == 8 and parts[2] == "1":
@@ -171,13 +177,13 @@ def position_of_snapshot(name: str) -> int:
 
 
 def point_now(tail: Tail) -> Point:
-    """The newest one of this node."""
+    """Return the newest consistent starting point on this node."""
     frontier = tail.view.frontier
     return Point(frontier.position, frontier.commit_ts, lsn_of(tail.log, frontier.position + 1))
 
 
 class SlotCounters:
-    """What this node has sent of a slot since it was started: transactions, and bytes of their events."""
+    """The transactions and event bytes that this node has sent from a slot since the node started."""
 
     __slots__ = ("byte_count", "transaction_count")
 
@@ -187,21 +193,22 @@ class SlotCounters:
 
 
 class Slots:
-    """The slots of the database, as this node knows them.
+    """This node's interface for reading and changing replication slots.
 
     Attributes:
-        held: process id of this node's session that streams from a slot, or has made a temporary one, by the slot's name.
-        counters: by the slot's name.
+        held: By slot name, the process ID of the local session that streams from the slot or created it as a temporary
+            slot.
+        counters: Statistics by slot name.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self.held: dict[str, int] = {}
         self.counters: defaultdict[str, SlotCounters] = defaultdict(SlotCounters)
-        self._settling: set[str] = set()
+        self._cleaning: set[str] = set()
 
     def all(self) -> list[Slot]:
-        """By name."""
+        """Return all slots, sorted by name."""
         return sorted([slot for slot in self._rows() if not self._is_gone(slot)], key=lambda slot: slot.name)
 
     def _rows(self) -> list[Slot]:
@@ -213,12 +220,12 @@ class Slots:
         return found
 
     def find(self, name: str) -> Slot | None:
-        """The slot of this name."""
+        """Return the slot with this name, or None."""
         slot = self._stored(name)
         return None if slot is None or self._is_gone(slot) else slot
 
     def _is_gone(self, slot: Slot) -> bool:
-        """A temporary slot whose session of this node has ended; its row will follow."""
+        """Check whether `slot` is temporary and its local session has ended, so that its row awaits deletion."""
         return slot.is_temporary and slot.node == self._node.node_id and self.held.get(slot.name) != slot.pid
 
     def _stored(self, name: str) -> Slot | None:
@@ -227,7 +234,7 @@ class Slots:
         return decode_slot(value, self._node.timelines) if value else None
 
     def require(self, name: str) -> Slot:
-        """The slot of this name; 42704 where there is none."""
+        """Return the slot with this name. Raise SqlError 42704 if it does not exist."""
         slot = self.find(name)
         if slot is None:
             raise _missing(name)
@@ -242,12 +249,13 @@ class Slots:
         attempt: int = 0,
         also: tuple[Write, ...] = (),
     ) -> None:
-        """Write what `make` derives from the slot as it is (None: there is none, or there is to be none); again, if somebody else was faster.
+        """Update a slot's row with a read-modify-write, retrying after a conflict up to `ATTEMPTS_MAX` times.
 
         Args:
-            make: raises SqlError to refuse.
-            done: gets the verdict, or the error; where nothing is to be changed a verdict without a position.
-            also: is written with it.
+            make: Takes the current slot (None if absent) and returns the new one (None to delete it). It raises
+                SqlError to reject the change.
+            done: Receives the verdict or the error. If there was nothing to change, the verdict has no position.
+            also: Additional writes to commit in the same transaction.
         """
         view = self._node.view
         snapshot = view.snapshot
@@ -275,10 +283,13 @@ class Slots:
         self._node.journal.propose(proposal, decided)
 
     def require_new(self, name: str, uncommitted_count: int = 0) -> None:
-        """42602 for a name that cannot be one, 42710 where there is one of this name, 53400 where there are too many.
+        """Require that a slot with this name can be created.
 
         Args:
-            uncommitted_count: slots that the caller's transaction has created.
+            uncommitted_count: Number of slots that the caller's transaction has already created.
+
+        Raises:
+            SqlError: The name is invalid (42602) or in use (42710), or there are too many slots (53400).
         """
         check_name(name)
         if self.find(name) is not None:
@@ -286,10 +297,10 @@ class Slots:
         if len(self.all()) + uncommitted_count >= SLOTS_MAX:
             raise SqlError("53400", "all replication slots are in use", hint=f"There can be {SLOTS_MAX}. Drop one.")
 
-    # ── changes ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Slot operations ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def create(self, slot: Slot, done: Done, provenance: Provenance = NO_PROVENANCE) -> None:
-        """See `require_new` for what is refused."""
+        """Create a slot. `done` receives the verdict, or an error such as those of `require_new`."""
         name = slot.name
         stored = self._stored(name)
         gone = stored if stored is not None and self._is_gone(stored) else None
@@ -302,7 +313,7 @@ class Slots:
         def created(result: SqlError | Verdict) -> None:
             if isinstance(result, SqlError) and is_first and slot.is_temporary:
                 self.held.pop(name, None)
-            self.counters.pop(name, None)  # of a former one
+            self.counters.pop(name, None)  # left over from an earlier slot with this name
             done(result)
 
         is_first = name not in self.held
@@ -316,7 +327,11 @@ class Slots:
         self.change(name, make, created, provenance)
 
     def drop(self, name: str, pid: int, done: Done, provenance: Provenance = NO_PROVENANCE) -> None:
-        """42704 where there is none; 55006 while another session of this node streams from it, or has made it for itself."""
+        """Drop a slot on behalf of session `pid`.
+
+        `done` receives 42704 if the slot does not exist, or 55006 if another session on this node streams from it or
+        created it as a temporary slot.
+        """
 
         def make(before: Slot | None) -> None:
             if before is None:
@@ -331,7 +346,11 @@ class Slots:
         self.change(name, make, dropped, provenance)
 
     def hold(self, name: str, database: int, pid: int, done: Done) -> None:
-        """A session of this node begins to stream; 55006 where another one of it does, 55000 where the slot is for another database."""
+        """Acquire a slot so that local session `pid` can stream from it.
+
+        `done` receives 55006 if another session on this node has the slot, or 55000 if it is lost or belongs to another
+        database.
+        """
 
         def make(before: Slot | None) -> Slot:
             if before is None:
@@ -350,19 +369,22 @@ class Slots:
         self.change(name, make, held)
 
     def require_free(self, slot: Slot, pid: int) -> None:
-        """55000 for a lost one, 55006 for one that another session of this node streams from."""
+        """Raise SqlError 55000 if the slot is lost, or 55006 if another session on this node is using it."""
         if slot.lost:
             raise lost(slot)
         self._require_unheld(slot, pid)
 
     def require_unused(self, slot: Slot, pid: int) -> None:
-        """55006 for one that any other session has."""
+        """Raise SqlError 55006 if another session, on any node, is using the slot."""
         if slot.node != self._node.node_id and slot.is_active:
             raise in_use(slot)
         self._require_unheld(slot, pid)
 
     def _require_unheld(self, slot: Slot, pid: int) -> None:
-        """Of its own sessions the node knows better than the row who is still there. What a node does for a consumer is nobody's session."""
+        """Raise SqlError 55006 if the slot belongs to a webhook or to another session on this node.
+
+        This checks `held`, which is more current than the row for local sessions.
+        """
         if slot.definition:
             raise SqlError(
                 "55006", f'replication slot "{slot.name}" belongs to a webhook', hint="sys.drop_webhook drops both."
@@ -371,7 +393,10 @@ class Slots:
             raise in_use(slot)
 
     def confirm(self, name: str, lsn: int, pid: int, done: Done) -> None:
-        """The consumer of this node's session has everything before an LSN. Nothing where another one has the slot."""
+        """Record that the consumer of local session `pid` has everything before `lsn`.
+
+        Do nothing if another session has taken over the slot.
+        """
 
         def make(before: Slot | None) -> Slot | None:
             if before is None or (before.node, before.pid) != (self._node.node_id, pid):
@@ -381,17 +406,20 @@ class Slots:
         self.change(name, make, done)
 
     def release(self, name: str, lsn: int, pid: int, done: Done) -> None:
-        """The same, and the session streams no more. A temporary slot stays its own."""
+        """Confirm `lsn` and release the slot. A temporary slot stays assigned to its session."""
         slot = self.find(name)
         if slot is not None and slot.is_temporary:
             self.confirm(name, lsn, pid, done)
             return
         if self.held.get(name) == pid:
-            del self.held[name]  # whoever is next need not wait
+            del self.held[name]  # the next session need not wait for the write
         self.change(name, partial(_released, self._node.node_id, pid, lsn), done)
 
     def move(self, slot: Slot, lsn: int, pid: int, done: Done) -> None:
-        """Set how far the consumers of a slot are, from which nobody streams; 55006 if somebody else has done that since it was read."""
+        """Set the confirmed LSN of a slot that is not streaming.
+
+        `done` receives 55006 if another session is using the slot or has moved it since `slot` was read.
+        """
 
         def make(before: Slot | None) -> Slot:
             if before is None:
@@ -403,8 +431,8 @@ class Slots:
 
         self.change(slot.name, make, done)
 
-    def lose(self, slot: Slot, reason: str, done: Done) -> None:
-        """Give it up, unless its consumer has got on since it was read."""
+    def invalidate(self, slot: Slot, reason: str, done: Done) -> None:
+        """Invalidate the slot, unless its consumer has advanced since `slot` was read."""
 
         def make(before: Slot | None) -> Slot | None:
             if before is None or before.lost or before.confirmed_lsn != slot.confirmed_lsn:
@@ -413,34 +441,38 @@ class Slots:
 
         self.change(slot.name, make, done)
 
-    # ── sessions that are gone ─────────────────────────────────────────────────────────────────────────────────────
+    # ── Cleanup after ended sessions ─────────────────────────────────────────────────────────────────────────────────
 
     def disown(self, slot: Slot, done: Done) -> None:
-        """The session that has the slot is gone."""
+        """Release a slot whose session has ended, or drop it if it is temporary."""
         if slot.is_temporary:
             self.change(slot.name, lambda before: None if before == slot else before, done)
         else:
             self.change(slot.name, partial(_released, slot.node, slot.pid, 0), done)
 
-    def settle(self) -> None:
-        """Once a second: free what sessions of this node have left behind, by a crash or without a majority, and forget slots that are gone."""
+    def clean_up(self) -> None:
+        """Release the slots that ended sessions of this node still own. Called once per second.
+
+        A crash or a lost quorum can leave such slots behind. Also drop the slots of dropped databases and the counters
+        of dropped slots.
+        """
         rows = self._rows()
         for name in self.counters.keys() - {slot.name for slot in rows}:
             del self.counters[name]
         for slot in rows:
             name = slot.name
             if slot.database not in self._node.view.catalogs.by_database:
-                self.change(name, lambda _: None, lambda _: None)  # it has gone with its database
+                self.change(name, lambda _: None, lambda _: None)  # its database was dropped
                 continue
-            if slot.node != self._node.node_id or not slot.is_active or name in self._settling:
+            if slot.node != self._node.node_id or not slot.is_active or name in self._cleaning:
                 continue
             if self.held.get(name) != slot.pid:
-                self._settling.add(name)
-                self.disown(slot, partial(self._settled, name))
+                self._cleaning.add(name)
+                self.disown(slot, partial(self._cleanup_done, name))
 
-    def _settled(self, name: str, result: SqlError | Verdict) -> None:
-        """Without a majority it is tried again."""
-        self._settling.discard(name)
+    def _cleanup_done(self, name: str, result: SqlError | Verdict) -> None:
+        """Finish a cleanup attempt. If it failed for lack of a quorum, the next `clean_up` retries it."""
+        self._cleaning.discard(name)
 
 
 def _released(node: int, pid: int, lsn: int, before: Slot | None) -> Slot | None:
@@ -451,7 +483,7 @@ def _released(node: int, pid: int, lsn: int, before: Slot | None) -> Slot | None
 
 
 def check_name(name: str) -> None:
-    """42602 as PostgreSQL for a name that no slot can have."""
+    """Validate a slot name as PostgreSQL does. Raise SqlError 42602 if invalid, or 42622 if too long."""
     if not name:
         raise SqlError("42602", f'replication slot name "{name}" is too short')
     if len(name.encode()) > NAME_BYTES_MAX:
@@ -465,18 +497,18 @@ def check_name(name: str) -> None:
 
 
 def in_use(slot: Slot) -> SqlError:
-    """55006."""
+    """Build the error (55006) for a slot that another session is using."""
     return SqlError("55006", f'replication slot "{slot.name}" is active for PID {slot.pid}')
 
 
 def require_database(slot: Slot, database: int) -> None:
-    """55000 for one of another database."""
+    """Raise SqlError 55000 if the slot belongs to another database."""
     if slot.database != database:
         raise SqlError("55000", f'replication slot "{slot.name}" was not created in this database')
 
 
 def lost(slot: Slot) -> SqlError:
-    """55000, in the words by which consumers know that they have to begin anew."""
+    """Build the error (55000) for a lost slot, with the text that makes consumers start from a new snapshot."""
     return removed(slot.confirmed_lsn, f"{slot.lost}.", "Drop the slot, and begin with a new one and a new snapshot.")
 
 
@@ -492,7 +524,10 @@ def other_timeline(lsn: int, timelines: Timelines) -> SqlError:
 
 
 def removed(lsn: int, detail: str, hint: str | None = None) -> SqlError:
-    """55000: what a consumer wants next is not there any more. Debezium knows this by its text, with the segment that pg_walfile_name names."""
+    """Build the error (55000) for changes at `lsn` that are no longer retained.
+
+    Debezium recognizes this error by its text, which includes the segment name as pg_walfile_name would return it.
+    """
     segment = lsn >> 24
     name = f"00000001{segment >> 8:08X}{segment & 0xFF:08X}"
     return SqlError("55000", f"requested WAL segment {name} has already been removed", detail=detail, hint=hint)

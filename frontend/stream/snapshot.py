@@ -1,7 +1,7 @@
-"""All rows of some tables at one moment, in the order of their keys, a few at a time.
+"""The initial snapshot of a change stream: all rows of some tables at one timestamp, in key order, in batches.
 
-Nothing is held between two reads, neither a transaction nor a file: a place is a table and a key, and any member can go on there, as long as
-garbage collection has left that moment's rows (`retention_hours`).
+No transaction or file is held between reads. The resume point is a table and a key, so any cluster member can continue
+from it until garbage collection removes the row versions for that timestamp (`retention_hours`).
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from storage.mvcc.store import StoredScan
 
 ROWS_MAX = 500
 _BEHIND_KEY = b"\xff" * 9
-"""Greater than every version's suffix."""
+"""A suffix that sorts after every version suffix of a key."""
 
 
 class TableSnapshot:
-    """Reads the tables.
+    """Reads the rows of a set of tables as of one commit timestamp.
 
     Args:
-        commit_ts: of the last transaction whose effect is seen.
-        relations: by that moment's catalog.
-        table, key: where to go on; see `frontend.stream.cursors`.
+        commit_ts: Commit timestamp of the last transaction that is visible.
+        relations: The tables, as defined at that timestamp.
+        table, key: The point to resume after; see `frontend.stream.cursors`.
     """
 
     def __init__(
@@ -37,13 +37,13 @@ class TableSnapshot:
         self._commit_ts = commit_ts
         self._left = sorted([each for each in relations if each.oid >= table], key=lambda each: each.oid, reverse=True)
         self._key = key if self._left and self._left[-1].oid == table else b""
-        self._scan: StoredScan | None = None  # one that has met nothing but removed rows yet
+        self._scan: StoredScan | None = None  # kept while a scan has found only deleted rows
 
     async def next(self) -> tuple[StreamedRelation, list[tuple[bytes, Row]]] | None:
-        """Some rows with their keys, perhaps none; None: that was all.
+        """Return the next (table, [(key, row), ...]) batch, which may be empty, or None at the end.
 
         Raises:
-            HistoryRemoved: that moment's rows are not all there any more.
+            HistoryRemoved: Row versions for the snapshot's timestamp have been garbage-collected.
         """
         if not self._left:
             return None
@@ -65,5 +65,5 @@ class TableSnapshot:
             self._key = b""
         elif not rows:
             self._scan = scan
-        await self._tail.rest(time.monotonic() - began)
+        await self._tail.throttle(time.monotonic() - began)
         return relation, rows

@@ -1,10 +1,11 @@
-"""Followers of the journal at this node: what was committed, decoded once for all who are at its end.
+"""Follows the journal on this node, decoding each new transaction once for all consumers that are caught up.
 
-    event log ──append──▶ Tail: decodes what is new, every few milliseconds, if somebody follows ──▶ the latest Parts ──▶ Followers at the end
-        └────────────────────────────── read again, by each follower that is behind ──────────────────────────────▶ a Follower
+    event log ──append──▶ Tail: decodes new events every few ms ──▶ cache of recent Parts ──▶ caught-up Followers
+        └──────────────── read and decoded separately by each lagging follower ─────────────▶ lagging Follower
 
-A follower at the end costs its share of encoding and sending. One that is behind reads the event log at its own pace, and all of these together
-take at most `LOOP_SHARE` of the event loop's time. One that does not read costs nothing: nobody keeps anything for it.
+Nothing is decoded while there are no followers. A caught-up follower costs only its share of encoding and sending. A
+lagging follower reads the event log at its own pace, and all lagging followers together use at most `LOOP_SHARE` of the
+event loop's time. A stalled follower costs nothing, because nothing is queued for it.
 """
 
 from __future__ import annotations
@@ -17,32 +18,32 @@ from collections.abc import Callable, Iterator
 from frontend.stream.changes import Part, TableName
 from frontend.stream.decoder import Decoder
 from journal.log.event_log import EventLog, Located, Place
-from storage.view import View
+from storage.view import StorageView
 
 INTERVAL_SECONDS = 0.004
-"""New transactions are handed out together: each hand-out costs as much as a transaction or two."""
+"""Interval for batching new transactions. Each dispatch to followers costs as much as one or two transactions."""
 PARTS_MAX = 5000
 BYTES_MAX = 8 << 20
-"""Of the latest transactions, decoded, in bytes of their events."""
-HANDED_BYTES_MAX = 256 << 10
-"""What a follower gets at once, and may hold while its consumer does not read."""
+"""Size limit of the cache of decoded transactions, measured in bytes of their events."""
+BATCH_BYTES_MAX = 256 << 10
+"""Size limit of one batch for a follower, which may hold the batch while its consumer is not reading."""
 STEP_SECONDS = 0.002
 LOOP_SHARE = 0.2
 PAUSE_SECONDS_MAX = 0.1
 READ_BYTES = 128 << 10
 WRITES_MAX = 500
-"""Events of more writes are decoded in steps, by each follower."""
+"""Events with more writes than this are decoded incrementally, by each follower separately."""
 
 
 class Tail:
-    """Of one node.
+    """Decodes newly committed transactions and distributes them to the followers on one node.
 
     Args:
-        log, view: this node's.
-        stay_awake: has the journal apply at once what was committed, for a while (`journal.runtime.applier`).
+        log, view: This node's event log and storage view.
+        stay_awake: Makes the journal apply committed entries without delay for a while (`journal.runtime.applier`).
     """
 
-    def __init__(self, log: EventLog, view: View, stay_awake: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, log: EventLog, view: StorageView, stay_awake: Callable[[], None] = lambda: None) -> None:
         self.log = log
         self.view = view
         self.stay_awake = stay_awake
@@ -55,20 +56,20 @@ class Tail:
         self._decoder: Decoder | None = None
         self._timer: asyncio.Handle | None = None
 
-    # ── those who follow ───────────────────────────────────────────────────────────────────────────────────────────
+    # ── Followers ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def follow(
         self, position: int, database: int, *, before_images: bool = False, tables: frozenset[TableName] | None = None
     ) -> Follower:
-        """A follower that gets everything from a position on.
+        """Create a follower that receives all transactions from `position` on.
 
         Args:
-            database: OID of the one whose changes it wants.
-            before_images: updates come with the whole row before.
-            tables: the only ones whose changes it wants; None: all. It may get others', too.
+            database: OID of the database whose changes it receives.
+            before_images: Whether updates include the complete old row.
+            tables: The tables whose changes it needs, or None for all. It may also receive changes to other tables.
 
         Raises:
-            IndexError: the position is not retained.
+            IndexError: The position is no longer retained.
         """
         if position < self.log.first_position:
             raise IndexError(f"position {position} is not retained; the oldest is {self.log.first_position}")
@@ -76,12 +77,12 @@ class Tail:
         self.followers.add(follower)
         decoder = self._decoder
         if decoder is not None and (decoder.tables is not None or decoder.before_images < before_images):
-            self._forget()  # it leaves out what this one wants
+            self._forget()  # the shared decoder may omit data that this follower needs
         self.log.on_append = self._appended
         return follower
 
     def leave(self, follower: Follower) -> None:
-        """It follows no more."""
+        """Unregister a follower. Decoding stops when the last one leaves."""
         self.followers.discard(follower)
         if not self.followers:
             self.log.on_append = None
@@ -89,12 +90,12 @@ class Tail:
             self._new.clear()
 
     def has_more(self, position: int) -> bool:
-        """Whether there is something at a position that will not be handed out in a moment."""
+        """Check whether the log has an event at `position` that is not about to be dispatched to followers."""
         is_coming = bool(self._new) and self._new[0].event.position <= position
         return self.log.position >= position and not is_coming
 
     async def more(self, position: int, seconds_max: float) -> None:
-        """Wait until there may be something at a position, or for so long."""
+        """Wait until an event may be available at `position`, for at most `seconds_max`."""
         if self.has_more(position):
             return
         self.stay_awake()
@@ -105,39 +106,42 @@ class Tail:
         finally:
             self._waiting.discard(future)
 
-    async def rest(self, worked: float) -> None:
-        """Who reads what lies behind, and has worked for so many seconds, lets others have the loop."""
+    async def throttle(self, worked: float) -> None:
+        """Sleep after `worked` seconds of catch-up work, to keep all such work within `LOOP_SHARE` of the loop."""
         self.reading += 1
         try:
             await asyncio.sleep(min(worked * (self.reading / LOOP_SHARE - 1), PAUSE_SECONDS_MAX))
         finally:
             self.reading -= 1
 
-    # ── the latest transactions ────────────────────────────────────────────────────────────────────────────────────
+    # ── Cache of recent transactions ─────────────────────────────────────────────────────────────────────────────────
 
     def latest(self, position: int, before_images: bool) -> list[Part]:
-        """Some transactions from a position on, if it is among the latest ones and they have what is asked for; else nothing."""
+        """Return a batch of cached transactions starting at `position`.
+
+        Return [] if the position is not cached, or if `before_images` is set and the cache lacks them.
+        """
         parts = self._parts
         if not parts or position < parts[0].position or position > parts[-1].position:
             return []
         if before_images and self._decoder is not None and not self._decoder.before_images:
             return []
         found, size = [], 0
-        for place in range(position - parts[0].position, len(parts)):  # a deque is quick to index near its ends
+        for place in range(position - parts[0].position, len(parts)):  # indexing a deque is fast near its ends
             part = parts[place]
             found.append(part)
             size += part.end_lsn - part.lsn
-            if size > HANDED_BYTES_MAX:
+            if size > BATCH_BYTES_MAX:
                 break
         return found
 
     def _appended(self, located: list[Located]) -> None:
         self._new.extend(located)
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(INTERVAL_SECONDS, self._hand_out)
+            self._timer = asyncio.get_running_loop().call_later(INTERVAL_SECONDS, self._dispatch)
 
-    def _hand_out(self) -> None:
-        """Decode what is new, for some milliseconds, and wake those who wait."""
+    def _dispatch(self) -> None:
+        """Decode new events for up to `STEP_SECONDS`, then wake the waiting followers."""
         self._timer = None
         new = self._new
         oldest = self._parts[0].position if self._parts else 0
@@ -148,7 +152,7 @@ class Tail:
         while new and time.monotonic() < deadline:
             self._decode(new.popleft())
         if new:
-            self._timer = asyncio.get_running_loop().call_soon(self._hand_out)
+            self._timer = asyncio.get_running_loop().call_soon(self._dispatch)
         waiting, self._waiting = self._waiting, set()
         for future in waiting:
             if not future.done():
@@ -160,7 +164,7 @@ class Tail:
             self._forget()
             return
         if self._parts and event.position != self._parts[-1].position + 1:
-            self._forget()  # what lies between did not come this way
+            self._forget()  # the events in between bypassed the cache
         if self._decoder is None:
             self._decoder = self._new_decoder(event.commit_ts - 1)
         self._parts.append(self._decoder.decode(located))
@@ -170,26 +174,26 @@ class Tail:
             self._bytes -= oldest.end_lsn - oldest.lsn
 
     def _new_decoder(self, commit_ts: int) -> Decoder:
-        """For all who follow."""
+        """Create a decoder that covers the tables and before-images needed by all followers."""
         before_images = any(follower.before_images for follower in self.followers)
         chosen = [follower.tables for follower in self.followers if follower.tables is not None]
         tables = frozenset[TableName]().union(*chosen) if len(chosen) == len(self.followers) else None
         return Decoder(self.view, commit_ts, before_images=before_images, tables=tables)
 
     def _forget(self) -> None:
-        """Who wants these transactions reads them from the log."""
+        """Clear the cache and the shared decoder. Followers that need these transactions read the event log."""
         self._parts.clear()
         self._bytes = 0
         self._decoder = None
 
 
 class Follower:
-    """One consumer's place in the journal. `next` gives what follows; `close` ends it.
+    """One consumer's position in the journal. Call `next` to read transactions and `close` when done.
 
     Attributes:
-        position: of the next transaction, or of the large one under way.
-        database, before_images, tables: see `Tail.follow`.
-        is_at_end: whether it lately had everything that there was.
+        position: Position of the next transaction, or of the large transaction in progress.
+        database, before_images, tables: See `Tail.follow`.
+        is_at_end: True if the follower has recently caught up with the journal.
     """
 
     def __init__(
@@ -207,30 +211,32 @@ class Follower:
 
     @property
     def is_inside_large(self) -> bool:
-        """Whether a large transaction has begun and not ended."""
+        """Check whether the follower is in the middle of a large transaction."""
         return self._large is not None
 
     def skip_to(self, position: int) -> None:
-        """The consumer has got what lies between in another way."""
+        """Continue at `position`, because the consumer received the transactions before it by other means."""
         self.position = position
         self._decoder = self._place = None
 
     def close(self) -> None:
-        """It follows no more."""
+        """Stop following and release the decoder."""
         self._tail.leave(self)
         self._large = self._decoder = None
 
     async def next(self, seconds_max: float) -> list[Part]:
-        """The next transactions, each with what it did in the follower's database; see `_next`."""
+        """Return the next transactions, filtered to the follower's database. See `_next` for waiting and errors."""
         database = self.database
         return [part.of(database) for part in await self._next(seconds_max)]
 
     async def _next(self, seconds_max: float) -> list[Part]:
-        """The next transactions or parts of one; none where there was nothing for so long, or where reading on takes its time.
+        """Return the next transactions, or the next part of a large one.
+
+        The list is empty if nothing was committed within `seconds_max`, or if a time slice ended without output.
 
         Raises:
-            IndexError: the position is not retained any more.
-            HistoryRemoved: the rows before the next changes are not known any more.
+            IndexError: The position is no longer retained.
+            HistoryRemoved: The before-images of the next changes have been garbage-collected.
         """
         tail = self._tail
         if self._large is None:
@@ -249,11 +255,11 @@ class Follower:
         return await self._read()
 
     async def _read(self) -> list[Part]:
-        """Some milliseconds' work on what the event log has; then others have the loop."""
+        """Read and decode from the event log for one time slice, then yield to the event loop."""
         tail = self._tail
         began = time.monotonic()
         parts = self._read_large() if self._large is not None else self._read_some(began + STEP_SECONDS)
-        await tail.rest(time.monotonic() - began)
+        await tail.throttle(time.monotonic() - began)
         return parts
 
     def _read_some(self, deadline: float) -> list[Part]:
@@ -291,7 +297,7 @@ class Follower:
 
 
 def parts_of(log: EventLog, position: int, before: Place | None) -> Callable[[], Iterator[Located]]:
-    """How `Decoder.decode_large` reads an event that lies behind a place."""
+    """Return the reader that `Decoder.decode_large` needs for the event at `position`, located after `before`."""
 
     def read() -> Iterator[Located]:
         for events, _ in log.located(position, before):

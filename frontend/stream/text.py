@@ -1,4 +1,4 @@
-"""Values as every consumer gets them, whoever they are: ISO dates in UTC, exact floats, bytea in hex."""
+"""Value formatting for change streams, independent of session settings: ISO dates in UTC, exact floats, hex bytea."""
 
 from __future__ import annotations
 
@@ -10,20 +10,23 @@ from frontend.types.registry import binary_encoder, text_encoder
 from frontend.wire.codec.row_encoder import ValueEncoder
 from storage.catalog.objects import Catalog
 
-_OF_THEIR_OWN = (
+_INLINE_TYPES = (
     frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.XID, oids.CID, oids.BOOL}) | oids.STRING_TYPES
 )
-"""Types that the row encoder has code for."""
+"""Types that the row encoder formats inline, without an output function."""
 
 
 def value_encoder(type_oid: int, format_code: int, catalog: Catalog) -> ValueEncoder | None:
-    """A type's output function for `frontend.wire.codec.row_encoder`; None where that needs none."""
+    """Return a type's output function for `frontend.wire.codec.row_encoder`, or None if it needs none.
+
+    `format_code` is 0 for text and 1 for binary.
+    """
     if format_code:
         return binary_encoder(type_oid, plain_context(catalog))
-    return None if type_oid in _OF_THEIR_OWN else text_encoder(type_oid, plain_context(catalog))
+    return None if type_oid in _INLINE_TYPES else text_encoder(type_oid, plain_context(catalog))
 
 
 def value_text(type_oid: int, catalog: Catalog) -> Any:
-    """The same as a function from a value to str."""
+    """Return a function that formats a value of the type as a str."""
     encode = text_encoder(type_oid, plain_context(catalog))
     return lambda value: encode(value).decode()

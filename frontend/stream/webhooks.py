@@ -1,10 +1,12 @@
-"""Webhooks: consumers of the change stream that the node itself sends to, so that nobody has to run a program.
+"""Webhooks: the node pushes the change stream to a URL, so that users do not have to run a consumer program.
 
-A webhook is a replication slot whose plugin is `webhook`: its row says, beside where and how to send, how far the receiver is. So it holds back what the
-receiver still needs, is lost beyond the same limit, and goes on at another node, like any slot. What could not be delivered lies in rows beside it, until
-somebody has it sent again.
+A webhook is a replication slot with the plugin `webhook`. Its row stores the destination, the delivery options and the
+receiver's progress. Like any slot, it retains the data that the receiver still needs, is invalidated beyond the same
+limit, and can be resumed on another node. Undeliverable messages are stored in separate rows until a user requests
+their redelivery.
 
-Messages are signed as the Standard Webhooks specification (standardwebhooks.com) has it, for which there are libraries in most languages.
+Messages are signed according to the Standard Webhooks specification (standardwebhooks.com), which has libraries for
+most languages.
 """
 
 from __future__ import annotations
@@ -20,13 +22,13 @@ import msgspec
 from frontend.errors import SqlError
 from storage.encoding import keys
 from storage.encoding.messages import SLOTS_STORAGE_ID
-from storage.view import View
+from storage.view import StorageView
 
 PLUGIN = "webhook"
 SECRET_PREFIX = "whsec_"
 ATTEMPTS_MAX = 100
 FAILURES_MAX = 1000
-"""Of one webhook. With more it is not given up, but tried again and again."""
+"""Maximum number of stored failures per webhook. At the limit, a failing message is retried indefinitely."""
 URL_CHARACTERS_MAX = 2000
 
 _FAILURES_INDEX = 1
@@ -34,15 +36,15 @@ _FORMATS = ("transaction", "debezium", "dsql")
 
 
 class Webhook(msgspec.Struct, array_like=True, frozen=True):
-    """What a slot's row says of the webhook.
+    """The webhook definition stored in a slot's row.
 
     Attributes:
-        tables: as the parameter of /v1/stream has them; "": all that the owner may read.
-        secret: what messages are signed with.
-        form: of `frontend.stream.jsonlines.Format`.
-        attempts_max: after which a message is given up.
-        attempts: that have failed one after the other.
-        error: what was wrong with the last one; "": nothing.
+        tables: The tables, in the syntax of the /v1/stream parameter, or "" for all that the owner may read.
+        secret: The key for signing messages.
+        form: A `frontend.stream.jsonlines.Format` value.
+        attempts_max: Number of attempts after which a message is stored as a failure.
+        attempts: Number of consecutive failed attempts.
+        error: The error of the last attempt, or "" if it succeeded.
     """
 
     url: str
@@ -58,9 +60,9 @@ class Failure(msgspec.Struct, array_like=True, frozen=True):
     """A message that could not be delivered.
 
     Attributes:
-        identifier: the message's; its order is that of the journal.
-        failed_us: when it was given up, µs since the Unix epoch.
-        is_due: somebody wants it to be sent again.
+        identifier: The message ID. IDs sort in journal order.
+        failed_us: When delivery was abandoned, in microseconds since the Unix epoch.
+        is_due: True if a user has requested redelivery.
     """
 
     webhook: str
@@ -79,13 +81,13 @@ decode_webhook = msgspec.msgpack.Decoder(Webhook).decode
 
 
 def failures_prefix(name: str = "") -> bytes:
-    """Of the keys of a webhook's failures, or of all."""
+    """Return the key prefix of one webhook's failures, or of all failures if `name` is empty."""
     prefix = keys.prefix(SLOTS_STORAGE_ID, _FAILURES_INDEX)
     return prefix + name.encode() + b"\0" if name else prefix
 
 
-def failures_of(view: View, name: str = "") -> list[Failure]:
-    """Of a webhook, or of all; the oldest first."""
+def failures_of(view: StorageView, name: str = "") -> list[Failure]:
+    """Return the failures of one webhook, oldest first, or those of all webhooks if `name` is empty."""
     prefix = failures_prefix(name)
     scan = view.store.scan(prefix, keys.successor(prefix), view.snapshot)
     found: list[Failure] = []
@@ -95,22 +97,22 @@ def failures_of(view: View, name: str = "") -> list[Failure]:
 
 
 def failure_key(failure: Failure) -> bytes:
-    """The view key of its row."""
+    """Return the storage key of a failure's row."""
     return failures_prefix(failure.webhook) + failure.identifier.encode()
 
 
 def message_identifier(name: str, lsn: int) -> str:
-    """Of the message whose last line ends at an LSN: the same whenever it is sent."""
+    """Return the ID of the message whose last line ends at `lsn`. The ID is the same on every retry."""
     return f"{name}_{lsn:016x}"
 
 
 def new_secret() -> str:
-    """A random one."""
+    """Generate a random signing secret."""
     return SECRET_PREFIX + base64.b64encode(secrets.token_bytes(32)).decode()
 
 
 def signature(secret: str, identifier: str, timestamp: int, body: bytes) -> str:
-    """The header webhook-signature. `timestamp`: seconds since the Unix epoch."""
+    """Return the value of the webhook-signature header. `timestamp` is in seconds since the Unix epoch."""
     digest = hmac.digest(_key(secret), b"%b.%d.%b" % (identifier.encode(), timestamp, body), hashlib.sha256)
     return f"v1,{base64.b64encode(digest).decode()}"
 
@@ -122,7 +124,7 @@ def _key(secret: str) -> bytes:
 
 
 def check_webhook(webhook: Webhook) -> None:
-    """22023 for what cannot be."""
+    """Raise SqlError 22023 if the webhook's URL, format, attempt limit or secret is invalid."""
     try:
         address = urlsplit(webhook.url)
         is_http = address.scheme in ("http", "https") and bool(address.hostname) and address.port != 0
@@ -131,10 +133,12 @@ def check_webhook(webhook: Webhook) -> None:
     is_plain = webhook.url.isprintable() and " " not in webhook.url and len(webhook.url) <= URL_CHARACTERS_MAX
     if not (is_http and is_plain):
         raise SqlError(
-            "22023", f'"{webhook.url}" is no address that a webhook can have', hint="It begins with https://."
+            "22023", f'"{webhook.url}" is not a valid webhook URL', hint="The URL must begin with https:// or http://."
         )
     if webhook.form not in _FORMATS:
-        raise SqlError("22023", f'there is no format "{webhook.form}"', hint=f"There are {', '.join(_FORMATS)}.")
+        raise SqlError(
+            "22023", f'there is no format "{webhook.form}"', hint=f"Valid formats are {', '.join(_FORMATS)}."
+        )
     if not 0 < webhook.attempts_max <= ATTEMPTS_MAX:
         raise SqlError("22023", f"attempts is {webhook.attempts_max}", hint=f"It can be 1 to {ATTEMPTS_MAX}.")
     try:
@@ -142,4 +146,4 @@ def check_webhook(webhook: Webhook) -> None:
     except ValueError:
         key = b""
     if not key:
-        raise SqlError("22023", "the secret is empty, or no base64 follows whsec_")
+        raise SqlError("22023", "the secret is empty, or the text after whsec_ is not valid base64")

@@ -1,10 +1,10 @@
-"""From the journal's verdict to what the client is told: 40001 with table and key, 54000, 40003 …"""
+"""Translation of the journal's verdicts into client errors: 40001 with table and key, 54000, 40003, and others."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.access.privileges import may_tell
+from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
 from frontend.types.registry import type_by_oid
 from journal.event import Outcome, Verdict
@@ -20,16 +20,16 @@ OC000 = "change conflicts with another transaction, please retry: (OC000)"
 OC001 = "schema has been updated by another transaction, please retry: (OC001)"
 
 OID_MAX = 0xFFFFFFFF
-"""What is beyond and was relied on is the ticket of an advisory lock (`frontend.gateway.cluster_locks`)."""
+"""The largest OID. A dependency with a larger ID is an advisory lock ticket (`frontend.gateway.cluster_locks`)."""
 
 
-class LostKey(NamedTuple):
-    """What a conflict was about.
+class ConflictKey(NamedTuple):
+    """The table and key on which a conflict occurred.
 
     Attributes:
-        table: None for what belongs to no table.
-        columns: attribute numbers of the key; 0: an expression.
-        values: theirs; None where they cannot be told.
+        table: The table, or None if the key belongs to no table.
+        columns: The attribute numbers of the key columns. 0 stands for an expression.
+        values: The values of those columns, or None if they are not available.
     """
 
     table: Table | None
@@ -37,12 +37,13 @@ class LostKey(NamedTuple):
     values: tuple[Any, ...] | None
 
 
-def verdict_error(verdict: Verdict, catalog: Catalog, lost: LostKey | None, context: Context, txid: int) -> SqlError:
-    """The error for a transaction that did not commit, or of which that is not known.
+def verdict_error(
+    verdict: Verdict, catalog: Catalog, lost: ConflictKey | None, context: Context, txid: int
+) -> SqlError:
+    """Return the client error for a transaction that did not commit or whose outcome is unknown.
 
     Args:
-        txid: its id.
-        lost: of a conflict.
+        lost: The conflicting key, if the verdict is a conflict.
     """
     outcome = verdict.outcome
     if outcome == Outcome.CONFLICT and lost is not None:
@@ -61,8 +62,8 @@ def verdict_error(verdict: Verdict, catalog: Catalog, lost: LostKey | None, cont
     if outcome == Outcome.SCHEMA_CONFLICT and verdict.relation > OID_MAX:
         return SqlError(
             "40001",
-            "an advisory lock of this session was given to another one",
-            detail="Nothing had been heard of this node for too long.",
+            "an advisory lock held by this session was granted to another session",
+            detail="The lock was revoked because this node was unresponsive for too long.",
         )
     if outcome == Outcome.SCHEMA_CONFLICT:
         relation = catalog.objects.get(verdict.relation)
@@ -72,20 +73,20 @@ def verdict_error(verdict: Verdict, catalog: Catalog, lost: LostKey | None, cont
         return SqlError(
             "40003",
             "the outcome of the transaction is unknown",
-            detail=f"Transaction {txid}: {verdict.reason or 'nothing was heard of it'}.",
+            detail=f"Transaction {txid}: {verdict.reason or 'no verdict was received'}.",
             hint=f"Before trying again, ask any node: SELECT sys.transaction_status({txid}).",
         )
     if outcome == Outcome.GIVEN_UP:
         return SqlError(
             "40001",
             OC000,
-            detail=f"Somebody asked for the status of transaction {txid} before it was decided, which gave it up.",
+            detail=f"Transaction {txid} was aborted because its status was queried before it was decided.",
         )
     return refusal(verdict)
 
 
 def refusal(verdict: Verdict) -> SqlError:
-    """The error for a proposal that did not commit, as far as it is not about one transaction and its rows."""
+    """Return the error for a proposal that did not commit, for outcomes that need no transaction or row details."""
     outcome = verdict.outcome
     if outcome == Outcome.TOO_OLD:
         return SqlError(
@@ -112,11 +113,11 @@ def _schema_name(table: Table | None, catalog: Catalog) -> str | None:
     return schema.name if schema is not None else None
 
 
-def lost_key(key: bytes, catalog: Catalog, store: VersionedStore, snapshot: int) -> LostKey:
-    """What a view key is, in terms of SQL.
+def resolve_conflict_key(key: bytes, catalog: Catalog, store: VersionedStore, snapshot: int) -> ConflictKey:
+    """Resolve a storage key to its table, key columns, and key values.
 
     Args:
-        snapshot: where to read the row behind it.
+        snapshot: The commit timestamp at which to read the key's row.
     """
     storage_id = int.from_bytes(key[:4], "big")
     index_id = int.from_bytes(key[4:6], "big")
@@ -124,21 +125,23 @@ def lost_key(key: bytes, catalog: Catalog, store: VersionedStore, snapshot: int)
         (item for item in catalog.objects.values() if isinstance(item, Table) and item.storage == storage_id), None
     )
     if table is None or len(key) <= keys.PREFIX_LENGTH:
-        return LostKey(table, (), None)
+        return ConflictKey(table, (), None)
     index = next((item for item in catalog.indexes_of(table) if item.index_id == index_id), None)
     columns = _key_columns(table, index)
-    return LostKey(table, columns, _key_values(key, index_id, table, columns, store, snapshot))
+    return ConflictKey(table, columns, _key_values(key, index_id, table, columns, store, snapshot))
 
 
-def _describe(lost: LostKey, key: bytes, context: Context) -> str:
-    """«table "t", key (id)=(1)», as far as it can and may be told."""
+def _describe(lost: ConflictKey, key: bytes, context: Context) -> str:
+    """Describe a conflicting key as `table "t", key (id)=(1)`, omitting values that are unknown or hidden from the
+    role.
+    """
     table, columns, values = lost
     if table is None:
         storage_id = int.from_bytes(key[:4], "big")
         return "the catalog" if storage_id < FIRST_USER_STORAGE_ID else f"storage {storage_id}"
     if len(key) <= keys.PREFIX_LENGTH:
         return f'table "{table.name}"'
-    if values is None or not may_tell(context.principal, table, columns):
+    if values is None or not may_reveal_values(context.principal, table, columns):
         return f'a row of table "{table.name}"'
     names = ", ".join(table.columns[number - 1].name for number in columns)
     texts = [
@@ -162,7 +165,9 @@ def _key_values(
     store: VersionedStore,
     snapshot: int,
 ) -> tuple[Any, ...] | None:
-    """The key's values, read from the row (or its last version, if the winner deleted it)."""
+    """Return the key's column values, read from the row or, if it was deleted, from its last version; None if
+    unknown.
+    """
     row_key = key
     if index_id:
         version = store.get_version(key, snapshot)

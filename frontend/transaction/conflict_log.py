@@ -1,6 +1,6 @@
-"""The latest conflicts that transactions of this node have lost, for sys.conflicts.
+"""A log of the most recent conflicts that aborted transactions on this node, for sys.conflicts.
 
-Who has won is known by its transaction id only. The journal knows the rest, and is asked when somebody wants to know.
+Only the transaction ID of the winner is recorded. Its other details are looked up in the journal on demand.
 """
 
 from __future__ import annotations
@@ -9,34 +9,35 @@ from collections import Counter, deque
 from dataclasses import dataclass
 from operator import itemgetter
 
-from frontend.transaction.commit_errors import LostKey
+from frontend.transaction.commit_errors import ConflictKey
 from journal.event import Provenance
 
 CONFLICTS_MAX = 1000
 KEY_BYTES_MAX = 1000
-"""A longer key's values are not kept."""
+"""The size of the largest key whose column values are kept in the log."""
 
 
 @dataclass(slots=True)
 class Conflict:
-    """One transaction that was refused.
+    """One transaction that was aborted by a conflict.
 
     Attributes:
-        occurred_at: µs since 2000-01-01 UTC.
-        seen_ts: commit timestamp (µs since the Unix epoch) up to which this node had applied the journal then. The winner is not behind it.
-        database: OID of the one where that happened.
-        relation: OID of the table, or of what had another definition.
-        lost: the row; None where the schema has changed.
-        txid, provenance: of the loser.
-        winner: its transaction id; 0: not known.
-        winner_provenance: once it was asked for.
+        occurred_at: The time of the conflict in microseconds since 2000-01-01 UTC.
+        seen_ts: The commit timestamp (microseconds since the Unix epoch) up to which this node had applied the journal.
+            The winner committed no later than this.
+        database: The OID of the database.
+        relation: The OID of the table, or of the object whose definition changed.
+        lost: The conflicting row, or None for a schema conflict.
+        txid, provenance: The ID and provenance of the aborted transaction.
+        winner: The ID of the transaction that committed first, or 0 if unknown.
+        winner_provenance: The winner's provenance, once it has been looked up.
     """
 
     occurred_at: int
     seen_ts: int
     database: int
     relation: int
-    lost: LostKey | None
+    lost: ConflictKey | None
     isolation: str
     txid: int
     provenance: Provenance
@@ -45,18 +46,22 @@ class Conflict:
 
 
 class Conflicts:
-    """Of one node. What is too old is forgotten."""
+    """The most recent `CONFLICTS_MAX` conflicts of one node."""
 
     def __init__(self) -> None:
         self.latest: deque[Conflict] = deque(maxlen=CONFLICTS_MAX)
 
     def note(self, conflict: Conflict, key: bytes) -> None:
-        """A transaction has lost; `key` as the verdict names it."""
+        """Record a conflict. `key` is the storage key from the verdict; the values of a very long key are dropped."""
         if conflict.lost is not None and len(key) > KEY_BYTES_MAX:
             conflict.lost = conflict.lost._replace(values=None)
         self.latest.append(conflict)
 
     def most_contended(self, since: int) -> tuple[int, int]:
-        """The relation (its OID) for which most transactions were refused since a time (µs since 2000-01-01), and how many; zeros where none were."""
+        """Return (OID, conflict count) for the relation with the most conflicts, or (0, 0) if there were none.
+
+        Args:
+            since: Ignore conflicts before this time, in microseconds since 2000-01-01 UTC.
+        """
         counts = Counter([each.relation for each in self.latest if each.occurred_at >= since])
         return max(counts.items(), key=itemgetter(1), default=(0, 0))

@@ -1,4 +1,4 @@
-"""Errors of transactions that write more than there is room for."""
+"""Errors for transactions whose writes exceed the size limit or the available disk space."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from frontend.errors import SqlError
 
 @contextmanager
 def disk_errors() -> Iterator[None]:
-    """53100 for what the disk says while it takes a transaction's writes."""
+    """Convert an OSError raised while spilling a transaction's writes to disk into SQLSTATE 53100."""
     try:
         yield
     except OSError as error:
-        raise SqlError("53100", f"could not write what the transaction has changed: {error}") from error
+        raise SqlError("53100", f"could not write the transaction's changes to disk: {error}") from error
 
 
 def transaction_too_large(size: int, limit: int) -> SqlError:
-    """54000: more post-images than one transaction may have."""
+    """Return the 54000 error for a transaction whose writes take `size` bytes, which exceeds `limit`."""
     return SqlError(
         "54000",
         f"transaction size limit {limit >> 20}mb exceeded",

@@ -1,22 +1,23 @@
-"""Claims: which open READ COMMITTED transaction of this node has written or locked what, and who waits for it.
+"""The node-local lock table: row and relation locks of open READ COMMITTED transactions, and their wait queues.
 
-    key of a row or of a unique entry ─┬─ held    by the one transaction that writes it, or has it FOR [NO KEY] UPDATE
-    OID of a relation ─────────────────┤─ shared  by those that refer to it: FOR [KEY] SHARE; writers by a relation's definition
-                                       └─ queue   of those that want it, in order of arrival
+    row key or unique index key ─┬─ held    the one transaction that writes it or locks it FOR [NO KEY] UPDATE
+    relation OID ────────────────┤─ shares  transactions that lock it FOR [KEY] SHARE, or that write to the relation
+                                 └─ queues  transactions that wait for it, in order of arrival
 
-Manners, no judgement: a claim keeps transactions of one node from failing because of each other, and nothing is right because of it.
-The journal decides at COMMIT whatever happened here; claims are in memory, and gone with the node.
+These locks only keep transactions on the same node from failing with conflicts; correctness never depends on them. The
+journal adjudicates every transaction at COMMIT regardless. Locks are kept in memory and are lost when the node stops.
 
-**Strengths** are PostgreSQL's four row locks, 1 to 4; two exclude each other if they add up to 5 or more. How strongly a holder needs a key is
-read from what it has written and locked, so there is no second record to keep right.
+**Strengths** 1 to 4 are PostgreSQL's four row lock modes. Two locks conflict if their strengths add up to 5 or more. A
+holder's strength is derived from its writes and row locks, so there is no second record to keep consistent.
 
-**Handed over, not dropped.** When a holder ends, the first in line has the key before anybody is woken. So there is no race for it, and who
-comes later does not come first. A waiter runs its whole statement again, on what has been committed by then (`frontend.session.state.retry`).
+**Direct handoff.** When a holder ends, the first waiter is granted the lock before any session wakes up. Waiters
+therefore do not race for the lock, and a later arrival cannot get ahead of them. A waiter retries its whole statement
+on the newest committed data (`frontend.session.state.retry`).
 
-**Definitions.** A transaction that writes by the definition of a relation shares the relation's OID until it ends. DDL takes the OID for itself,
-and so waits for them, while those that come later wait for the DDL.
+**DDL.** A transaction that writes to a relation holds a shared lock on the relation's OID until it ends. DDL locks the
+OID exclusively, so it waits for those transactions, and later ones wait for the DDL.
 
-HOT PATH. Where nobody else has a key, claiming it is a store in `held` that `Transaction.put` makes itself.
+Hot path: an uncontended lock is one store into `held`, which `Transaction.put` performs inline.
 """
 
 from __future__ import annotations
@@ -31,11 +32,14 @@ from journal.event import LockStrength, WriteKind
 from storage.encoding.keys import TEMPORARY_KEYS
 
 LOOK, KEY_SHARE, SHARE, NO_KEY_UPDATE, UPDATE = range(5)
-"""LOOK: wants to know whether a key is there, when whoever is changing it has decided; it keeps nothing."""
+"""Lock strengths.
+
+LOOK only waits for the key's current writer to finish, to learn if the key exists; it holds no lock.
+"""
 
 EXCLUDING_SUM = 5
 
-_CLAIMING: dict[int, int] = {
+_WRITE_LOCK_STRENGTHS: dict[int, int] = {
     WriteKind.INSERT: UPDATE,
     WriteKind.UPDATE: NO_KEY_UPDATE,
     WriteKind.DELETE: UPDATE,
@@ -44,8 +48,8 @@ _CLAIMING: dict[int, int] = {
     WriteKind.UNIQUE_DELETE: UPDATE,
 }
 
-STRENGTH_OF_KIND = tuple(_CLAIMING.get(kind, 0) for kind in range(max(WriteKind) + 1))
-"""By the number of a WriteKind; 0: the key is not claimed."""
+STRENGTH_OF_KIND = tuple(_WRITE_LOCK_STRENGTHS.get(kind, 0) for kind in range(max(WriteKind) + 1))
+"""The lock strength that a write needs, indexed by WriteKind. 0 means that the key is not locked."""
 
 STRENGTH_OF_LOCK: dict[int, int] = {
     LockStrength.KEY_SHARE: KEY_SHARE,
@@ -53,18 +57,21 @@ STRENGTH_OF_LOCK: dict[int, int] = {
     LockStrength.EXCLUSIVE: UPDATE,
 }
 
-CLAIMS_MAX = 50_000
-"""A transaction that inserts more rows at once than this claims no more of their keys: whoever inserts one of them too is told at COMMIT."""
+LOCKS_MAX = 50_000
+"""The number of writes after which a transaction's bulk inserts stop locking their keys.
 
-Claimed = bytes | int
-"""A view key, or a relation's OID."""
+A concurrent insert of an unlocked key is detected at COMMIT instead.
+"""
+
+LockKey = bytes | int
+"""The target of a lock: a storage key or a relation OID."""
 
 
-class Claimant(Protocol):
-    """What a transaction is to this module."""
+class LockOwner(Protocol):
+    """The parts of a transaction that the lock table uses."""
 
-    claimed: list[Claimed]
-    """What it has, in order; some may be there twice."""
+    locked_keys: list[LockKey]
+    """The keys that the transaction has locked, in order of acquisition. May contain duplicates."""
     waiter: Waiter | None
 
     @property
@@ -74,34 +81,39 @@ class Claimant(Protocol):
     def locks(self) -> Mapping[bytes, int]: ...
 
 
-class KeyIsBusy(Exception):
-    """Raised inside a statement: another open transaction has what it needs. The statement is undone, waits, and runs again.
+class LockConflict(Exception):
+    """Raised inside a statement that needs a lock held by another open transaction.
+
+    The statement is rolled back, waits for the lock, and is retried.
 
     Attributes:
-        key, strength: what it needs.
-        then: what it is known to need after that, in order.
+        key, strength: The lock that the statement needs.
+        then: Further (key, strength) locks that the statement is known to need, in order.
     """
 
-    def __init__(self, key: Claimed, strength: int) -> None:
+    def __init__(self, key: LockKey, strength: int) -> None:
         super().__init__()
         self.key = key
         self.strength = strength
-        self.then: list[tuple[Claimed, int]] = []
+        self.then: list[tuple[LockKey, int]] = []
 
 
-class WritesTooMuch(KeyIsBusy):
-    """Raised in a copy of the node, which cannot keep writes on disk. The statement is undone and runs again like one that has waited, but in the node."""
+class WritesTooMuch(LockConflict):
+    """Raised in a forked worker, which cannot spill writes to disk, when a statement writes too much.
+
+    The statement is rolled back and retried as after a lock wait, but in the node process.
+    """
 
     def __init__(self) -> None:
         super().__init__(b"", LOOK)
 
 
 class Waiter:
-    """One transaction in line for one key."""
+    """One transaction's entry in the wait queue of one key."""
 
     __slots__ = ("is_granted", "key", "strength", "transaction", "wake")
 
-    def __init__(self, busy: KeyIsBusy, transaction: Claimant, wake: Callable[[], object]) -> None:
+    def __init__(self, busy: LockConflict, transaction: LockOwner, wake: Callable[[], object]) -> None:
         self.key = busy.key
         self.strength = busy.strength
         self.transaction = transaction
@@ -109,31 +121,34 @@ class Waiter:
         self.is_granted = False
 
 
-class Claims:
-    """Of one node.
+class LockTable:
+    """The row and relation locks of one node.
 
     Attributes:
-        held, shares, queues: see the module's text.
-        ask_node: in a copy of the node, which knows the claims of the moment when it was made: has the node `take` a key for the transaction that the
-            copy works for.
-        waits_count: since the node was started, for who watches it; deadlocks: the same, by the database's OID. Those of advisory locks are counted here, too.
+        held: The exclusive holder of each key.
+        shares: The shared holders of each key, with their strengths.
+        queues: The waiters for each key, in order of arrival.
+        ask_node: Set only in a forked worker, whose lock table dates from the fork. Makes the node call `take` for the
+            worker's transaction.
+        waits_count: The number of lock waits since the node started, for monitoring. Includes advisory locks.
+        deadlocks: The number of deadlocks since the node started, by database OID. Includes advisory locks.
     """
 
     __slots__ = ("ask_node", "deadlocks", "held", "queues", "shares", "waits_count")
 
     def __init__(self) -> None:
-        self.held: dict[Claimed, Claimant] = {}
-        self.shares: dict[Claimed, dict[Claimant, int]] = {}
-        self.queues: dict[Claimed, deque[Waiter]] = {}
+        self.held: dict[LockKey, LockOwner] = {}
+        self.shares: dict[LockKey, dict[LockOwner, int]] = {}
+        self.queues: dict[LockKey, deque[Waiter]] = {}
         self.waits_count = 0
         self.deadlocks: Counter[int] = Counter()
-        self.ask_node: Callable[[Claimed, int], bool] | None = None
+        self.ask_node: Callable[[LockKey, int], bool] | None = None
 
-    # ── asking and taking ──────────────────────────────────────────────────────────────────────────────────────────
+    # ── acquiring ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def blockers(self, key: Claimed, transaction: Claimant, strength: int) -> list[Claimant]:
-        """Who has the key so that this transaction cannot have it."""
-        found: list[Claimant] = []
+    def blockers(self, key: LockKey, transaction: LockOwner, strength: int) -> list[LockOwner]:
+        """Return the other transactions whose locks on `key` conflict with a lock of this strength."""
+        found: list[LockOwner] = []
         holder = self.held.get(key)
         if (
             holder is not None
@@ -149,9 +164,12 @@ class Claims:
             ]
         return found
 
-    def take(self, key: Claimed, transaction: Claimant, strength: int) -> bool:
-        """Claim the key, unless somebody has it who excludes that. A relation is not had past those who wait for it, either; a row is, as in PostgreSQL:
-        a program whose transactions only share rows counts on never waiting for each other."""
+    def take(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
+        """Try to acquire a lock without waiting. Return False if another transaction's lock conflicts with it.
+
+        A new relation lock also fails if it conflicts with a queued request. A row lock bypasses the queue, as in
+        PostgreSQL: applications whose transactions only share rows rely on never waiting for each other.
+        """
         if self.blockers(key, transaction, strength):
             return False
         queue = self.queues.get(key) if isinstance(key, int) else None
@@ -162,21 +180,27 @@ class Claims:
         self._give(key, transaction, strength)
         return True
 
-    def take_at_once(self, key: Claimed, transaction: Claimant, strength: int) -> bool:
-        """`take` for a statement that will not wait: of several that run in copies of the node only one may be given a row."""
+    def take_nowait(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
+        """Try to acquire a lock like `take`, for a statement with NOWAIT or SKIP LOCKED.
+
+        A forked worker also acquires the lock in the node, so that only one of several workers gets the row.
+        """
         if self.ask_node is not None and (
             self.blockers(key, transaction, strength) or not self.ask_node(key, strength)
         ):
             return False
         return self.take(key, transaction, strength)
 
-    def require(self, key: Claimed, transaction: Claimant, strength: int) -> None:
-        """The same; KeyIsBusy where it cannot be had."""
+    def require(self, key: LockKey, transaction: LockOwner, strength: int) -> None:
+        """Acquire a lock like `take`, but raise `LockConflict` if it is not available."""
         if not self.take(key, transaction, strength):
-            raise KeyIsBusy(key, strength)
+            raise LockConflict(key, strength)
 
-    def share(self, key: Claimed, transaction: Claimant) -> None:
-        """`require` a KEY SHARE: what each statement that writes needs of its tables, and of the rows that foreign keys lead to. HOT."""
+    def share(self, key: LockKey, transaction: LockOwner) -> None:
+        """Acquire a KEY SHARE lock, or raise `LockConflict`.
+
+        Hot path: every writing statement takes this lock on its tables and on the rows that its foreign keys reference.
+        """
         if key in self.held or key in self.queues:
             self.require(key, transaction, KEY_SHARE)
             return
@@ -184,12 +208,12 @@ class Claims:
         if sharers is None:
             sharers = self.shares[key] = {}
         if transaction not in sharers:
-            transaction.claimed.append(key)
+            transaction.locked_keys.append(key)
             sharers[transaction] = KEY_SHARE
 
-    def strengths(self, keys: Iterable[Claimed], transaction: Claimant) -> list[tuple[Claimed, int]]:
-        """How strongly the transaction has these keys; without those that it has let go."""
-        found: list[tuple[Claimed, int]] = []
+    def strengths(self, keys: Iterable[LockKey], transaction: LockOwner) -> list[tuple[LockKey, int]]:
+        """Return (key, strength) for each of `keys` on which the transaction still holds a lock."""
+        found: list[tuple[LockKey, int]] = []
         for key in keys:
             if self.held.get(key) is transaction:
                 found.append((key, strength_of(transaction, key)))
@@ -197,24 +221,28 @@ class Claims:
                 found.append((key, sharers[transaction]))
         return found
 
-    def take_again(self, keys: list[tuple[Claimed, int]], transaction: Claimant) -> KeyIsBusy | None:
-        """Take what a copy of the node has taken for the transaction, in that order, by what it knew of the others: what has `strengths` there.
+    def take_again(self, keys: list[tuple[LockKey, int]], transaction: LockOwner) -> LockConflict | None:
+        """Acquire in the node, in order, the locks that a forked worker took in its copy of the lock table.
+
+        Args:
+            keys: The result of `strengths` in the worker.
 
         Returns:
-            What somebody else has been given since the copy was made. As anywhere, nothing is taken behind it.
+            None on success, or the conflict for the first lock that another transaction has acquired since the fork.
+                The locks after that one are not acquired.
         """
         for place, (key, strength) in enumerate(keys):
             if not self.take(key, transaction, strength):
-                busy = KeyIsBusy(key, strength)
+                busy = LockConflict(key, strength)
                 busy.then = keys[place + 1 :]
                 return busy
         return None
 
-    def has(self, key: Claimed, transaction: Claimant) -> bool:
-        """Whether the transaction has claimed the key, or shares it."""
+    def has(self, key: LockKey, transaction: LockOwner) -> bool:
+        """Check whether the transaction holds an exclusive or shared lock on `key`."""
         return self.held.get(key) is transaction or transaction in self.shares.get(key, ())
 
-    def _give(self, key: Claimed, transaction: Claimant, strength: int) -> None:
+    def _give(self, key: LockKey, transaction: LockOwner, strength: int) -> None:
         if strength == LOOK or self.held.get(key) is transaction:
             return
         if strength >= NO_KEY_UPDATE:
@@ -224,16 +252,19 @@ class Claims:
             before = sharers.get(transaction, 0)
             sharers[transaction] = max(strength, before)
             if before:
-                return  # in the list once: ROLLBACK TO must not let go of what was shared before its savepoint
-        transaction.claimed.append(key)
+                return  # List the key only once: ROLLBACK TO must not release a shared lock taken before its savepoint.
+        transaction.locked_keys.append(key)
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def wait(self, busy: KeyIsBusy, transaction: Claimant, wake: Callable[[], object]) -> Waiter:
-        """Join the line. `wake` is called once the waiter `is_granted`, from within another session's work; it must return at once.
+    def wait(self, busy: LockConflict, transaction: LockOwner, wake: Callable[[], object]) -> Waiter:
+        """Acquire the lock that `busy` describes, or join its wait queue, and return the waiter.
+
+        If the waiter is queued, `wake` is called once `is_granted` becomes true. The callback runs inside another
+        session's work, so it must return immediately.
 
         Raises:
-            SqlError: 40P01, those in front wait for this transaction.
+            SqlError: 40P01 if waiting would cause a deadlock.
         """
         waiter = Waiter(busy, transaction, wake)
         if self.take(busy.key, transaction, busy.strength):
@@ -242,33 +273,38 @@ class Claims:
         self.queues.setdefault(busy.key, deque()).append(waiter)
         transaction.waiter = waiter
         self.waits_count += 1
-        if transaction.claimed and self._closes_circle(transaction):
-            self.leave(waiter)
+        if transaction.locked_keys and self._is_deadlocked(transaction):
+            self.cancel_wait(waiter)
             raise SqlError("40P01", "deadlock detected")
         return waiter
 
-    def leave(self, waiter: Waiter) -> None:
-        """It waits no more: it was cancelled, or has timed out."""
+    def cancel_wait(self, waiter: Waiter) -> None:
+        """Remove a waiter from its queue, for example after a cancel request or a timeout."""
         waiter.transaction.waiter = None
         queue = self.queues.get(waiter.key)
         if queue is not None and waiter in queue:
             queue.remove(waiter)
             self._advance(waiter.key)
 
-    def ahead_of(self, waiter: Waiter, start: int = 0) -> list[Claimant]:
-        """For whom it waits: who has the key, and who is in line before it, from number `start` on."""
+    def ahead_of(self, waiter: Waiter, start: int = 0) -> list[LockOwner]:
+        """Return the transactions that `waiter` waits for: conflicting holders, and earlier waiters from index
+        `start`.
+        """
         ahead = self.blockers(waiter.key, waiter.transaction, waiter.strength)
         queue = self.queues[waiter.key]
         ahead += [other.transaction for other in islice(queue, start, queue.index(waiter))]
         return ahead
 
-    def _closes_circle(self, start: Claimant) -> bool:
-        """Whether this transaction waits for itself. Each queue is followed once, or long ones would cost their square."""
-        if self.queues.keys().isdisjoint(start.claimed):
-            return False  # nobody waits for it: it is the last in the only line that it is in
+    def _is_deadlocked(self, start: LockOwner) -> bool:
+        """Check whether `start` is on a cycle in the waits-for graph.
+
+        Each queue is traversed only once; otherwise long queues would take quadratic time.
+        """
+        if self.queues.keys().isdisjoint(start.locked_keys):
+            return False  # No transaction waits for `start`, which is last in the only queue that it is in.
         seen = {id(start)}
         todo = [start]
-        followed: dict[Claimed, int] = {}
+        followed: dict[LockKey, int] = {}
         while todo:
             waiter = todo.pop().waiter
             if waiter is None:
@@ -283,16 +319,16 @@ class Claims:
                     todo.append(other)
         return False
 
-    # ── letting go ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── releasing ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def release(self, transaction: Claimant, start: int = 0) -> None:
-        """Let go of what the transaction has claimed: all of it, or what came after the first `start`. HOT."""
-        keys = transaction.claimed
+    def release(self, transaction: LockOwner, start: int = 0) -> None:
+        """Release the transaction's locks, except for the first `start`, and grant them to waiters. Hot path."""
+        keys = transaction.locked_keys
         if start:
             keys = keys[start:]
-            del transaction.claimed[start:]
+            del transaction.locked_keys[start:]
         else:
-            transaction.claimed = []
+            transaction.locked_keys = []
         held, shares = self.held, self.shares
         for key in keys:
             if held.get(key) is transaction:
@@ -304,23 +340,24 @@ class Claims:
                 if key in self.queues:
                     self._advance(key)
 
-    def drop(self, key: Claimed, transaction: Claimant) -> None:
-        """Let go of one key. It stays in the transaction's list, where it does no harm."""
+    def drop(self, key: LockKey, transaction: LockOwner) -> None:
+        """Release the exclusive lock on one key. The key harmlessly remains in the transaction's `locked_keys`."""
         if self.held.get(key) is transaction:
             del self.held[key]
         if key in self.queues:
             self._advance(key)
 
-    def weakened(self, transaction: Claimant) -> None:
-        """The transaction has undone some of its writes and locks, and still has the keys. Who needs one of them less than whole may have it now.
+    def weakened(self, transaction: LockOwner) -> None:
+        """Grant locks to waiters that no longer conflict after `transaction` has undone some writes and row locks.
 
-        Nobody else would let them go on: as they wait for nothing any more, no circle would be found that leads through them.
+        The transaction still holds its keys, but possibly at a lower strength. Nothing else would wake these waiters,
+        and because they no longer have a blocker, deadlock detection would miss cycles that pass through them.
         """
         for key in [key for key in self.queues if self.held.get(key) is transaction]:
             self._advance(key)
 
-    def _advance(self, key: Claimed) -> None:
-        """Give the key to those in line whose turn it is."""
+    def _advance(self, key: LockKey) -> None:
+        """Grant the lock on `key` to queued waiters in order, up to the first one that is still blocked."""
         queue = self.queues[key]
         while queue:
             waiter = queue[0]
@@ -334,8 +371,8 @@ class Claims:
         del self.queues[key]
 
 
-def strength_of(holder: Claimant, key: Claimed) -> int:
-    """How strongly who holds a key needs it. Who has just been given it is believed to need all of it."""
+def strength_of(holder: LockOwner, key: LockKey) -> int:
+    """Return the strength of `holder`'s lock on `key`. A lock that is granted but not used yet counts as UPDATE."""
     if isinstance(key, int):
         return UPDATE
     lock = holder.locks.get(key)
@@ -348,6 +385,6 @@ def strength_of(holder: Claimant, key: Claimed) -> int:
 
 
 def checked(entries: Mapping[bytes, tuple[bytes, int]]) -> Iterable[bytes]:
-    """The keys among these writes that are claimed."""
+    """Return the keys among these writes that need a lock."""
     strengths = STRENGTH_OF_KIND
     return [key for key, (_, kind) in entries.items() if strengths[kind] and key < TEMPORARY_KEYS]

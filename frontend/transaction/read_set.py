@@ -1,8 +1,9 @@
-"""What a SERIALIZABLE transaction has read, within bounds.
+"""Size limits for the read set of a SERIALIZABLE transaction.
 
-COMMIT has the journal compare it with what others have written meanwhile, and the leader does that between two proposals. So a
-transaction that reads much is remembered by the stretch of each index that it has seen, as PostgreSQL remembers a table in place of many
-rows. It may then lose to a write beside what it has read (40001), and never misses one.
+At COMMIT the journal compares the read set with concurrent writes, and the leader processes no other proposal
+meanwhile. A large read set is therefore coarsened to one key range per index, much as PostgreSQL promotes many
+row-level predicate locks to one relation lock. This can cause a false conflict (40001) with a write to a key that was
+not read, but never misses a real conflict.
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ from storage.encoding.keys import PREFIX_LENGTH, successor
 KEYS_MAX = 8192
 RANGES_MAX = 64
 BYTES_MAX = 256 << 10
-"""An entry of the Raft log takes four times as much, and a proposal must fit into one."""
+"""The size above which a read set is coarsened. A proposal must fit in one Raft entry, which holds four times this."""
 
 BOUND_BYTES_MAX = 64
 
 
-def stretches(reads: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    """For each index one half-open range that covers all these keys and ranges of it."""
+def covering_ranges(reads: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    """Return one half-open key range per index that covers all of the given keys and ranges in that index."""
     found: dict[bytes, tuple[bytes, bytes]] = {}
     for low, high in ranges:
         index = low[:PREFIX_LENGTH]
@@ -39,5 +40,5 @@ def _shortened(high: bytes) -> bytes:
 
 
 def is_large(reads: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> bool:
-    """Whether they are too many bytes to be proposed as they are."""
+    """Check whether the read set has too many bytes to be proposed without coarsening."""
     return sum(map(len, reads)) + sum([len(low) + len(high) for low, high in ranges]) > BYTES_MAX

@@ -1,13 +1,14 @@
-"""The temporary objects of one session: definitions that nobody else sees, laid over the schema that all share.
+"""A session's temporary objects: private catalog entries overlaid on the shared catalog.
 
-    shared Catalog ──over──▶ Catalog with the session's own objects      what every statement of the session is planned with
-    COMMIT ──take──▶ what concerns temporary tables leaves the transaction; the rest is proposed, if there is any
-           ──pour──▶ rows are in the store (`storage.local.temporary_tables`), some thousand at a time
-           ──keep──▶ definitions are so from now on
+    shared Catalog ──over──▶ Catalog with the session's objects, used to plan all of its statements
+    COMMIT ──take───────────▶ temporary changes are removed from the transaction; the rest, if any, is proposed
+           ──store_batch────▶ rows move to the temporary store (`storage.local.temporary_tables`) in batches
+           ──finish_commit──▶ catalog changes take effect
 
-Until COMMIT both are what they are for ordinary tables: rows in the transaction's buffer, definitions in its draft of the catalog. So savepoints, ROLLBACK,
-scans over own writes and forked copies need nothing of their own. What is temporary is known by its number: OIDs from `FIRST_TEMPORARY_OID`, and keys
-from `TEMPORARY_KEYS` on.
+Until COMMIT, temporary tables behave like ordinary ones: rows are in the transaction's write buffer, and definitions in
+its draft catalog. Savepoints, ROLLBACK, scans of uncommitted writes, and forked workers therefore need no special
+handling. Temporary objects are recognized by number: their OIDs start at `FIRST_TEMPORARY_OID`, and their keys at
+`TEMPORARY_KEYS`.
 """
 
 from __future__ import annotations
@@ -30,20 +31,27 @@ if TYPE_CHECKING:
 from storage.local.temporary_tables import TemporaryStore
 
 own_versions = count(-1, -1)
-"""Versions of catalogs that only one session has: nothing else of this process has them, because plan caches key on them."""
+"""Version numbers for session-private catalogs.
+
+They are unique in the process, because plan caches use them as keys.
+"""
 
 PLANS_KEPT_WRITES_MAX = 10_000
-"""After larger changes all is planned anew: what was right for a few rows may take for ever with many, and nobody runs ANALYZE on temporary tables."""
+"""The number of temporary writes in one commit above which the session's cached plans are invalidated.
+
+A plan chosen for a few rows can be extremely slow for many, and applications rarely run ANALYZE on temporary tables.
+"""
 
 Objects = dict[int, CatalogObject]
 
 
-class Taken(NamedTuple):
-    """What a transaction that is about to commit has done with temporary objects.
+class TemporaryChanges(NamedTuple):
+    """The changes that a committing transaction has made to temporary objects.
 
     Attributes:
-        writes: rows and index entries by key; their keys and values have so many `bytes`.
-        has_definitions: it has made, changed or dropped some.
+        writes: Rows and index entries by key.
+        bytes: The total size of their keys and values.
+        has_definitions: Whether the transaction created, altered, or dropped a temporary object.
     """
 
     writes: dict[bytes, Write]
@@ -51,15 +59,15 @@ class Taken(NamedTuple):
     has_definitions: bool
 
 
-POURED_MAX = 500
-"""So many rows are given to the store at once: some milliseconds."""
+STORE_BATCH_ROWS = 500
+"""The number of rows moved to the temporary store in one step, which takes a few milliseconds."""
 
 
-def separate(transaction: Transaction, bytes_max: int) -> Taken:
-    """Take out of a transaction what concerns temporary tables. What is left is for the journal.
+def separate(transaction: Transaction, bytes_max: int) -> TemporaryChanges:
+    """Remove and return a transaction's changes to temporary objects, leaving only what goes to the journal.
 
     Args:
-        bytes_max: what they may have. Of a large transaction no more than that is read into memory.
+        bytes_max: The size limit of temporary tables. At most this much of a spilled transaction is read into memory.
     """
     writes: dict[bytes, Write]
     if isinstance(transaction.writes, SpilledWrites):
@@ -77,14 +85,14 @@ def separate(transaction: Transaction, bytes_max: int) -> Taken:
     transaction.ranges = [bounds for bounds in transaction.ranges if bounds[0] < TEMPORARY_KEYS]
     changes = transaction.catalog_changes
     transaction.catalog_changes = {oid for oid in changes if not is_temporary(oid)}
-    return Taken(writes, size, len(transaction.catalog_changes) < len(changes))
+    return TemporaryChanges(writes, size, len(transaction.catalog_changes) < len(changes))
 
 
 class TemporaryObjects:
-    """See the module's text.
+    """The temporary tables, indexes, views, and sequences of one session.
 
     Args:
-        store: the node's, where all sessions' temporary rows are.
+        store: The node-wide store that holds the temporary rows of all sessions.
     """
 
     __slots__ = ("_has_definitions", "_is_larger", "_merged", "_objects", "_pending", "_shared", "_written", "store")
@@ -94,33 +102,33 @@ class TemporaryObjects:
         self._objects: Objects = {}
         self._shared: Catalog | None = None
         self._merged: Catalog | None = None
-        self._pending: Iterator[tuple[bytes, bytes]] | None = None  # rows of the transaction that commits
-        self._written: list[dict[bytes, Any]] = []  # what it had in its buffer, for whoever lets go of it
-        self._has_definitions = False  # of that transaction
-        self._is_larger = False  # a table may have many more rows than when plans were made
+        self._pending: Iterator[tuple[bytes, bytes]] | None = None  # Rows of the committing transaction
+        self._written: list[dict[bytes, Any]] = []  # Its buffered writes, returned to the caller to free
+        self._has_definitions = False  # Whether it changed temporary definitions
+        self._is_larger = False  # Whether a table may have grown enough to invalidate cached plans
 
     def over(self, shared: Catalog) -> Catalog:
-        """The session's objects put into the newest shared catalog; the same one for the same one."""
+        """Return the newest shared catalog with the session's objects added. The result is cached for `shared`."""
         if self._merged is None or self._shared is not shared:
             self._shared, self._merged = shared, self.put_into(shared)
         return self._merged
 
     def put_into(self, shared: Catalog) -> Catalog:
-        """The same for any other, such as one of the past."""
+        """Return any shared catalog, such as a historical one, with the session's objects added, without caching."""
         own = _without(self._objects, _orphans(self._objects, shared))
         return shared.replace({**own}, next(own_versions)) if own else shared
 
     # ── COMMIT ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def take(self, transaction: Transaction, catalog: Catalog) -> None:
-        """A transaction is about to commit: what is temporary leaves it.
+        """Remove the temporary changes from a transaction that is about to commit, and keep them for `store_batch`.
 
         Args:
-            catalog: with the transaction's own changes.
+            catalog: The catalog including the transaction's own DDL.
 
         Raises:
-            SqlError: 53400, the node's temporary tables take too much memory; 0A000 where ON COMMIT DELETE ROWS would leave foreign keys without their
-                rows.
+            SqlError: 53400 if the node's temporary tables would use too much memory; 0A000 if ON COMMIT DELETE ROWS
+                would leave dangling foreign keys.
         """
         taken = separate(transaction, self.store.bytes_max)
         if not self.store.has_room(len(taken.writes), taken.bytes):
@@ -140,24 +148,24 @@ class TemporaryObjects:
             places = {one.to_bytes(4, "big") for one in lasting}
             self._pending = ((key, value) for key, (value, _) in taken.writes.items() if key[:4] in places)
 
-    def pour(self) -> bool:
-        """The transaction has committed: give some of its rows to the store. Whether that were all."""
+    def store_batch(self) -> bool:
+        """Move one batch of the committed transaction's rows to the store. Return True if no rows remain."""
         if self._pending is not None:
-            some = list(islice(self._pending, POURED_MAX))
+            some = list(islice(self._pending, STORE_BATCH_ROWS))
             self.store.put(some)
-            if len(some) == POURED_MAX:
+            if len(some) == STORE_BATCH_ROWS:
                 return False
             self._pending = None
         return True
 
-    def keep(self, catalog: Catalog) -> list[dict[bytes, Any]]:
-        """All rows are in the store.
+    def finish_commit(self, catalog: Catalog) -> list[dict[bytes, Any]]:
+        """Apply the transaction's temporary DDL and ON COMMIT DROP, after all of its rows have been stored.
 
         Args:
-            catalog: with the transaction's changes.
+            catalog: The catalog including the transaction's own DDL.
 
         Returns:
-            Rows of tables that are gone and of the transaction, for the caller to let go.
+            The transaction's buffered writes and the rows of dropped tables, for the caller to free.
         """
         if self._is_larger:
             self._merged, self._is_larger = None, False
@@ -173,14 +181,14 @@ class TemporaryObjects:
         return written + self.store.drop(_storages(before.values()) - _storages(self._objects.values()))
 
     def close(self) -> list[dict[bytes, Any]]:
-        """The session ends. Returns its rows, for the caller to let go."""
+        """Drop all temporary objects at the end of the session, and return their rows for the caller to free."""
         gone = self.store.drop(_storages(self._objects.values()))
         self._objects, self._merged, self._pending = {}, None, None
         return gone
 
 
 def _ends(item: CatalogObject) -> bool:
-    """Whether a table's rows end with the transaction."""
+    """Check whether `item` is a table whose rows are discarded at COMMIT."""
     return isinstance(item, Table) and bool(item.on_commit)
 
 
@@ -189,7 +197,7 @@ def _storages(items: Iterable[CatalogObject]) -> set[int]:
 
 
 def _orphans(objects: Objects, shared: Catalog) -> list[int]:
-    """Views over what somebody else has dropped."""
+    """Return the OIDs of temporary views that depend on an object that another session has dropped."""
     return [
         item.oid
         for item in objects.values()
@@ -198,7 +206,7 @@ def _orphans(objects: Objects, shared: Catalog) -> list[int]:
 
 
 def _without(objects: Objects, dropped: Iterable[int]) -> Objects:
-    """The objects without these and all that needs them, as DROP … CASCADE leaves them."""
+    """Return `objects` without `dropped` and everything that depends on them, as DROP … CASCADE would."""
     gone = set(dropped)
     if not gone:
         return objects
@@ -221,7 +229,7 @@ def _needs(item: CatalogObject, gone: set[int]) -> bool:
 
 
 def _unreferenced(item: CatalogObject, gone: set[int]) -> CatalogObject:
-    """A table without foreign keys to what is gone, and without those of it."""
+    """Return `item` without foreign keys to or from the dropped tables in `gone`."""
     if not isinstance(item, Table):
         return item
     constraints = tuple([one for one in item.constraints if one.foreign_table not in gone])
@@ -232,7 +240,7 @@ def _unreferenced(item: CatalogObject, gone: set[int]) -> CatalogObject:
 
 
 def _check_on_commit(catalog: Catalog) -> None:
-    """0A000 where COMMIT would delete rows that a table refers to, and not that table's."""
+    """Raise 0A000 if an ON COMMIT DELETE ROWS table is referenced by a table without that option."""
     for item in catalog.objects.values():
         if is_temporary(item.oid) and isinstance(item, Table) and item.on_commit == "delete rows":
             for oid in item.referenced_by:

@@ -1,19 +1,21 @@
-"""One transaction: a snapshot of the view, overlaid with its own writes, ending in a proposal.
+"""A transaction: a snapshot of the storage view, overlaid with its own writes, that ends in a proposal.
 
-    statements ──get/scan──▶ view @ snapshot ⊕ write buffer          nothing here waits or talks to another node
+    statements ──get/scan──▶ storage view @ snapshot ⊕ write buffer      never blocks or contacts another node
                ──put/lock──▶ write buffer, checks ──COMMIT──▶ Proposal
 
-The write buffer maps a view key to (post-image, WriteKind). Writing a key twice composes the kinds (`_COMPOSED`): what
-counts is the difference to the snapshot, so that insert + delete is nothing and delete + insert is an exclusive update.
+The write buffer maps a storage key to (post-image, WriteKind). Writing a key twice composes the kinds (`_COMPOSED`),
+because only the net difference from the snapshot matters: insert + delete is no write, and delete + insert is an
+exclusive update.
 
-A plan that writes reads through a `StatementView`, which hides the statement's own writes (`visibility.py`).
+A plan that writes reads through a `StatementView`, which hides the statement's own writes
+(`frontend.transaction.visibility`).
 
-For savepoints there is an undo list: every put records what it replaced, `rollback_to` walks it backwards. A statement of a READ COMMITTED
-transaction may have to run again (`frontend.transaction.locks`): then what it wrote is undone the same way. The first one that writes has
-nothing before it to go back to, so that it records nothing.
+Savepoints use an undo list: every write records what it replaced, and `rollback_to` applies the list in reverse. A READ
+COMMITTED statement that has to be retried (`frontend.transaction.locks`) is undone the same way. The first writing
+statement records no undo entries, because undoing it just empties the buffer.
 
-HOT PATH: `get` on an empty buffer is one dict miss and one view read; `put` is a dict store, and one more for the claim. Guarded by
-tests/frontend/bench_statements.py.
+Hot path: `get` on an empty buffer is one dict miss and one storage read; `put` is one dict store, plus one for the row
+lock. Guarded by tests/frontend/bench_statements.py.
 """
 
 from __future__ import annotations
@@ -27,20 +29,20 @@ from weakref import ref
 from sortedcontainers import SortedSet
 
 from frontend.errors import SqlError
-from frontend.transaction import locks as claiming
+from frontend.transaction import locks as locking
 from frontend.transaction import read_set
 from frontend.transaction.limits import disk_errors, transaction_too_large
 from frontend.transaction.locks import (
-    CLAIMS_MAX,
+    LOCKS_MAX,
     STRENGTH_OF_KIND,
     STRENGTH_OF_LOCK,
-    Claimed,
-    Claims,
-    KeyIsBusy,
+    LockConflict,
+    LockKey,
+    LockTable,
     Waiter,
 )
 from frontend.transaction.visibility import Reader, StatementView
-from frontend.transaction.write_only_buffer import UnreadWrites, put_unread
+from frontend.transaction.write_only_buffer import WriteOnlyBuffer, put_write_only
 from journal.event import LockStrength, Proposal, Provenance, WriteKind
 from journal.proposals.large_transaction import Chunk
 from storage.catalog.objects import is_temporary
@@ -72,23 +74,23 @@ KEY_SHARE = int(LockStrength.KEY_SHARE)
 EXCLUSIVE = int(LockStrength.EXCLUSIVE)
 
 _LOCK_OF_STRENGTH: dict[int, int] = {
-    claiming.KEY_SHARE: KEY_SHARE,
-    claiming.SHARE: KEY_SHARE,  # which the journal has not: to other nodes it is a KEY SHARE
-    claiming.NO_KEY_UPDATE: int(LockStrength.NO_KEY_UPDATE),
-    claiming.UPDATE: EXCLUSIVE,
+    locking.KEY_SHARE: KEY_SHARE,
+    locking.SHARE: KEY_SHARE,  # The journal has no SHARE mode, so other nodes see a KEY SHARE.
+    locking.NO_KEY_UPDATE: int(LockStrength.NO_KEY_UPDATE),
+    locking.UPDATE: EXCLUSIVE,
 }
 _NEWEST = 1 << 63
-"""A snapshot after every commit."""
+"""A snapshot timestamp that is later than every commit."""
 
 _ROWS = bytes(2)
-"""The index id in the keys of rows."""
+"""The index ID in row keys."""
 
 NOTHING = -1
 
 NOTIFICATION_BYTES_MAX = 512 << 10
-"""What a transaction tells those who listen: it travels in one piece, whatever else was written."""
+"""The limit on a transaction's total NOTIFY data, which is sent in the proposal itself even if writes are chunked."""
 
-# (kind already in the buffer, new kind) → kind to keep; pairs not listed keep the new kind.
+# Maps (kind already in the buffer, new kind) to the resulting kind. Unlisted pairs result in the new kind.
 _COMPOSED: dict[tuple[int, int], int] = {
     (INSERT, UPDATE): INSERT,
     (INSERT, KEY_UPDATE): INSERT,
@@ -101,33 +103,33 @@ _COMPOSED: dict[tuple[int, int], int] = {
 }
 
 _CHUNK_STEP = 16
-"""So many writes are taken at once, whatever their size, and up to `_CHUNK_STEP_MAX` where they are small."""
+"""The number of writes that `chunks` takes per step regardless of size; up to `_CHUNK_STEP_MAX` if they are small."""
 
 _CHUNK_STEP_MAX = 256
 _STEPS_PER_CHUNK = 8
 
 _NEW = 2
-"""In the undo list: what was new on disk, by its numbers. 0 is a write, 1 a lock."""
+"""The undo entry type for a range of new spilled writes, by sequence number. Type 0 is a write, and 1 is a lock."""
 
-UNDONE_AT_ONCE = 5000
-"""Writes that are undone in one step, a few milliseconds."""
+UNDO_BATCH_SIZE = 5000
+"""The number of writes undone in one step, which takes a few milliseconds."""
 
 _IN_MEMORY_MAX = 250_000
-"""Writes that may come back from a copy of the node before the rest of them goes to disk."""
+"""The number of buffered writes above which further writes received from a forked worker are spilled to disk."""
 
 _REPLACED_BYTES_MAX = 256 << 20
 _REPLACED_ROW_BYTES = 200
-"""What Python takes for a row in the undo list, beside its value."""
+"""Python's memory overhead for a row in the undo list, excluding its value."""
 
 Write = tuple[bytes, int]
 
 
 class TableLock(NamedTuple):
-    """What LOCK TABLE keeps others from writing to.
+    """A lock taken by LOCK TABLE, which keeps other transactions from writing to the table.
 
     Attributes:
-        mode: as pg_locks calls it.
-        rows: the keys of the table's rows: low, high.
+        mode: The lock mode, as named in pg_locks.
+        rows: The (low, high) key range of the table's rows.
     """
 
     mode: str
@@ -135,35 +137,38 @@ class TableLock(NamedTuple):
 
 
 class Transaction(Reader):
-    """Reads at `snapshot`, buffered writes, and the checks that COMMIT submits.
+    """A transaction's snapshot reads, buffered writes, and the conflict checks that COMMIT submits.
 
     Attributes:
-        txid: the transaction's id, also what txid_current() says; assigned when first asked for.
-        snapshot: commit timestamp (µs since the Unix epoch) of the last event it sees.
-        writes: view key → (post-image, WriteKind); b"" is a tombstone.
-        locks: view key → LockStrength, for rows locked but not (yet) written.
-        serializable: reads are recorded and checked too.
-        reads: keys that nobody may have written when it commits; who is not serializable may name some.
-        read_only: writing is refused with 25006.
-        movable: READ COMMITTED: each statement sees what has been committed by then.
-        patient: it claims what it writes and locks, and waits for others' claims: as `movable`, but where there are others.
-        bytes: size of all keys and post-images put so far, for the transaction size limit.
-        bytes_max: with more than this it is a large one (`_put_large`).
-        overflow: where it keeps what is beyond that; None: nowhere, and it may not have more.
-        dependencies: relation OID → version of every relation used.
-        catalog_changes: OIDs whose definition this transaction changes.
-        claims: the node's; None: there are no others. `claimed`, `waiter`: see `frontend.transaction.locks.Claimant`.
-        table_locks: of LOCK TABLE, by the table's OID; None: it has never locked one.
-        told: the client has rows of the statement already, so that it cannot run again.
-        stays_in_node: the running statement writes more than a copy of the node may keep.
-        proposed: its fate is the journal's.
-        unread: takes writes that nobody reads before COMMIT; None: the transaction may go on after the running statement.
+        txid: The transaction ID, as returned by txid_current(). Assigned on first use.
+        snapshot: The commit timestamp (microseconds since the Unix epoch) of the last visible event.
+        writes: Maps storage keys to (post-image, WriteKind). b"" is a tombstone.
+        locks: Maps storage keys to a LockStrength, for rows that are locked but not necessarily written.
+        serializable: Whether reads are also recorded, and checked at COMMIT.
+        reads: Keys that must not have been written concurrently. Other isolation levels may add some too.
+        read_only: Whether writes fail with 25006.
+        is_read_committed: Whether each statement sees the newest committed data (READ COMMITTED).
+        takes_locks: Whether the transaction takes node-local locks and waits for those of others. True if it is READ
+            COMMITTED and has a `lock_manager`.
+        bytes: The total size of all keys and post-images written so far, for the transaction size limit.
+        bytes_max: The size above which writes take the large-transaction path (`_put_large`).
+        overflow: Disk space for writes beyond `bytes_max`. If None, `bytes_max` is a hard limit.
+        dependencies: Maps the OID of every relation used to its version.
+        catalog_changes: The OIDs of the objects that this transaction's DDL changes.
+        lock_manager: The node's lock table, or None if there are no concurrent transactions.
+        locked_keys, waiter: See `frontend.transaction.lock_manager.LockOwner`.
+        table_locks: LOCK TABLE locks by table OID, or None if the transaction has never locked a table.
+        results_sent: Whether the client has received rows of the running statement, which prevents a retry.
+        stays_in_node: Whether the running statement writes too much to be offloaded to a forked worker.
+        proposed: Whether the transaction has been submitted to the journal, which now decides its outcome.
+        write_only: The buffer for writes that are never read before COMMIT, or None if the transaction may continue
+            after the running statement.
     """
 
     __slots__ = (
-        "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified", "_notified_bytes", "_ordered", "_ranges_before", "_several_ids", "_statement_mark", "_txid", "_undo", "_unread_mark",
-        "_unsorted", "_vanished", "_views", "bytes", "bytes_max", "catalog_changes", "claimed", "claims", "dependencies", "locks", "movable", "next_row_id", "overflow", "patient",
-        "proposed", "ranges", "read_only", "reads", "stays_in_node", "table_locks", "told", "unread", "waiter", "writes",
+        "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified", "_notified_bytes", "_ordered", "_ranges_before", "_several_ids", "_statement_mark", "_txid", "_undo", "_write_only_mark",
+        "_unsorted", "_removed_keys", "_views", "bytes", "bytes_max", "catalog_changes", "locked_keys", "lock_manager", "dependencies", "locks", "is_read_committed", "next_row_id", "overflow", "takes_locks",
+        "proposed", "ranges", "read_only", "reads", "stays_in_node", "table_locks", "results_sent", "write_only", "waiter", "writes",
     )  # fmt: skip
 
     def __init__(
@@ -174,8 +179,8 @@ class Transaction(Reader):
         *,
         serializable: bool = False,
         read_only: bool = False,
-        movable: bool = False,
-        claims: Claims | None = None,
+        is_read_committed: bool = False,
+        lock_manager: LockTable | None = None,
         bytes_max: int = 256 << 20,
         overflow: Overflow | None = None,
         several_ids: Callable[[int], Iterable[int]] | None = None,
@@ -185,17 +190,17 @@ class Transaction(Reader):
         self.snapshot = snapshot
         self._next_id = next_id
         self._txid = 0
-        # Keys of rows without a primary key come from the same source: unique for ever, increasing on one node.
+        # Tables without a primary key take row IDs from the same source: never reused, increasing on each node.
         self.next_row_id = next_id
         self._several_ids = several_ids
         self.serializable = serializable
         self.read_only = read_only
-        self.movable = movable
-        self.claims = claims
-        self.patient = movable and claims is not None
-        self.claimed: list[Claimed] = []
+        self.is_read_committed = is_read_committed
+        self.lock_manager = lock_manager
+        self.takes_locks = is_read_committed and lock_manager is not None
+        self.locked_keys: list[LockKey] = []
         self.waiter: Waiter | None = None
-        self.told = self.stays_in_node = False
+        self.results_sent = self.stays_in_node = False
         self.bytes_max = bytes_max
         self.overflow = overflow
         self.writes: MutableMapping[bytes, Write] = {}
@@ -209,41 +214,44 @@ class Transaction(Reader):
         self.bytes = 0
         self._undo: list[tuple[int, bytes, Any]] | None = None
         self._ordered: SortedSet | None = None
-        self._unsorted: list[bytes] = []  # keys written since `_ordered` was asked for
-        self._vanished: list[bytes] = []  # keys that may not be in memory, but that an open view may have to find
+        self._unsorted: list[bytes] = []  # Keys written since `_ordered` was last updated
+        self._removed_keys: list[bytes] = []  # Keys that may have left memory but that an open view may still need
         self._views: list[ref[StatementView]] = []
-        self._notified: set[StoredNotification] | None = None  # (channel, payload); None: to be found in `writes`
+        self._notified: set[StoredNotification] | None = None  # (channel, payload); None: rebuild from `writes`
         self._has_marks = False
-        self._marked = 0  # what is before this place in `_undo` stays as it is
-        # Where in `_undo` the running statement begins; NOTHING: nothing was written before it.
+        self._marked = 0  # Entries of `_undo` before this index must not be modified.
+        # The index in `_undo` at which the running statement begins, or NOTHING if there were no earlier writes.
         self._statement_mark = NOTHING
         self._bytes_before = 0
         self._dependencies_before = 0
         self.proposed = False
-        self.unread: UnreadWrites | None = None
-        self._unread_mark = (0, 0)
+        self.write_only: WriteOnlyBuffer | None = None
+        self._write_only_mark = (0, 0)
 
     @property
     def txid(self) -> int:
-        """The transaction's id: 63 bits, unique for ever. A client that knows it may ask for the transaction's status, which gives up what is
-        not decided: so that is looked for before the snapshot moves."""
+        """Return the 63-bit transaction ID, which is never reused, assigning it on first use.
+
+        A client that knows the ID can query the transaction's status, which aborts it if it is still undecided. That
+        case is therefore checked before the snapshot advances.
+        """
         if not self._txid:
             self._txid = self._next_id()
         return self._txid
 
     def row_ids(self, count: int) -> Iterable[int]:
-        """`next_row_id`, many at once."""
+        """Allocate `count` row IDs in one call; the batch form of `next_row_id`."""
         return self._several_ids(count) if self._several_ids is not None else [self._next_id() for _ in range(count)]
 
     @property
     def assigned_id(self) -> int:
-        """The id if it has been asked for, else 0."""
+        """Return the transaction ID, or 0 if none has been assigned."""
         return self._txid
 
     # ── reading ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def get(self, key: bytes) -> bytes | None:
-        """The row or entry under `key` as this transaction sees it; None where there is none."""
+        """Return the row or index entry under `key` as this transaction sees it, or None if there is none."""
         written = self.writes.get(key)
         if written is not None:
             return written[0] or None
@@ -259,35 +267,43 @@ class Transaction(Reader):
         return self.writes.get(key)
 
     def get_joined(self, key: bytes) -> bytes | None:
-        if self.serializable or key in self.writes:  # HOT: without the call of `written`
+        if self.serializable or key in self.writes:  # Hot path: avoids the call to `written`.
             return self.get(key)
         return self.store.get_joined(key, self.snapshot)
 
     def find(self, key: bytes) -> bytes | None:
-        """As `get`, for who must not write the same key: if another transaction is changing it, or the row that it leads to, that one decides first."""
-        if not self.patient:
+        """Read `key` like `get`, for a uniqueness check before writing the same key.
+
+        Raises:
+            LockConflict: Another open transaction has written the key, or the row that the index entry points to.
+        """
+        if not self.takes_locks:
             return self.get(key)
-        assert self.claims is not None
-        holder = self.claims.held.get(key)
+        assert self.lock_manager is not None
+        holder = self.lock_manager.held.get(key)
         if holder is not None and holder is not self and key in holder.writes:
-            raise KeyIsBusy(key, claiming.LOOK)
+            raise LockConflict(key, locking.LOOK)
         found = self.get(key)
         if found is not None and key[4:6] != _ROWS:
             self.find(key[:4] + _ROWS + found)
         return found
 
-    def doubt(self, key: bytes, *, is_duplicate: bool = False) -> KeyIsBusy | None:
-        """Whether a statement must not be refused yet because this key is there, or is not: another transaction is about to delete the row, or has changed that
-        since the snapshot. None: it is as this one sees it. A foreign key also waits for who has only locked the row; a duplicate does not."""
-        if not self.patient:
+    def blocking_lock_for(self, key: bytes, *, is_duplicate: bool = False) -> LockConflict | None:
+        """Check whether a unique or foreign key violation on `key` is final.
+
+        Return the lock to wait for if another transaction is deleting the row, or has inserted or deleted it since the
+        snapshot; otherwise None. A foreign key check also waits for a transaction that has only locked the row, whereas
+        a uniqueness check (`is_duplicate`) does not.
+        """
+        if not self.takes_locks:
             return None
-        assert self.claims is not None
+        assert self.lock_manager is not None
         was_there = self._get_stored(key, self.snapshot) is not None
-        holders = self.claims.blockers(key, self, claiming.KEY_SHARE) if was_there else []
+        holders = self.lock_manager.blockers(key, self, locking.KEY_SHARE) if was_there else []
         if any(not is_duplicate or key in holder.writes for holder in holders):
-            return KeyIsBusy(key, claiming.KEY_SHARE)
+            return LockConflict(key, locking.KEY_SHARE)
         is_there = self._get_stored(key, _NEWEST) is not None
-        return KeyIsBusy(key, claiming.LOOK) if is_there != was_there else None
+        return LockConflict(key, locking.LOOK) if is_there != was_there else None
 
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan | MergedScan:
         if self.writes and self.may_have_written(low, high):
@@ -302,14 +318,14 @@ class Transaction(Reader):
         return type(self.writes) is SpilledWrites or next(self.written_keys(low, high), None) is not None
 
     def view(self) -> StatementView:
-        """Open a view of the transaction as it is now. It shows neither later writes nor a later snapshot. HOT."""
+        """Open a view of the transaction's current state, unaffected by later writes or snapshots. Hot path."""
         view = StatementView(self)
         if self.writes:
             views = self._views
             if views:
                 views = self._views = [each for each in views if each() is not None]
-            if self._vanished and not views:
-                self._forget_vanished()
+            if self._removed_keys and not views:
+                self._forget_removed_keys()
             views.append(ref(view))
         return view
 
@@ -317,26 +333,26 @@ class Transaction(Reader):
         """Add a key to the read set of a serializable transaction."""
         self.reads.append(key)
         if len(self.reads) > read_set.KEYS_MAX:
-            self._remember_stretches()
+            self._coarsen_read_set()
 
     def note_range(self, low: bytes, high: bytes) -> None:
-        """Add a range of keys to the read set of a serializable transaction."""
+        """Add a key range to the read set of a serializable transaction."""
         self.ranges.append((low, high))
         if len(self.ranges) > read_set.RANGES_MAX:
-            self._remember_stretches()
+            self._coarsen_read_set()
 
-    def _remember_stretches(self) -> None:
-        self.ranges[:] = read_set.stretches(self.reads, self.ranges)
+    def _coarsen_read_set(self) -> None:
+        self.ranges[:] = read_set.covering_ranges(self.reads, self.ranges)
         self.reads.clear()
 
     def written_keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]:
-        """Iterate over the keys written in memory with low <= key < high, and over some that are no longer there.
+        """Iterate over the keys with low <= key < high in the in-memory write buffer, and some that have left it.
 
-        The keys are sorted when a scan asks, not with each write: most transactions that write much scan nothing
+        Keys are sorted on demand rather than on each write, because most transactions that write many rows scan nothing
         afterwards. The iterator is valid until the next call of this method or of `view`.
         """
         if self._ordered is None:
-            self._ordered = SortedSet([*in_memory(self.writes), *self._vanished])
+            self._ordered = SortedSet([*in_memory(self.writes), *self._removed_keys])
         elif self._unsorted:
             self._ordered.update(self._unsorted)
         self._unsorted.clear()
@@ -344,47 +360,53 @@ class Transaction(Reader):
         return keys
 
     def _keep(self, keys: Iterable[bytes]) -> None:
-        """Let the open views save what they see of keys that are about to be written."""
+        """Make every open view save its visible values of `keys`, which are about to be written."""
         for each in self._views:
             if (view := each()) is not None:
                 view.keep(keys)
 
-    def _vanish(self, key: bytes) -> None:
-        """Note that a key has left the buffer or was overwritten on disk. Scans of older views still have to find it."""
+    def _note_removed(self, key: bytes) -> None:
+        """Record that a key has left the buffer or was overwritten on disk, so that older views can still scan it."""
         if self._ordered is not None:
             self._unsorted.append(key)
-            self._vanished.append(key)
+            self._removed_keys.append(key)
         elif self._views:
-            self._vanished.append(key)
+            self._removed_keys.append(key)
 
-    def _forget_vanished(self) -> None:
-        """Drop the keys that only views needed. The cost is in proportion to their number."""
+    def _forget_removed_keys(self) -> None:
+        """Drop the removed keys that only open views needed, in time proportional to their number."""
         memory, ordered = in_memory(self.writes), self._ordered
-        if ordered is not None and len(self._vanished) * 4 < len(ordered):
+        if ordered is not None and len(self._removed_keys) * 4 < len(ordered):
             ordered.update(self._unsorted)
-            ordered.difference_update([key for key in self._vanished if key not in memory])
+            ordered.difference_update([key for key in self._removed_keys if key not in memory])
         else:
             self._ordered = None
         self._unsorted.clear()
-        self._vanished.clear()
+        self._removed_keys.clear()
 
     # ── writing ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def put(self, key: bytes, value: bytes, kind: int) -> None:
-        """Buffer a write; `value` b"" deletes. Raises 54000 above the transaction size limit, 25006 if read-only, KeyIsBusy."""
+        """Buffer a write. A `value` of b"" deletes the key.
+
+        Raises:
+            SqlError: 54000 if the transaction size limit is exceeded; 25006 if the transaction is read-only.
+            LockConflict: Another transaction holds a conflicting lock on the key.
+        """
         if self.read_only and key < TEMPORARY_KEYS:
             raise SqlError("25006", "cannot execute a data-modifying statement in a read-only transaction")
-        if self.patient and key < TEMPORARY_KEYS and (strength := STRENGTH_OF_KIND[kind]):
-            claims = self.claims
-            assert claims is not None
-            if key in claims.shares or key in claims.queues:
-                claims.require(key, self, strength)
-            elif (holder := claims.held.get(key)) is not self:
+        if self.takes_locks and key < TEMPORARY_KEYS and (strength := STRENGTH_OF_KIND[kind]):
+            lock_manager = self.lock_manager
+            assert lock_manager is not None
+            if key in lock_manager.shares or key in lock_manager.queues:
+                lock_manager.require(key, self, strength)
+            elif (holder := lock_manager.held.get(key)) is not self:
                 if holder is not None:
-                    raise KeyIsBusy(key, strength)
-                # In this order: the statement may leave for a copy of the node in between, and a claim that nobody knows of would stay.
-                self.claimed.append(key)
-                claims.held[key] = self
+                    raise LockConflict(key, strength)
+                # Record the key first: if the statement is offloaded between these lines, an unrecorded lock would
+                # leak.
+                self.locked_keys.append(key)
+                lock_manager.held[key] = self
         self.bytes += len(key) + len(value)
         if self.bytes > self.bytes_max:
             self._put_large(key, value, kind)
@@ -404,19 +426,20 @@ class Transaction(Reader):
             self.writes[key] = (value, kind)
             return
         del self.writes[key]
-        self._vanish(key)
+        self._note_removed(key)
 
     def put_new(self, entries: dict[bytes, Write], *, is_private: bool = False) -> None:
-        """Buffer writes of keys that this transaction has not written yet, many at once (COPY, long INSERTs).
+        """Buffer a batch of writes to keys that this transaction has not written yet (COPY, long INSERTs).
 
         Args:
-            is_private: nobody else can come upon these keys before COMMIT, so that nothing has to be claimed: rows by their ids, plain entries, and what
-                belongs to an index or a storage that this transaction makes.
+            is_private: No other transaction can encounter these keys before COMMIT, so they need no locks. This holds
+                for rows keyed by row ID, non-unique index entries, and keys of an index or table storage that this
+                transaction creates.
         """
         if self.read_only and min(entries, default=TEMPORARY_KEYS) < TEMPORARY_KEYS:
             raise SqlError("25006", "cannot execute a data-modifying statement in a read-only transaction")
-        if self.patient and not is_private:
-            self._claim_new(entries)
+        if self.takes_locks and not is_private:
+            self._lock_new_keys(entries)
         self.bytes += sum(map(len, entries)) + sum([len(value) for value, _ in entries.values()])
         if self.bytes > self.bytes_max and self._is_spilled():
             self._add_spilled(entries)
@@ -429,17 +452,23 @@ class Transaction(Reader):
         self.writes.update(entries)
 
     def put_private(self, writes: list[tuple[bytes, bytes, int]]) -> None:
-        """As `put_new` for keys that nobody else can come upon. Nobody may read them before COMMIT if `unread` takes them."""
-        if not put_unread(self, writes):
+        """Buffer new (key, value, kind) writes that no other transaction can encounter, like `put_new`.
+
+        If the `write_only` buffer accepts the writes, they must not be read before COMMIT.
+        """
+        if not put_write_only(self, writes):
             self.put_new({key: (value, kind) for key, value, kind in writes}, is_private=True)
 
     # ── large transactions ─────────────────────────────────────────────────────────────────────────────────────────
 
     def _is_spilled(self) -> bool:
-        """Whether what is new goes to disk. Called with more than `bytes_max` written, which is raised where more may stay in memory.
+        """Check whether new writes go to disk, and start spilling if necessary.
+
+        Called once the writes exceed `bytes_max`. If spilling is not available, `bytes_max` is increased to the
+        transaction size limit and the writes stay in memory.
 
         Raises:
-            SqlError: 54000, above the transaction size limit; 53100, the disk does not take it.
+            SqlError: 54000 if the transaction size limit is exceeded; 53100 if writing to disk fails.
         """
         overflow, writes = self.overflow, self.writes
         limit = self.bytes_max if overflow is None else overflow.bytes_max
@@ -452,11 +481,11 @@ class Transaction(Reader):
             return False
         if isinstance(writes, dict):
             with disk_errors():
-                overflow.take(self)
+                overflow.start_spilling(self)
         return True
 
     def _put_large(self, key: bytes, value: bytes, kind: int) -> None:
-        """The end of `put`, from where on what is written may be on disk."""
+        """Finish a `put` for a transaction that exceeds `bytes_max`, whose writes may be on disk."""
         is_spilled = self._is_spilled()
         writes, undo = self.writes, self._undo
         before = writes.get(key)
@@ -477,20 +506,20 @@ class Transaction(Reader):
             else:
                 writes[key] = (value, composed)
         if key not in memory:
-            self._vanish(key)
+            self._note_removed(key)
         elif self._ordered is not None and not was_there:
             self._unsorted.append(key)
 
     def _keep_replaced(self, before: Write) -> None:
-        """What ROLLBACK TO may need is in memory, and bounded like everything there."""
+        """Account for the memory of a replaced write that is kept for ROLLBACK TO. Raise 54000 above the limit."""
         assert isinstance(self.writes, SpilledWrites)
         assert self.overflow is not None
         self.writes.replaced_bytes += len(before[0]) + _REPLACED_ROW_BYTES
         if self.writes.replaced_bytes > _REPLACED_BYTES_MAX:
             raise SqlError(
                 "54000",
-                "the transaction changes too many of the rows that it has written itself",
-                hint="Commit before, or change them by the first statement of a transaction.",
+                "transaction modifies too many rows that it has already written",
+                hint="Commit first, then modify the rows in the first statement of a new transaction.",
             )
 
     def _add_spilled(self, entries: dict[bytes, Write]) -> None:
@@ -507,32 +536,32 @@ class Transaction(Reader):
     def take_writes(
         self, changed: dict[bytes, Write], removed: list[bytes], undo: list[tuple[int, bytes, Any]]
     ) -> None:
-        """Take over what a statement has written in a forked worker.
+        """Merge the writes that a statement made in a forked worker.
 
         Args:
-            changed: new or replaced writes by key.
-            removed: keys that are no longer written.
-            undo: the worker's additions to the undo list.
+            changed: New or replaced writes by key.
+            removed: Keys that the worker removed from the write buffer.
+            undo: The worker's additions to the undo list.
         """
         writes, memory = self.writes, in_memory(self.writes)
         self._keep(removed)
         with disk_errors():
             for key in removed:
                 writes.pop(key, None)
-                self._vanish(key)
+                self._note_removed(key)
             if writes is memory:
                 self._keep(changed)
                 memory.update(changed)
                 if self._ordered is not None:
                     self._unsorted.extend(changed)
                 if self.overflow is not None and len(memory) > _IN_MEMORY_MAX:
-                    self.overflow.take(self)
+                    self.overflow.start_spilling(self)
             else:
                 old = [key for key in changed if key in writes]
                 self._keep(old)
                 writes.update(changed)
                 for key in old:
-                    self._vanish(key)
+                    self._note_removed(key)
         if self._undo is not None:
             self._undo.extend(undo)
         self._notified = None
@@ -545,48 +574,58 @@ class Transaction(Reader):
         else:
             self.writes.clear()
 
-    def _claim_new(self, entries: dict[bytes, Write]) -> None:
-        claims = self.claims
-        assert claims is not None
-        keys = claiming.checked(entries)
-        if all(table.keys().isdisjoint(keys) for table in (claims.held, claims.shares, claims.queues)):
-            if len(self.writes) < CLAIMS_MAX:
-                self.claimed.extend(keys)
-                claims.held.update(dict.fromkeys(keys, self))
+    def _lock_new_keys(self, entries: dict[bytes, Write]) -> None:
+        lock_manager = self.lock_manager
+        assert lock_manager is not None
+        keys = locking.checked(entries)
+        if all(
+            table.keys().isdisjoint(keys) for table in (lock_manager.held, lock_manager.shares, lock_manager.queues)
+        ):
+            if len(self.writes) < LOCKS_MAX:
+                self.locked_keys.extend(keys)
+                lock_manager.held.update(dict.fromkeys(keys, self))
             return
         for key in keys:
-            claims.require(key, self, claiming.UPDATE)
+            lock_manager.require(key, self, locking.UPDATE)
 
     def lock(self, key: bytes, strength: int) -> None:
-        """FOR UPDATE (EXCLUSIVE) or FOR KEY SHARE / foreign-key check (KEY_SHARE): a check at COMMIT. Raises KeyIsBusy."""
-        if self.patient:
-            assert self.claims is not None
+        """Lock a row, and record the lock as a conflict check for COMMIT.
+
+        Args:
+            strength: A LockStrength: EXCLUSIVE for FOR UPDATE, KEY_SHARE for FOR KEY SHARE and foreign key checks.
+
+        Raises:
+            LockConflict: Another transaction holds a conflicting lock.
+        """
+        if self.takes_locks:
+            assert self.lock_manager is not None
             if strength == KEY_SHARE:
-                self.claims.share(key, self)
+                self.lock_manager.share(key, self)
             else:
-                self.claims.require(key, self, STRENGTH_OF_LOCK[strength])
+                self.lock_manager.require(key, self, STRENGTH_OF_LOCK[strength])
         self._lock(key, strength)
 
     def lock_row(self, key: bytes, strength: int, wait: str, relation: str) -> bool:
-        """SELECT … FOR UPDATE and its kin. False: SKIP LOCKED passes the row over.
+        """Lock a row for a locking clause such as SELECT … FOR UPDATE. Return False if SKIP LOCKED skips the row.
 
         Args:
-            strength: a strength of `frontend.transaction.locks`.
-            wait: "block", "nowait" or "skip locked"; the last two also concern transactions that wait for nobody.
-            relation: the table's name.
+            strength: A lock strength from `frontend.transaction.locks`.
+            wait: "block", "nowait", or "skip locked". The last two also apply to optimistic transactions, which
+                otherwise ignore node-local locks until COMMIT.
+            relation: The table name, for the error message.
 
         Raises:
-            KeyIsBusy: another transaction has the row.
-            SqlError: 55P03, the same with NOWAIT.
+            LockConflict: Another transaction holds a conflicting lock, and `wait` is "block".
+            SqlError: 55P03 in the same situation with NOWAIT.
         """
-        claims = self.claims
+        lock_manager = self.lock_manager
         if wait == "block":
-            if self.patient:
-                assert claims is not None
-                claims.require(key, self, strength)
+            if self.takes_locks:
+                assert lock_manager is not None
+                lock_manager.require(key, self, strength)
         elif wait == "skip locked" and self.store.changed((key,), self.snapshot, _NEWEST):
-            return False  # whoever had it has just ended
-        elif claims is not None and not claims.take_at_once(key, self, strength):
+            return False  # The previous lock holder has just committed a change to the row.
+        elif lock_manager is not None and not lock_manager.take_nowait(key, self, strength):
             if wait == "nowait":
                 raise SqlError("55P03", f'could not obtain lock on row in relation "{relation}"')
             return False
@@ -594,7 +633,7 @@ class Transaction(Reader):
         return True
 
     def lock_table(self, oid: int, lock: TableLock) -> None:
-        """LOCK TABLE has claimed the table here: what other nodes write to it from now on is a conflict."""
+        """Record a table lock that LOCK TABLE acquired on this node, so that writes on other nodes conflict with it."""
         if self.table_locks is None:
             self.table_locks = {}
         if oid not in self.table_locks:
@@ -611,27 +650,33 @@ class Transaction(Reader):
         self.locks[key] = strength
 
     def depend(self, relations: tuple[tuple[int, int], ...]) -> None:
-        """Note the versions of the relations that a statement was planned with. Raises KeyIsBusy where DDL is changing one of them."""
+        """Record the (OID, version) of each relation that a statement was planned with.
+
+        Raises:
+            LockConflict: Concurrent DDL is changing one of the relations.
+        """
         dependencies = self.dependencies
         for oid, version in relations:
             if oid not in dependencies:
-                if self.patient and not is_temporary(oid):
-                    assert self.claims is not None
-                    self.claims.share(oid, self)
+                if self.takes_locks and not is_temporary(oid):
+                    assert self.lock_manager is not None
+                    self.lock_manager.share(oid, self)
                 dependencies[oid] = version
 
-    def tell(self, message: StoredMessage) -> None:
-        """Write a message for those who follow the journal. READ ONLY transactions may do so, too, as in PostgreSQL."""
+    def emit_message(self, message: StoredMessage) -> None:
+        """Write a logical decoding message for CDC consumers. Allowed in READ ONLY transactions, as in PostgreSQL."""
         writes = self.writes
-        # The first number that is free: there are no gaps, since ROLLBACK TO takes back the last messages.
+        # Find the first free message number. There are no gaps, because ROLLBACK TO removes only the latest messages.
         number = bisect_left(range(len(writes) + 1), True, key=lambda number: message_key(number) not in writes)
-        self._tell(message_key(number), encode_message(message))
+        self._put_message(message_key(number), encode_message(message))
 
     def notify(self, notification: StoredNotification) -> None:
-        """Tell those who listen, with the COMMIT; the same only once. READ ONLY transactions may do so, too, as in PostgreSQL.
+        """Queue a notification for delivery at COMMIT, unless an identical one is already queued.
+
+        This is allowed in READ ONLY transactions, as in PostgreSQL.
 
         Raises:
-            SqlError: 54000, it is more than `NOTIFICATION_BYTES_MAX`.
+            SqlError: 54000 if the transaction's notifications exceed `NOTIFICATION_BYTES_MAX`.
         """
         notified = self._notified
         if notified is None:
@@ -643,11 +688,11 @@ class Transaction(Reader):
         value = encode_notification(notification)
         if self._notified_bytes + len(value) > NOTIFICATION_BYTES_MAX:
             raise SqlError("54000", "too many notifications in one transaction")
-        self._tell(notification_key(len(notified)), value)
+        self._put_message(notification_key(len(notified)), value)
         notified.add(notification)
         self._notified_bytes += len(value)
 
-    def _tell(self, key: bytes, value: bytes) -> None:
+    def _put_message(self, key: bytes, value: bytes) -> None:
         read_only, self.read_only = self.read_only, False
         try:
             self.put(key, value, UNCHECKED)
@@ -655,7 +700,7 @@ class Transaction(Reader):
             self.read_only = read_only
 
     def _notification_keys(self) -> list[bytes]:
-        """There are no gaps, since ROLLBACK TO takes back the last ones."""
+        """Return the keys of the queued notifications. They are consecutive: ROLLBACK TO removes only the latest."""
         found: list[bytes] = []
         while (key := notification_key(len(found))) in self.writes:
             found.append(key)
@@ -664,7 +709,7 @@ class Transaction(Reader):
     # ── savepoints ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def mark(self) -> int:
-        """The present moment, for `rollback_to`. From now on it is kept what writes and locks replace."""
+        """Return a savepoint mark for `rollback_to`, and record undo entries for writes and locks from now on."""
         self._has_marks = True
         if self._undo is None:
             self._undo = []
@@ -672,17 +717,17 @@ class Transaction(Reader):
         return self._marked
 
     def keep_no_undo(self) -> None:
-        """There is no mark any more to go back to."""
+        """Discard the undo list, because no savepoint remains to roll back to."""
         self._has_marks = False
         self._undo = None
 
     def begin_statement(self) -> None:
-        """What is written and locked from now on can be taken back by `undo_statement`. HOT."""
-        self.told = False
+        """Mark the start of a statement, so that `undo_statement` can undo its writes and locks. Hot path."""
+        self.results_sent = False
         self._bytes_before = self.bytes
         self._ranges_before = len(self.ranges)
-        if self.unread is not None:
-            self._unread_mark = self.unread.mark()
+        if self.write_only is not None:
+            self._write_only_mark = self.write_only.mark()
         if self._has_marks:
             self._statement_mark = self._marked = len(self._undo or ())
             self._dependencies_before = len(self.dependencies)
@@ -696,39 +741,45 @@ class Transaction(Reader):
 
     @property
     def has_written(self) -> bool:
-        """Whether the running statement has written or locked anything."""
+        """Check whether the running statement has written or locked anything."""
         if self._statement_mark == NOTHING:
             return bool(self.writes or self.locks)
         return len(self._undo or ()) > self._statement_mark
 
     def undo_statement(self) -> None:
-        """The running statement has written and locked nothing. What it has claimed stays, or it might never get all it needs."""
-        if self.unread is not None:
-            self.unread.rollback_to(self._unread_mark)
+        """Undo the running statement's writes and conflict checks before a retry.
+
+        Its node-local locks are kept; otherwise the statement might never acquire all the locks that it needs.
+        """
+        if self.write_only is not None:
+            self.write_only.rollback_to(self._write_only_mark)
         if self._statement_mark == NOTHING:
             self._forget_writes()
             self.locks.clear()
             self._ordered = None
             self._unsorted.clear()
-            self._vanished.clear()
+            self._removed_keys.clear()
             self._notified = None
             self.dependencies.clear()
         else:
             self.rollback_to(self._statement_mark)
             for oid in list(self.dependencies)[self._dependencies_before :]:
-                del self.dependencies[oid]  # it may be planned for a newer definition
+                del self.dependencies[oid]  # The retry may be planned for a newer version of the relation.
         self.bytes = self._bytes_before
         if not self.serializable:
-            del self.ranges[self._ranges_before :]  # what a definition has read
+            del self.ranges[self._ranges_before :]  # Key ranges read by DDL
 
-    def begin_again(self, snapshot: int) -> None:
-        """The transaction has lost, and nobody has heard of it: it is another one now, which has the same claims."""
+    def restart(self, snapshot: int) -> None:
+        """Reset the transaction for a retry at `snapshot`, after a conflict that the client has not seen.
+
+        The transaction gets a new ID and keeps its node-local locks.
+        """
         self.begin_statement()
         self.keep_no_undo()
         self._statement_mark = NOTHING
         self._bytes_before = 0
         self.undo_statement()
-        self.unread = None
+        self.write_only = None
         self.dependencies.clear()
         self.catalog_changes.clear()
         self.reads.clear()
@@ -738,21 +789,25 @@ class Transaction(Reader):
         self.proposed = False
         self.snapshot = snapshot
 
-    def rollback_to(self, mark: int, at_once: int = _NEWEST) -> bool:
-        """Undo all writes and locks since a mark, or about `at_once` of them, the last ones. Whether that was all.
+    def rollback_to(self, mark: int, batch_size: int = _NEWEST) -> bool:
+        """Undo the writes and row locks made since `mark`, newest first. Return True if all were undone.
 
-        Open views need not be told: one that outlives the rollback was opened before the mark, and has saved these keys.
+        Open views need no update: a view that outlives the rollback was opened before the mark, and has saved these
+        keys.
+
+        Args:
+            batch_size: The approximate maximum number of writes and locks to undo in this call.
         """
         undo = self._undo
         assert undo is not None
-        while len(undo) > mark and at_once > 0:
+        while len(undo) > mark and batch_size > 0:
             which, key, before = undo.pop()
-            at_once -= 1
+            batch_size -= 1
             if which == _NEW:
                 assert isinstance(self.writes, SpilledWrites)
-                first = max(before.start, before.stop - at_once - 1)
-                self.writes.take_back(range(first, before.stop))
-                at_once -= before.stop - first
+                first = max(before.start, before.stop - batch_size - 1)
+                self.writes.roll_back(range(first, before.stop))
+                batch_size -= before.stop - first
                 if first > before.start:
                     undo.append((_NEW, key, range(before.start, first)))
                 continue
@@ -762,75 +817,84 @@ class Transaction(Reader):
             else:
                 target[key] = before
             if not which:
-                self._vanish(key)  # also right for a key that comes back: the buffer decides in the end
+                self._note_removed(key)  # Also correct for a restored key, because scans check the buffer itself.
         self._notified = None
         return len(undo) == mark
 
     def wrote_much_since(self, mark: int) -> bool:
-        """Whether it takes long to go back to a mark."""
+        """Check whether rolling back to `mark` has more than `UNDO_BATCH_SIZE` writes to undo."""
         undo = self._undo or []
-        return len(undo) - mark > UNDONE_AT_ONCE or any(
-            which == _NEW and len(before) > UNDONE_AT_ONCE for which, _, before in undo[mark:]
+        return len(undo) - mark > UNDO_BATCH_SIZE or any(
+            which == _NEW and len(before) > UNDO_BATCH_SIZE for which, _, before in undo[mark:]
         )
 
-    def release_claims(self, start: int) -> None:
-        """Let go of what was claimed after the first `start`: it has been rolled back. A relation whose definition may change from now on is claimed
-        again when it is used again."""
-        claims = self.claims
-        if claims is None:
+    def release_locks(self, start: int) -> None:
+        """Release all node-local locks except the first `start`, after a rollback.
+
+        Dependencies on relations that are no longer locked are dropped too. DDL may now change such a relation, so its
+        next use locks it again.
+        """
+        lock_manager = self.lock_manager
+        if lock_manager is None:
             return
-        claims.release(self, start)
+        lock_manager.release(self, start)
         if self.table_locks is not None:
-            for oid in [oid for oid in self.table_locks if claims.held.get(oid) is not self]:
+            for oid in [oid for oid in self.table_locks if lock_manager.held.get(oid) is not self]:
                 self.ranges.remove(self.table_locks.pop(oid).rows)
-        if self.patient:
-            for oid in [oid for oid in self.dependencies if not (is_temporary(oid) or claims.has(oid, self))]:
+        if self.takes_locks:
+            for oid in [oid for oid in self.dependencies if not (is_temporary(oid) or lock_manager.has(oid, self))]:
                 del self.dependencies[oid]
 
-    def release_unneeded(self, keys: Iterable[Claimed]) -> None:
-        """A statement has ended that had waited for these. Where a row is gone, and nothing has taken its place, others need not wait for this one."""
-        assert self.claims is not None
+    def release_unneeded(self, keys: Iterable[LockKey]) -> None:
+        """Release locks that a finished statement waited for, if the row no longer exists and was not written again.
+
+        Other transactions then do not have to wait for this one on those keys.
+        """
+        assert self.lock_manager is not None
         for key in keys:
             if not isinstance(key, bytes) or key in self.writes or key in self.locks:
                 continue
             if self._get_stored(key, self.snapshot) is None:
-                self.claims.drop(key, self)
+                self.lock_manager.drop(key, self)
 
-    def claim_for_commit(self) -> None:
-        """Of a transaction that waits for nobody, when it is to be proposed: it gives way to those that wait, and they wait for its verdict.
+    def lock_for_commit(self) -> None:
+        """Acquire node-local locks for an optimistic transaction that is about to be proposed.
+
+        The transaction never waits: it fails if a lock is taken. Once it has the locks, READ COMMITTED transactions
+        wait for its verdict.
 
         Raises:
-            SqlError: 40001, a READ COMMITTED transaction has what this one has written or locked.
+            LockConflict: Another transaction holds a conflicting lock. The client receives 40001.
         """
-        claims = self.claims
-        if claims is None or self.movable:
+        lock_manager = self.lock_manager
+        if lock_manager is None or self.is_read_committed:
             return
         strengths = STRENGTH_OF_KIND
-        writes: Iterable[tuple[Claimed, Write]] = self.writes.items()
-        if len(self.writes) > CLAIMS_MAX:  # what others have is less
-            others = {*claims.held, *claims.shares}
+        writes: Iterable[tuple[LockKey, Write]] = self.writes.items()
+        if len(self.writes) > LOCKS_MAX:  # Scanning the lock table is cheaper than scanning the writes.
+            others = {*lock_manager.held, *lock_manager.shares}
             writes = [(key, self.writes[key]) for key in others if isinstance(key, bytes) and key in self.writes]
         wanted = [(key, strengths[kind]) for key, (_, kind) in writes if strengths[kind]]
         wanted += [(key, STRENGTH_OF_LOCK[strength]) for key, strength in self.locks.items()]
-        wanted += [(oid, claiming.UPDATE) for oid in self.catalog_changes]
-        wanted += [(oid, claiming.KEY_SHARE) for oid in self.dependencies]
-        keeps = len(self.writes) + len(self.locks) <= CLAIMS_MAX
+        wanted += [(oid, locking.UPDATE) for oid in self.catalog_changes]
+        wanted += [(oid, locking.KEY_SHARE) for oid in self.dependencies]
+        keeps = len(self.writes) + len(self.locks) <= LOCKS_MAX
         for key, strength in wanted:
-            if claims.blockers(key, self, strength) if not keeps else not claims.take(key, self, strength):
-                raise KeyIsBusy(key, strength)
+            if lock_manager.blockers(key, self, strength) if not keeps else not lock_manager.take(key, self, strength):
+                raise LockConflict(key, strength)
 
     # ── ending ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def must_propose(self) -> bool:
-        """Whether COMMIT has anything to order; a transaction that only read ends locally."""
-        return bool(self.writes or self.locks or self.unread)
+        """Check whether COMMIT has to submit a proposal. A transaction that only read commits locally."""
+        return bool(self.writes or self.locks or self.write_only)
 
     def proposal(self, provenance: Provenance, metadata: bytes = b"") -> Proposal:
-        """What COMMIT submits.
+        """Build the proposal that COMMIT submits to the journal.
 
         Args:
-            metadata: the client's, which comes before all that was written.
+            metadata: Client-supplied metadata, which is placed before all other writes.
         """
         writes = [(key, value, kind) for key, (value, kind) in self.writes.items()]
         if metadata and writes:
@@ -838,13 +902,18 @@ class Transaction(Reader):
         return self._proposal(writes, provenance)
 
     def header(self, provenance: Provenance) -> Proposal:
-        """The proposal of a large transaction, whose writes travel ahead of it (`chunks`). Only notifications come with it:
-        who hands them on need not look for them elsewhere."""
+        """Build the proposal of a large transaction, whose writes are sent ahead of it (see `chunks`).
+
+        The only writes that it contains are notifications, so that their delivery does not have to search the chunks.
+        """
         notifications = [(key, *self.writes[key]) for key in self._notification_keys()]
         return self._proposal(notifications, provenance)
 
     def chunks(self, chunk_bytes: int, chunk_writes: int, metadata: bytes = b"") -> Iterator[Chunk]:
-        """The writes in pieces of about `chunk_bytes`, and no more than `chunk_writes`; `metadata` as in `proposal`."""
+        """Yield the writes in chunks of about `chunk_bytes`, with at most `chunk_writes` writes each.
+
+        `metadata` is placed first, as in `proposal`. The write-only buffer's chunks come last, as already encoded.
+        """
         chunk: list[tuple[bytes, bytes, int]] = [(METADATA_KEY, metadata, UNCHECKED)] if metadata else []
         size = 0
         notifications = frozenset(self._notification_keys())
@@ -856,19 +925,20 @@ class Transaction(Reader):
             chunk += [(key, value, kind) for key, (value, kind) in some]
             added = sum([len(key) + len(value) for key, (value, _) in some])
             size += added
-            fitting = len(some) * chunk_bytes // _STEPS_PER_CHUNK // max(added, 1)  # if the next ones are as large
+            # Assumes that the next writes are of similar size.
+            fitting = len(some) * chunk_bytes // _STEPS_PER_CHUNK // max(added, 1)
             step = min(max(fitting, _CHUNK_STEP), _CHUNK_STEP_MAX)
             if size >= chunk_bytes or len(chunk) >= chunk_writes:
                 yield chunk
                 chunk, size = [], 0
         if chunk:
             yield chunk
-        if self.unread is not None:
-            yield from self.unread.all_pieces()
+        if self.write_only is not None:
+            yield from self.write_only.all_chunks()
 
     def _proposal(self, writes: list[tuple[bytes, bytes, int]], provenance: Provenance) -> Proposal:
         if self.serializable and read_set.is_large(self.reads, self.ranges):
-            self._remember_stretches()
+            self._coarsen_read_set()
         return Proposal(
             self.txid,
             self.snapshot,

@@ -1,16 +1,18 @@
-"""What a statement reads: the snapshot, plus the writes that its transaction had made when the statement began.
+"""Statement-level visibility: the snapshot, plus the writes that the transaction made before the statement began.
 
     plan ──get/scan──▶ StatementView ──▶ replaced values ──▶ write buffer ──▶ storage view @ snapshot
     plan ──put───────▶ Transaction   ──▶ saves the value that it replaces in each open StatementView
 
-This is the equivalent of PostgreSQL's command counter. Every scan of a plan that writes goes through a `StatementView`,
-whatever its access path, so no plan can meet its own writes and the compiler does not have to know which plans could.
-A cursor keeps one for as long as it is open. Constraint checks and foreign key actions read the `Transaction` itself.
+This is the equivalent of PostgreSQL's command counter. Every scan in a plan that writes goes through a `StatementView`,
+regardless of access path, so no plan can see its own writes and the compiler need not know which plans otherwise would.
+A cursor keeps its view for as long as it is open. Constraint checks and foreign key actions read the `Transaction`
+directly.
 
-Opening a view copies nothing. It costs one dictionary entry for each key that is written in memory while the view is open,
-and nothing at all if the write buffer was empty. Writes on disk are numbered, and the view ignores the newer numbers.
+Opening a view copies nothing. A view costs one dictionary entry for each key that is written in memory while it is
+open, and nothing if the write buffer was empty. Spilled writes have sequence numbers, and a view ignores those newer
+than itself.
 
-HOT PATH: each UPDATE and DELETE opens a view. Guarded by tests/frontend/bench_statements.py.
+Hot path: each UPDATE and DELETE opens a view. Guarded by tests/frontend/bench_statements.py.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from storage.optimizations import ENABLED
 
 
 class Source(Protocol):
-    """What a view needs of its `frontend.transaction.transaction.Transaction`."""
+    """The parts of `frontend.transaction.transaction.Transaction` that a `StatementView` uses."""
 
     serializable: bool
     snapshot: int
@@ -42,11 +44,11 @@ class Source(Protocol):
 
 
 class Reader:
-    """The read interface of plans, which `Transaction` and `StatementView` share.
+    """The interface through which plans read data, implemented by `Transaction` and `StatementView`.
 
     Attributes:
-        snapshot: commit timestamp (µs since the Unix epoch) of the last event that is visible.
-        serializable: reads are recorded, and checked at COMMIT.
+        snapshot: The commit timestamp (microseconds since the Unix epoch) of the last visible event.
+        serializable: Whether reads are recorded, and checked at COMMIT.
     """
 
     __slots__ = ("serializable", "snapshot", "store")
@@ -58,7 +60,7 @@ class Reader:
     @property
     @abstractmethod
     def has_writes(self) -> bool:
-        """Tell whether any uncommitted write may be visible."""
+        """Check whether any uncommitted write may be visible."""
 
     @abstractmethod
     def get(self, key: bytes) -> bytes | None:
@@ -70,42 +72,42 @@ class Reader:
 
     @abstractmethod
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan | MergedScan:
-        """Scan the visible pairs with low <= key < high. The scan does not see later writes."""
+        """Scan the visible (key, value) pairs with low <= key < high. The scan does not see later writes."""
 
     @abstractmethod
     def may_have_written(self, low: bytes, high: bytes) -> bool:
         """Return False if there is certainly no visible uncommitted write with low <= key < high."""
 
     def get_joined(self, key: bytes) -> bytes | None:
-        """Like `get`, for a row that other rows lead to; the row is cached for the next time."""
+        """Read a row like `get`, and cache it. Use this for rows that other rows reference, as in a join."""
         if self.serializable or self.written(key) is not None:
             return self.get(key)
         return self.store.get_joined(key, self.snapshot)
 
-    def get_each(self, keys: Sequence[bytes], at_once: int = 0) -> Iterable[bytes | None]:
-        """Like `get` for each of the keys, which belong to one table.
+    def get_each(self, keys: Sequence[bytes], batch_size: int = 0) -> Iterable[bytes | None]:
+        """Return the result of `get` for each of `keys`, which must belong to one table.
 
         Args:
-            at_once: how many rows are read ahead; 0 means all. A serializable transaction never reads ahead.
+            batch_size: The number of rows to read ahead; 0 means all. A serializable transaction never reads ahead.
         """
         if self.serializable:
             return map(self.get, keys)
         read, snapshot = self.store.get_each, self.snapshot
         found: Iterable[bytes | None]
-        if not at_once or len(keys) <= at_once:
+        if not batch_size or len(keys) <= batch_size:
             found = read(keys, snapshot)
         else:
             found = known = self.store.get_known(keys, snapshot)
             if len(known) < len(keys):
-                places = range(len(known), len(keys), at_once)
-                found = chain(known, chain.from_iterable(read(keys[at : at + at_once], snapshot) for at in places))
+                places = range(len(known), len(keys), batch_size)
+                found = chain(known, chain.from_iterable(read(keys[at : at + batch_size], snapshot) for at in places))
         if not self.has_writes:
             return found
         pairs = zip(map(self.written, keys), found, strict=True)
         return (stored if written is None else written[0] or None for written, stored in pairs)
 
     def count_rows(self, storage: int) -> int | None:
-        """Return the number of rows of a table, or None if they have to be read to know it."""
+        """Return the number of rows in a table, or None if counting them requires a scan."""
         if self.has_writes or self.serializable or not ENABLED.row_counts:
             return None
         return self.store.count_rows(storage, self.snapshot)
@@ -120,10 +122,10 @@ class Reader:
 
 
 class StatementView(Reader):
-    """A transaction as it was when `Transaction.view` was called. The view is open until its last reference is dropped.
+    """A transaction's state at the time of the `Transaction.view` call. It is open until its last reference is dropped.
 
     Attributes:
-        transaction: records the reads of a serializable transaction, so that there is only one read set.
+        transaction: The underlying transaction, which records serializable reads so that there is one read set.
     """
 
     __slots__ = ("__weakref__", "_buffer", "_replaced", "_spilled_count", "transaction")
@@ -134,8 +136,8 @@ class StatementView(Reader):
         self.snapshot = transaction.snapshot
         self.serializable = transaction.serializable
         writes = transaction.writes
-        self._buffer: Mapping[bytes, Write] | None = writes or None  # it goes on changing
-        self._replaced: dict[bytes, Write | None] = {}  # what this view sees of the keys that were written since
+        self._buffer: Mapping[bytes, Write] | None = writes or None  # The live buffer, which keeps changing
+        self._replaced: dict[bytes, Write | None] = {}  # Visible values of keys written since the view opened
         self._spilled_count = writes.next_number if type(writes) is SpilledWrites else 0
 
     @property
@@ -143,14 +145,14 @@ class StatementView(Reader):
         return self._buffer is not None
 
     def keep(self, keys: Iterable[bytes]) -> None:
-        """Save what the view sees of these keys. The transaction calls this before it writes them."""
+        """Save the visible values of `keys`. The transaction calls this before it writes them."""
         replaced = self._replaced
         for key in keys:
             if key not in replaced:
                 replaced[key] = self.written(key)
 
     def is_changed(self, key: bytes) -> bool:
-        """Tell whether the transaction has written `key` since the view was opened."""
+        """Check whether the transaction has written `key` since the view was opened."""
         if key in self._replaced:
             return True
         return key in self.transaction.writes and self.written(key) is None
@@ -188,7 +190,7 @@ class StatementView(Reader):
 
 
 class _BufferScan:
-    """The writes in memory that a view sees in a range of keys, in chunks. Deletions have the value b""."""
+    """A batched scan of the in-memory writes that a view sees in a key range. Deletions have the value b""."""
 
     __slots__ = ("_high", "_low", "_reverse", "_view", "done")
 
@@ -200,7 +202,7 @@ class _BufferScan:
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Like `storage.mvcc.scans.Scan.fetch`."""
+        """Return the next batch of up to `limit` (key, value) pairs, like `storage.mvcc.scans.Scan.fetch`."""
         view = self._view
         # The sorted keys change between two calls, so an iterator over them cannot be kept.
         keys = list(islice(view.transaction.written_keys(self._low, self._high, reverse=self._reverse), limit + 1))

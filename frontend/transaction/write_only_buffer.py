@@ -1,14 +1,16 @@
-"""Writes that nobody reads before COMMIT, as the journal wants them.
+"""A buffer for writes that are never read before COMMIT, kept in the journal's encoding.
 
-    CREATE INDEX, COPY by itself ──add──▶ a list ──some thousand──▶ one piece of bytes ──COMMIT──▶ a fragment
+    CREATE INDEX, standalone COPY ──add──▶ list ──a few thousand writes──▶ encoded chunk ──COMMIT──▶ fragment
 
-A transaction keeps what it has written in a dict, since its next statement may ask for it. Where there is no next statement, nobody ever does. A million keys that lie anywhere in memory are
-then looked at half a dozen times for nothing, and each look costs as much as encoding them right away: 3 to 4 µs a row in all.
+A transaction normally keeps its writes in a dict, because a later statement may read them. If there is no later
+statement, that is wasted work: a million keys scattered across memory are visited about six times, and each visit costs
+as much as encoding the write immediately, for a total of 3 to 4 µs per row.
 
-Who writes here has to be sure of three things: the transaction ends with the running statement, the statement does not read these rows itself, and no two writes have the same key.
+A caller must guarantee three things: the transaction ends with the running statement, the statement does not read these
+rows, and no two writes have the same key.
 
-What is more than may stay in memory goes into a file, piece by piece as it is packed. One by one into RocksDB and out again (`storage.local.write_spill`), as rows have to that may be read, each would take
-several times as long.
+Writes beyond the memory limit are appended to a file, one encoded chunk at a time. Spilling them individually through
+RocksDB (`storage.local.write_spill`), as readable rows require, would take several times as long.
 """
 
 from __future__ import annotations
@@ -24,67 +26,70 @@ from journal.proposals.large_transaction import PackedWrites, pack
 if TYPE_CHECKING:
     from storage.local.write_spill import Overflow
 
-Data = bytes  # for `Packing`, which has an attribute with the name of the type
-PIECE_BYTES = 512 << 10
-PIECE_WRITES = 4096
-"""Packed, sent, written and applied at once, each in a step of a few milliseconds. With more of them the processor's cache would not hold them from one look to the next."""
+Data = bytes  # Alias for use in `Packing`, whose `bytes` attribute shadows the type
+CHUNK_BYTES = 512 << 10
+CHUNK_WRITES = 4096
+"""The number of writes per chunk. A chunk is encoded, sent, written, and applied in steps of a few milliseconds each.
+
+A larger chunk would not stay in the CPU cache from one pass to the next.
+"""
 
 
-class UnreadWrites:
-    """Of one transaction.
+class WriteOnlyBuffer:
+    """One transaction's writes that are never read before COMMIT.
 
     Attributes:
-        pieces: what is packed already. Those that are in the file have no bytes here.
-        rows: what came after it, less than a piece.
+        chunks: The encoded chunks. Those that are stored in the file have an empty payload here.
+        rows: The writes added since the last chunk, which are too few to fill one.
     """
 
-    __slots__ = ("_ends", "_file", "_size", "pieces", "rows")
+    __slots__ = ("_ends", "_file", "_size", "chunks", "rows")
 
     def __init__(self) -> None:
-        self.pieces: list[PackedWrites] = []
+        self.chunks: list[PackedWrites] = []
         self.rows: list[Write] = []
-        self._size = 0  # of keys and values in `rows`
+        self._size = 0  # Total bytes of the keys and values in `rows`
         self._file: IO[bytes] | None = None
-        self._ends: list[int] = []  # of the pieces in the file
+        self._ends: list[int] = []  # End offset of each chunk in the file
 
     def __bool__(self) -> bool:
-        return bool(self.pieces or self.rows)
+        return bool(self.chunks or self.rows)
 
     def add(self, writes: list[Write], size: int) -> None:
-        """Take further writes, whose keys and values have `size` bytes. Raises OSError where they go to a file."""
+        """Append writes whose keys and values total `size` bytes. Raise OSError if writing to the file fails."""
         self.rows += writes
         self._size += size
-        if self._size >= PIECE_BYTES or len(self.rows) >= PIECE_WRITES:
+        if self._size >= CHUNK_BYTES or len(self.rows) >= CHUNK_WRITES:
             self._pack()
 
     def _pack(self) -> None:
         piece = pack(self.rows)
-        self.pieces.append(piece if self._file is None else self._stored(piece))
+        self.chunks.append(piece if self._file is None else self._stored(piece))
         self.rows, self._size = [], 0
 
-    def all_pieces(self) -> Iterator[PackedWrites]:
-        """Everything, for the journal. Raises OSError."""
-        for number in range(len(self.pieces)):
-            yield self._piece(number)
+    def all_chunks(self) -> Iterator[PackedWrites]:
+        """Yield all writes as encoded chunks for the journal. Raise OSError if reading the file fails."""
+        for number in range(len(self.chunks)):
+            yield self._chunk(number)
         if self.rows:
             yield pack(self.rows)
 
     def written(self) -> Iterator[list[Write]]:
-        """Everything, piece by piece. Raises OSError."""
-        for piece in self.all_pieces():
+        """Yield all writes, decoded, one chunk at a time. Raise OSError if reading the file fails."""
+        for piece in self.all_chunks():
             yield decode_writes(piece.packed)
 
     # ── on disk ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def is_in_file(self) -> bool:
-        """Whether pieces go to a file."""
+        """Check whether chunks are stored in a file."""
         return self._file is not None
 
     def move_to(self, file: IO[bytes]) -> None:
-        """All pieces are in this file from now on, which nobody else has. Raises OSError."""
+        """Store all existing and future chunks in `file`, which must be private. Raise OSError if writing fails."""
         self._file = file
-        self.pieces = [self._stored(piece) for piece in self.pieces]
+        self.chunks = [self._stored(piece) for piece in self.chunks]
 
     def _stored(self, piece: PackedWrites) -> PackedWrites:
         assert self._file is not None
@@ -97,27 +102,27 @@ class UnreadWrites:
         self._ends.append(start)
         return piece._replace(packed=b"")
 
-    def _piece(self, number: int) -> PackedWrites:
+    def _chunk(self, number: int) -> PackedWrites:
         if self._file is None:
-            return self.pieces[number]
+            return self.chunks[number]
         start, end = self._ends[number - 1] if number else 0, self._ends[number]
         packed = os.pread(self._file.fileno(), end - start, start)
         if len(packed) < end - start:
-            raise OSError("what a transaction has written cannot be read again")
-        return self.pieces[number]._replace(packed=packed)
+            raise OSError("unexpected end of the transaction's spill file")
+        return self.chunks[number]._replace(packed=packed)
 
-    # ── going back ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── rollback ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def mark(self) -> tuple[int, int]:
-        """The present moment, for `rollback_to`."""
-        return len(self.pieces), len(self.rows)
+        """Return the current end of the buffer as (chunk count, row count), for `rollback_to`."""
+        return len(self.chunks), len(self.rows)
 
     def rollback_to(self, mark: tuple[int, int]) -> None:
-        """Nothing has been written since. Raises OSError."""
+        """Discard all writes added since `mark`. Raise OSError if reading the file fails."""
         pieces_count, rows_count = mark
-        if len(self.pieces) > pieces_count:  # the next one began with the rows that there were
-            self.rows = decode_writes(self._piece(pieces_count).packed) if rows_count else []
-            del self.pieces[pieces_count:]
+        if len(self.chunks) > pieces_count:  # The next chunk starts with the rows that were pending at the mark.
+            self.rows = decode_writes(self._chunk(pieces_count).packed) if rows_count else []
+            del self.chunks[pieces_count:]
             del self._ends[pieces_count:]
         del self.rows[rows_count:]
         self._size = sum([len(key) + len(value) for key, value, _ in self.rows])
@@ -127,9 +132,9 @@ class UnreadWrites:
 
 
 class Packing(Protocol):
-    """A transaction."""
+    """The parts of a transaction that this module uses."""
 
-    unread: UnreadWrites | None
+    write_only: WriteOnlyBuffer | None
     overflow: Overflow | None
     writes: MutableMapping[bytes, tuple[bytes, int]]
     bytes: int
@@ -138,13 +143,15 @@ class Packing(Protocol):
     def put_new(self, entries: dict[Data, tuple[Data, int]], *, is_private: bool = False) -> None: ...
 
 
-def put_unread(transaction: Packing, writes: list[Write]) -> bool:
-    """As `Transaction.put_private`, if the transaction has somebody who takes them. False: nobody does, or there is no room.
+def put_write_only(transaction: Packing, writes: list[Write]) -> bool:
+    """Add writes to the transaction's write-only buffer. Return False if it has none or the buffer has no room.
+
+    The writes must meet the conditions of `Transaction.put_private`.
 
     Raises:
-        SqlError: 54000, above the transaction size limit; 53100, the disk does not take it.
+        SqlError: 54000 if the transaction size limit is exceeded; 53100 if writing to disk fails.
     """
-    unread, overflow = transaction.unread, transaction.overflow
+    unread, overflow = transaction.write_only, transaction.overflow
     if unread is None:
         return False
     size = sum([len(key) + len(value) for key, value, _ in writes])
@@ -161,9 +168,15 @@ def put_unread(transaction: Packing, writes: list[Write]) -> bool:
     return True
 
 
-def keep_readable(transaction: Packing) -> Iterator[None]:
-    """What nobody was to read before COMMIT will be read after all. Yields where it has worked for a while; likewise."""
-    unread, transaction.unread = transaction.unread, None
+def make_readable(transaction: Packing) -> Iterator[None]:
+    """Move the write-only buffer's contents to the ordinary write buffer, because they will be read after all.
+
+    Yields after each chunk so that other sessions can run.
+
+    Raises:
+        SqlError: 54000 if the transaction size limit is exceeded; 53100 if disk access fails.
+    """
+    unread, transaction.write_only = transaction.write_only, None
     if unread is not None:
         with disk_errors():
             for writes in unread.written():
@@ -172,8 +185,8 @@ def keep_readable(transaction: Packing) -> Iterator[None]:
                 yield
 
 
-def keep_few(transaction: Packing) -> None:
-    """Before COMMIT: what is not worth a fragment of its own goes with the other writes."""
-    if transaction.unread is not None and not transaction.unread.pieces:
-        transaction.writes.update([(key, (value, kind)) for key, value, kind in transaction.unread.rows])
-        transaction.unread = None
+def merge_if_small(transaction: Packing) -> None:
+    """Merge a write-only buffer of less than one chunk into the ordinary writes before COMMIT, to save a fragment."""
+    if transaction.write_only is not None and not transaction.write_only.chunks:
+        transaction.writes.update([(key, (value, kind)) for key, value, kind in transaction.write_only.rows])
+        transaction.write_only = None

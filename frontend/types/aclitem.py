@@ -1,6 +1,7 @@
-"""aclitem: one entry of an access list as text, `grantee=letters/grantor`, where an empty grantee is everybody.
+"""The aclitem type: one ACL entry, written `grantee=privilege codes/grantor`. An empty grantee means PUBLIC.
 
-A value is its text in the form in which PostgreSQL prints it, with letters in their order and names quoted where they must be.
+A value is the text as PostgreSQL prints it, with the privilege codes in canonical order and names quoted where
+necessary.
 """
 
 from __future__ import annotations
@@ -10,12 +11,15 @@ from frontend.evaluation.context import Context
 from frontend.types.characters import NAME_LENGTH_MAX
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Role
 
-_LETTERS = "arwdDxtXUCTcsA"
+_PRIVILEGE_CODES = "arwdDxtXUCTcsA"
 _WHITESPACE = " \t\n\v\f\r"
 
 
 def parse_access_item(text: str, typmod: int, context: Context) -> str:
-    """An aclitem as anybody may write it: 22P02 where it is none, 42704 for a role that does not exist."""
+    """Parse an aclitem in any accepted spelling and return its canonical text.
+
+    Raises 22P02 for invalid syntax and 42704 for a role that does not exist.
+    """
     grantee, place = _name(text, 0)
     if text[place : place + 1] != "=":
         if grantee not in ("group", "user"):
@@ -30,8 +34,8 @@ def parse_access_item(text: str, typmod: int, context: Context) -> str:
     letter = ""
     while (character := text[place : place + 1]) == "*" or (character.isalpha() and character.isascii()):
         if character != "*":
-            if character not in _LETTERS:
-                raise _invalid(f'invalid mode character: must be one of "{_LETTERS}"')
+            if character not in _PRIVILEGE_CODES:
+                raise _invalid(f'invalid mode character: must be one of "{_PRIVILEGE_CODES}"')
             letter = character
             granted.setdefault(letter, "")
         elif letter:
@@ -49,7 +53,7 @@ def parse_access_item(text: str, typmod: int, context: Context) -> str:
         context.notice("0L000", f"defaulting grantor to user ID {BOOTSTRAP_ROLE_OID}", severity="WARNING")
     if text[place:].strip(_WHITESPACE):
         raise _invalid("extra garbage at the end of the ACL specification")
-    letters = "".join(letter + granted[letter] for letter in _LETTERS if letter in granted)
+    letters = "".join(letter + granted[letter] for letter in _PRIVILEGE_CODES if letter in granted)
     return f"{_quoted(grantee)}={letters}/{_quoted(grantor)}"
 
 
@@ -58,8 +62,8 @@ def _invalid(message: str, hint: str | None = None) -> SqlError:
 
 
 def _name(text: str, place: int) -> tuple[str, int]:
-    """A name, quoted in part or as a whole, and where the text goes on behind it and its white space."""
-    place = _behind_space(text, place)
+    """Parse a name, which may be partly or fully quoted. Return (name, offset after trailing whitespace)."""
+    place = _skip_space(text, place)
     name: list[str] = []
     is_quoted = False
     while place < len(text) and (is_quoted or text[place] in '_"' or text[place].isalnum()):
@@ -75,10 +79,10 @@ def _name(text: str, place: int) -> tuple[str, int]:
             raise SqlError(
                 "42622", "identifier too long", detail=f"Identifier must be less than {NAME_LENGTH_MAX + 1} characters."
             )
-    return "".join(name), _behind_space(text, place)
+    return "".join(name), _skip_space(text, place)
 
 
-def _behind_space(text: str, place: int) -> int:
+def _skip_space(text: str, place: int) -> int:
     while place < len(text) and text[place] in _WHITESPACE:
         place += 1
     return place

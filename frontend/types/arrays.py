@@ -1,7 +1,7 @@
-"""Arrays of any element type: the text form with its quoting rules, the binary form, ordering.
+"""Arrays of any element type: the text format and its quoting rules, the binary format, and ordering.
 
-A value is a list; more dimensions are lists of lists of equal length; NULL elements are None. Lower bounds are always 1:
-`[1:2]={1,2}` is read, `[2:3]={1,2}` is refused.
+A value is a list, with None for NULL elements. Additional dimensions are nested lists of equal length. Lower bounds are
+always 1, so `[1:2]={1,2}` is accepted and `[2:3]={1,2}` is rejected.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.integers import atoi
-from frontend.types.interface import TypeBehaviour, malformed_binary
+from frontend.types.interface import TypeBehavior, malformed_binary
 
 DIMENSIONS_MAX = 6
 _ITEMS_MAX = 134217727
@@ -34,7 +34,10 @@ def _malformed(text: str, detail: str) -> SqlError:
 def parse_array(
     text: str, delimiter: str, element: Callable[[str], Any], null: Callable[[], Any] = lambda: None
 ) -> list[Any]:
-    """Parse an array literal; `element` reads one element's text, and `null` is called for each NULL element."""
+    """Parse an array literal. `element` parses one element's text, and `null` is called for each NULL.
+
+    Raises 22P02 for a malformed literal and 0A000 for a lower bound other than 1.
+    """
     position = 0
     bounds: list[tuple[int, int]] = []
     while True:
@@ -60,7 +63,7 @@ def parse_array(
     if not rest.startswith("{"):
         raise _malformed(text, 'Array value must start with "{" or dimension information.')
     parser = _Parser(rest, 0, delimiter, _keep)
-    value = parser.parse()  # the whole structure is checked before any element is read
+    value = parser.parse()  # Validate the whole structure before parsing any element.
     if bounds:
         shape = dimensions(value)
         if shape != [last - first + 1 for first, last in bounds]:
@@ -146,13 +149,13 @@ class _Parser:
         start = self.position
         position = start
         length = len(text)
-        pieces: list[str] = []
+        parts: list[str] = []
         quoted = False
-        kept = 0  # length of the result that trailing whitespace may not be cut from
+        kept = 0  # Length of the prefix that is exempt from trailing-whitespace trimming.
         while position < length:
             character = text[position]
             if character == '"':
-                if pieces and (quoted or "".join(pieces).strip(" \t\n\v\f\r")):
+                if parts and (quoted or "".join(parts).strip(" \t\n\v\f\r")):
                     raise _malformed(text, "Unexpected array element.")
                 quoted = True
                 position += 1
@@ -167,25 +170,25 @@ class _Parser:
                         position += 1
                         if position >= length:
                             raise _malformed(text, "Unexpected end of input.")
-                    pieces.append(text[position])
+                    parts.append(text[position])
                     position += 1
                 break
             if character == "\\":
                 position += 1
                 if position >= length:
                     raise _malformed(text, "Unexpected end of input.")
-                pieces.append(text[position])
+                parts.append(text[position])
                 position += 1
-                kept = sum(map(len, pieces))
+                kept = sum(map(len, parts))
                 continue
             if character in special:
                 break
             run_start = position
             while position < length and text[position] not in special:
                 position += 1
-            pieces.append(text[run_start:position])
+            parts.append(text[run_start:position])
         self.position = position
-        body = "".join(pieces)
+        body = "".join(parts)
         if quoted:
             return self.element(body)
         body = body[:kept] + body[kept:].rstrip(" \t\n\v\f\r")
@@ -197,7 +200,7 @@ class _Parser:
 
 
 def flatten(value: list[Any]) -> Iterator[Any]:
-    """The elements in row-major order."""
+    """Yield the elements in row-major order."""
     for item in value:
         if isinstance(item, list):
             yield from flatten(item)
@@ -206,7 +209,7 @@ def flatten(value: list[Any]) -> Iterator[Any]:
 
 
 def dimensions(value: list[Any]) -> list[int]:
-    """Length of each dimension; none for an empty array."""
+    """Return the length of each dimension, or an empty list for an empty array."""
     shape: list[int] = []
     level: Any = value
     while isinstance(level, list) and level:
@@ -216,7 +219,7 @@ def dimensions(value: list[Any]) -> list[int]:
 
 
 def map_elements(function: Callable[[Any], Any], value: list[Any]) -> list[Any]:
-    """The array with the function applied to every element that is not NULL."""
+    """Return an array of the same shape with `function` applied to every element that is not NULL."""
     return [
         None if item is None else map_elements(function, item) if isinstance(item, list) else function(item)
         for item in value
@@ -228,14 +231,14 @@ _ESCAPED = re.compile(r'(["\\])')
 
 
 def quote_element(text: str, delimiter: str = ",") -> str:
-    """An element's text as it stands inside braces."""
+    """Quote and escape an element's text for an array literal, if necessary."""
     if not text or _NEEDS_QUOTES.search(text) or text.upper() == "NULL" or (delimiter != "," and delimiter in text):
         return '"' + _ESCAPED.sub(r"\\\1", text) + '"'
     return text
 
 
 def format_array(value: list[Any], delimiter: str, element: Callable[[Any], str]) -> str:
-    """An array literal; `element` writes one element without quotes."""
+    """Format an array literal. `element` converts one element to unquoted text."""
     return (
         "{"
         + delimiter.join(
@@ -250,8 +253,8 @@ def format_array(value: list[Any], delimiter: str, element: Callable[[Any], str]
     )
 
 
-def array_behaviour(element_oid: int, delimiter: str, element: TypeBehaviour) -> TypeBehaviour:
-    """The array type over an element type."""
+def array_behavior(element_oid: int, delimiter: str, element: TypeBehavior) -> TypeBehavior:
+    """Build the `TypeBehavior` of the array type whose elements have the behavior `element`."""
 
     def input_array(text: str, typmod: int, context: Context) -> list[Any]:
         return parse_array(
@@ -271,7 +274,7 @@ def array_behaviour(element_oid: int, delimiter: str, element: TypeBehaviour) ->
     def apply_typmod(value: list[Any], typmod: int, explicit: bool) -> list[Any]:
         return map_elements(lambda item: element.apply_typmod(item, typmod, explicit), value)
 
-    return TypeBehaviour(
+    return TypeBehavior(
         input_array,
         output_array,
         receive,
@@ -285,7 +288,7 @@ def array_behaviour(element_oid: int, delimiter: str, element: TypeBehaviour) ->
 
 
 class AnyArray(list[Any]):
-    """An array of which only the value knows its elements' type: a column of type anyarray, as pg_stats has them."""
+    """An array that carries its own element type OID, for columns of type anyarray such as those of pg_stats."""
 
     __slots__ = ("element",)
 
@@ -294,16 +297,16 @@ class AnyArray(list[Any]):
         self.element = element
 
 
-def any_array_behaviour(behaviour_of: Callable[[int], TypeBehaviour]) -> TypeBehaviour:
-    """anyarray: it can be shown, and not be written."""
+def any_array_behavior(behavior_of: Callable[[int], TypeBehavior]) -> TypeBehavior:
+    """Build the `TypeBehavior` of anyarray, which supports output but raises 0A000 on input."""
 
     def refuse(*_: Any) -> Any:
         raise SqlError("0A000", "cannot accept a value of type anyarray")
 
-    def array(value: AnyArray) -> TypeBehaviour:
-        return array_behaviour(value.element, ",", behaviour_of(value.element))
+    def array(value: AnyArray) -> TypeBehavior:
+        return array_behavior(value.element, ",", behavior_of(value.element))
 
-    return TypeBehaviour(
+    return TypeBehavior(
         refuse,
         lambda value, context: array(value).output(value, context),
         refuse,
@@ -324,7 +327,7 @@ def _array_key(element_key: Callable[[Any], Any] | None) -> Callable[[list[Any]]
 
 
 def send_array(value: list[Any], element_oid: int, send: Callable[[Any], bytes], lower_bound: int = 1) -> bytes:
-    """Binary form of an array."""
+    """Encode an array in PostgreSQL's binary format. `send` encodes one element."""
     shape = dimensions(value)
     items = list(flatten(value))
     parts = [struct.pack(">iiI", len(shape), int(any(item is None for item in items)), element_oid)]
@@ -345,7 +348,11 @@ def receive_array(
     lower_bound: int = 1,
     null: Callable[[], Any] = lambda: None,
 ) -> list[Any]:
-    """The reverse of `send_array`; 22P03 for anything that is not a whole array of the right elements."""
+    """Decode an array from PostgreSQL's binary format, the inverse of `send_array`.
+
+    Raises 22P03 for malformed data, 08P01 for truncated data, 42804 for the wrong element type, and 0A000 for a lower
+    bound other than `lower_bound`.
+    """
     if len(data) < 12:
         raise malformed_binary("insufficient data left in message")
     count, flags, sent_oid = struct.unpack_from(">iiI", data)
@@ -394,14 +401,14 @@ def receive_array(
 
 
 def shape_items(items: list[Any], shape: list[int]) -> list[Any]:
-    """Elements in row-major order as nested lists of the given shape."""
+    """Arrange elements given in row-major order into nested lists of the given shape."""
     for length in reversed(shape[1:]):
         items = [items[start : start + length] for start in range(0, len(items), length)]
     return items
 
 
-def vector_behaviour(element_oid: int, element: TypeBehaviour, type_name: str) -> TypeBehaviour:
-    """int2vector and oidvector: numbers separated by blanks, bounds from 0."""
+def vector_behavior(element_oid: int, element: TypeBehavior, type_name: str) -> TypeBehavior:
+    """Build the `TypeBehavior` of int2vector or oidvector: space-separated numbers with a lower bound of 0."""
 
     def input_vector(text: str, typmod: int, context: Context) -> list[Any]:
         return [element.input(item, -1, context) for item in text.split()]
@@ -417,11 +424,11 @@ def vector_behaviour(element_oid: int, element: TypeBehaviour, type_name: str) -
         return data if value else struct.pack(">iiIii", 1, 0, element_oid, 0, 0)
 
     order = vector_key if element_oid == oids.OID else _array_key(None)
-    return TypeBehaviour(input_vector, output_vector, receive, send, sort_key=order, hash_key=_array_key(None))
+    return TypeBehavior(input_vector, output_vector, receive, send, sort_key=order, hash_key=_array_key(None))
 
 
 def vector_key(value: list[Any]) -> tuple[int, tuple[Any, ...]]:
-    """oidvectors order by length first."""
+    """Return the sort key of an oidvector, which orders by length first."""
     return len(value), tuple(value)
 
 

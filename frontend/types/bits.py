@@ -1,6 +1,7 @@
-"""Bit strings: bit(n) and bit varying(n).
+"""The bit string types bit(n) and bit varying(n).
 
-A value is its own text, a str of the digits 0 and 1: its order is the type's, and rows and keys take it as it is.
+A value is its own text, a str of the digits 0 and 1. String order matches the order of the type, so rows and keys store
+the value unchanged.
 """
 
 from __future__ import annotations
@@ -12,15 +13,15 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
-from frontend.types.interface import TypeBehaviour, malformed_binary
+from frontend.types.interface import TypeBehavior, malformed_binary
 
 BITS_MAX = 2**31 - 8
-_LENGTH_MAX = 83886080  # of a type's modifier
+_LENGTH_MAX = 83886080  # The largest length allowed as a type modifier.
 _INT32 = struct.Struct(">i")
 
 
 def parse_bits(text: str) -> str:
-    """Binary digits, after B or not, or hexadecimal ones after X."""
+    """Parse binary digits with an optional B prefix, or hexadecimal digits with an X prefix."""
     if text[:1] in ("x", "X"):
         digits = text[1:]
         if len(digits) > BITS_MAX // 4:
@@ -43,7 +44,7 @@ def _check(digits: str, allowed: str, kind: str) -> None:
 
 
 def bits_of(value: int, length: int) -> str:
-    """The lower `length` bits of an integer, also of a negative one."""
+    """Return the low `length` bits of an integer, in two's complement if it is negative."""
     return f"{value & (1 << length) - 1:0{length}b}" if length else ""
 
 
@@ -52,7 +53,7 @@ def _written_length(text: str) -> int:
 
 
 def fit_bits(value: str, typmod: int, explicit: bool) -> str:
-    """bit(n): another length is 22026, but an explicit cast cuts and fills on the right."""
+    """Coerce to bit(n). A different length raises 22026, but an explicit cast truncates or pads on the right."""
     if typmod <= 0 or len(value) == typmod:
         return value
     if not explicit:
@@ -65,7 +66,7 @@ def _other_length(length: int, typmod: int) -> SqlError:
 
 
 def fit_varying(value: str, typmod: int, explicit: bool) -> str:
-    """bit varying(n): too long is 22001, but an explicit cast cuts."""
+    """Coerce to bit varying(n). A longer value raises 22001, but an explicit cast truncates it."""
     if typmod <= 0 or len(value) <= typmod:
         return value
     if not explicit:
@@ -79,7 +80,7 @@ def _over_length(typmod: int) -> SqlError:
 
 def _bit_input(text: str, typmod: int, context: Context) -> str:
     length = _written_length(text)
-    if 0 < typmod != length:  # said before a wrong digit is
+    if 0 < typmod != length:  # A wrong length is reported before an invalid digit.
         raise _other_length(length, typmod)
     return parse_bits(text)
 
@@ -130,11 +131,11 @@ def _length_in(type_name: str) -> Callable[[Sequence[str]], int]:
     return typmod_in
 
 
-BEHAVIOURS: dict[int, TypeBehaviour] = {
-    oids.BIT: TypeBehaviour(
+BEHAVIORS: dict[int, TypeBehavior] = {
+    oids.BIT: TypeBehavior(
         _bit_input, _output, _receive(fit_bits), _send, apply_typmod=fit_bits, typmod_in=_length_in("bit")
     ),
-    oids.VARBIT: TypeBehaviour(
+    oids.VARBIT: TypeBehavior(
         _varbit_input, _output, _receive(fit_varying), _send, apply_typmod=fit_varying, typmod_in=_length_in("varbit")
     ),
 }

@@ -1,16 +1,17 @@
-"""Casts: how a value of one type becomes a value of another, and where that may happen unasked.
+"""Casts: how a value is converted to another type, and in which contexts that may happen automatically.
 
-`find_cast` follows PostgreSQL: an entry of pg_cast, else arrays by their elements, else through the text form (to string
-types in assignments, from string types when explicit). Literals of unknown type are read by the target's input function
-anywhere. A `CastPath` carries the conversion in the same form as a registered function, so that the plan compiler treats
-both alike; lengths and precisions (typmod) are a second step, `typmod_cast`.
+`find_cast` follows PostgreSQL. It uses the pg_cast entry if there is one, then casts arrays element by element, and
+finally converts through text (to string types in assignments, and from string types only explicitly). A literal of
+unknown type is parsed by the target's input function in any context. A `CastPath` exposes the conversion in the same
+form as a registered function, so the plan compiler treats both alike. Applying a length or precision (typmod) is a
+second step, `typmod_cast`.
 
     method      what runs
-    binary      nothing: both types hold the same Python value (or a mask, between int4 and the unsigned oid)
+    binary      nothing: both types use the same Python value (or a bit mask, between int4 and the unsigned oid)
     function    the pg_proc entry named by `signature`
-    io          the source's output, then the target's input
-    array       the element's cast, for each element
-    domain      the target's constraints; the only one that NULL is given to, too
+    io          the source's output function, then the target's input function
+    array       the element cast, for each element
+    domain      the target's constraint checks; the only method that is also applied to NULL
 """
 
 from __future__ import annotations
@@ -55,12 +56,12 @@ _UNSIGNED = frozenset({oids.OID, oids.XID, oids.CID}) | frozenset(
 
 @dataclass(frozen=True, slots=True)
 class CastPath:
-    """One conversion.
+    """A conversion from one type to another.
 
     Attributes:
-        context: the least that it asks for: i implicit, a assignment, e explicit.
-        signature: of the function, where `method` is "function".
-        element: the elements' cast, where `method` is "array".
+        context: The least explicit context in which the cast is allowed: i (implicit), a (assignment) or e (explicit).
+        signature: The signature of the cast function, if `method` is "function".
+        element: The cast for the elements, if `method` is "array".
     """
 
     source: int
@@ -72,12 +73,12 @@ class CastPath:
 
     @property
     def implementation(self) -> ScalarImplementation:
-        """What runs: a strict function of one argument. 0A000 where Boreal does not have the function."""
+        """Return the one-argument function that performs the cast. Raises 0A000 if Boreal lacks it."""
         return cast_implementation(self)
 
 
 def category(oid: int) -> str:
-    """typcategory; C for the row types of tables, which are not built in."""
+    """Return the type's pg_type.typcategory. Row types of tables, which are not built in, have category C."""
     fact = type_facts().get(oid)
     if fact is None:
         return type_by_oid(oid).category if is_user_type(oid) else "C"
@@ -85,13 +86,13 @@ def category(oid: int) -> str:
 
 
 def is_preferred(oid: int) -> bool:
-    """Whether resolution prefers the type within its category."""
+    """Check whether the type is the preferred type of its category for type resolution."""
     fact = type_facts().get(oid)
     return fact is not None and fact.preferred
 
 
 def element_type(oid: int) -> int:
-    """The element type of an array type (int2vector and oidvector included); 0 for others."""
+    """Return the element type of an array type (including int2vector and oidvector), or 0 for other types."""
     if oid in VECTOR_ELEMENTS:
         return VECTOR_ELEMENTS[oid]
     return type_by_oid(oid).element
@@ -102,7 +103,7 @@ def _fact(oid: int) -> TypeFact | None:
 
 
 def is_binary_coercible(source: int, target: int) -> bool:
-    """Whether a value of `source` is a value of `target` as it stands."""
+    """Check whether a value of type `source` can be used as type `target` without conversion."""
     if source == target or target in _ANY_TYPE:
         return True
     if target in _ANY_ARRAY:
@@ -123,7 +124,7 @@ def is_binary_coercible(source: int, target: int) -> bool:
 
 
 def find_cast(source: int, target: int, context: CastContext) -> CastPath | None:
-    """The conversion that PostgreSQL would use in the given context, None where it would refuse."""
+    """Return the cast that PostgreSQL would use in `context`, or None if it would not allow one."""
     path = _find(source, target)
     if path is not None and _RANK[path.context] <= _RANK[context]:
         return path
@@ -173,7 +174,7 @@ def _to_signed(value: int) -> int:
 
 @cache
 def cast_implementation(path: CastPath) -> ScalarImplementation:
-    """See `CastPath.implementation`."""
+    """Build and cache the function that performs a cast. Raises 0A000 if Boreal lacks the cast function."""
     if path.method == "binary":
         if path.source == oids.INT4 and path.target in _UNSIGNED:
             return ScalarImplementation(_to_unsigned, "({0} & 4294967295)")
@@ -185,7 +186,8 @@ def cast_implementation(path: CastPath) -> ScalarImplementation:
         implementation = SCALARS.get(path.signature)
         if implementation is None:
             raise unsupported(f"cast from type {sql_name(path.source)} to type {sql_name(path.target)}")
-        if path.source == oids.INT2 and path.target in _UNSIGNED:  # through int4, whose sign bit oid reads as a digit
+        # Goes through int4, whose sign bit is a value bit in oid.
+        if path.source == oids.INT2 and path.target in _UNSIGNED:
             return ScalarImplementation(_to_unsigned, "({0} & 4294967295)")
         return implementation
     if path.method == "domain":
@@ -250,7 +252,7 @@ def _io_cast(source: int, target: int) -> ScalarImplementation:
 
 
 def typmod_cast(oid: int, typmod: int, explicit: bool) -> Callable[[Any], Any] | None:
-    """The second step of a cast: fit a value to the type's modifier. None where there is nothing to do."""
+    """Return a function that applies the type modifier as the second step of a cast, or None without one."""
     if typmod < 0:
         return None
     apply = type_by_oid(oid).apply_typmod

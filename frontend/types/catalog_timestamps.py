@@ -1,4 +1,4 @@
-"""Moments in the catalog (VALID UNTIL of a role): texts that mean the same to everybody."""
+"""Timestamps stored in the catalog (a role's VALID UNTIL), as text that does not depend on session settings."""
 
 from __future__ import annotations
 
@@ -11,20 +11,23 @@ if TYPE_CHECKING:
     from frontend.evaluation.context import Context
 
 
-def moment_of(stored: str) -> int:
-    """A `stored_moment` in microseconds since 2000-01-01 UTC."""
-    moment: int = type_by_oid(oids.TIMESTAMPTZ).input(stored, -1, cast("Context", _StoredMoments()))
-    return moment
+def parse_catalog_timestamp(stored: str) -> int:
+    """Parse text produced by `to_catalog_timestamp` into microseconds since 2000-01-01 UTC."""
+    timestamp: int = type_by_oid(oids.TIMESTAMPTZ).input(stored, -1, cast("Context", _CatalogTimestampContext()))
+    return timestamp
 
 
-class _StoredMoments:
-    """The part of a Context that moments in the catalog are read with; see `storage.catalog.objects.Role.valid_until`."""
+class _CatalogTimestampContext:
+    """The fixed `Context` settings for catalog timestamps. See `storage.catalog.objects.Role.valid_until`."""
 
     date_style = ("ISO", "YMD")
     time_zone = "UTC"
 
 
-def stored_moment(text: str, context: Context) -> str:
-    """A timestamptz as a session wrote it (`now`, `tomorrow`, in its zone and style), in the form that means the same to everybody."""
+def to_catalog_timestamp(text: str, context: Context) -> str:
+    """Convert timestamptz input to the catalog's format, ISO text in UTC.
+
+    The input is interpreted with the session's time zone and DateStyle, and may be relative (`now`, `tomorrow`).
+    """
     kind = type_by_oid(oids.TIMESTAMPTZ)
-    return kind.output(kind.input(text, -1, context), cast("Context", _StoredMoments()))
+    return kind.output(kind.input(text, -1, context), cast("Context", _CatalogTimestampContext()))

@@ -1,6 +1,6 @@
-"""Character types: text, varchar, bpchar, name, "char", unknown, cstring; and bytea, uuid, boolean.
+"""The character types (text, varchar, bpchar, name, "char", unknown, cstring), and bytea, uuid and boolean.
 
-`char(n)` values are kept padded to their length, as PostgreSQL stores them; comparing and hashing ignore the padding.
+`char(n)` values are kept padded to their length, as PostgreSQL stores them. Comparison and hashing ignore the padding.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from typing import Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import VALUE_BYTES_MAX, heavy
+from frontend.evaluation.large_values import VALUE_BYTES_MAX, check_value_size
 from frontend.types import oids
 from frontend.types.integers import parse_integer, saturating_int
-from frontend.types.interface import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary
+from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syntax, malformed_binary
 
 NAME_LENGTH_MAX = 63
 CHARACTER_LENGTH_MAX = 10485760
@@ -23,7 +23,7 @@ _HEADER = 4  # a varchar(n) or char(n) modifier is stored as n + 4
 
 
 def decode_utf8(data: bytes) -> str:
-    """Bytes from the client as text; 22021 names the first bytes that are not UTF-8."""
+    """Decode text received from the client. Raises 22021 for NUL or for the first invalid UTF-8 sequence."""
     try:
         text = str(data, "utf-8")
     except UnicodeDecodeError as error:
@@ -34,7 +34,7 @@ def decode_utf8(data: bytes) -> str:
 
 
 def invalid_utf8(data: bytes, start: int) -> SqlError:
-    """22021 in PostgreSQL's words: as many bytes as the lead byte announces."""
+    """Build PostgreSQL's 22021 error for `data[start:]`, showing as many bytes as the lead byte indicates."""
     lead = data[start]
     expected = 1 if lead < 0xC0 else 2 if lead < 0xE0 else 3 if lead < 0xF0 else 4 if lead < 0xF8 else 1
     shown = " ".join(f"0x{byte:02x}" for byte in data[start : start + expected])
@@ -80,7 +80,7 @@ def _length_in(type_name: str) -> Any:
 
 
 def integer_modifier(text: str) -> int:
-    """A type modifier as an integer."""
+    """Parse a type modifier argument as an int4."""
     return parse_integer(text, "integer", -(2**31), 2**31 - 1)
 
 
@@ -89,7 +89,7 @@ def _length_out(typmod: int) -> str:
 
 
 def varchar_typmod(value: str, typmod: int, explicit: bool) -> str:
-    """varchar(n): too long is 22001, but an explicit cast and trailing blanks are cut."""
+    """Coerce to varchar(n). A longer value raises 22001, unless the cast is explicit or the excess is spaces."""
     length = typmod - _HEADER
     if typmod < _HEADER or len(value) <= length:
         return value
@@ -99,7 +99,7 @@ def varchar_typmod(value: str, typmod: int, explicit: bool) -> str:
 
 
 def bpchar_typmod(value: str, typmod: int, explicit: bool) -> str:
-    """char(n): cut as varchar(n) is, then padded with blanks."""
+    """Coerce to char(n): truncate by the same rules as varchar(n), or pad with spaces."""
     length = typmod - _HEADER
     if typmod < _HEADER:
         return value
@@ -110,7 +110,7 @@ def bpchar_typmod(value: str, typmod: int, explicit: bool) -> str:
     if length > CHARACTER_LENGTH_MAX:
         raise SqlError("54000", "requested length too large")
     if length > VALUE_BYTES_MAX:
-        heavy(length)
+        check_value_size(length)
     return value.ljust(length)
 
 
@@ -131,12 +131,12 @@ def _bpchar_receive(data: bytes, typmod: int, context: Context) -> str:
 
 
 def bpchar_key(value: str) -> str:
-    """What char(n) compares and hashes by."""
+    """Return the comparison and hash key of a char(n) value: its text without trailing spaces."""
     return value.rstrip(" ")
 
 
 def truncate_name(text: str) -> str:
-    """An identifier cut to 63 bytes of UTF-8 at a character boundary, as casts to `name` do."""
+    """Truncate to 63 bytes of UTF-8 at a character boundary, as a cast to `name` does."""
     encoded = text.encode()
     if len(encoded) <= NAME_LENGTH_MAX:
         return text
@@ -155,14 +155,14 @@ def _name_receive(data: bytes, typmod: int, context: Context) -> str:
 
 
 def char_from_byte(byte: int) -> str:
-    """The text of an internal "char": ASCII as itself, NUL as nothing, the rest as an octal escape."""
+    """Return the "char" value for a byte: empty for NUL, the character for ASCII, otherwise an octal escape."""
     if byte == 0:
         return ""
     return chr(byte) if byte < 128 else f"\\{byte:03o}"
 
 
 def char_to_byte(value: str) -> int:
-    """The byte that an internal "char" stands for."""
+    """Return the byte that a "char" value represents."""
     if not value:
         return 0
     return int(value[1:], 8) if len(value) == 4 else ord(value)
@@ -172,7 +172,7 @@ _OCTAL = re.compile(r"\\([0-7][0-7][0-7])\Z")
 
 
 def char_from_text(text: str) -> str:
-    """Input of "char": the first byte, or an octal escape."""
+    """Parse "char" input, which is an octal escape or else the first byte of `text`."""
     match = _OCTAL.match(text)
     if match:
         return char_from_byte(int(match[1], 8) & 0xFF)
@@ -234,7 +234,7 @@ def _bytea_input(text: str, typmod: int, context: Context) -> bytes:
 
 
 def parse_bytea(text: str) -> bytes:
-    """Input of bytea in hex (`\\x…`, whitespace between pairs allowed) or escape form."""
+    """Parse bytea input in hex format (`\\x…`, with optional whitespace between pairs) or escape format."""
     if text.startswith("\\x"):
         return parse_hexadecimal(text[2:])
     data = text.encode()
@@ -249,7 +249,7 @@ def parse_bytea(text: str) -> bytes:
 
 
 def parse_hexadecimal(digits: str) -> bytes:
-    """Pairs of hexadecimal digits, whitespace allowed between pairs; PostgreSQL's errors otherwise."""
+    """Decode pairs of hexadecimal digits, with optional whitespace between pairs. Raises 22023 if invalid."""
     position, length, result = 0, len(digits), bytearray()
     try:
         if digits.isalnum():
@@ -278,7 +278,7 @@ def _hexadecimal_digit(character: str) -> int:
 
 
 def format_bytea(value: bytes, style: str) -> str:
-    """bytea as text, in the form that `bytea_output` asks for."""
+    """Format bytea as text. `style` is the value of the `bytea_output` setting, "hex" or "escape"."""
     if style == "hex":
         return "\\x" + value.hex()
     return "".join("\\\\" if byte == 92 else chr(byte) if 32 <= byte < 127 else f"\\{byte:03o}" for byte in value)
@@ -308,7 +308,10 @@ _UUID = re.compile(r"[0-9a-fA-F]{4}(?:-?[0-9a-fA-F]{4}){7}\Z")
 
 
 def parse_uuid(text: str) -> str:
-    """A uuid in canonical form; braces, upper case and hyphens after any group of four digits are accepted."""
+    """Parse a uuid and return its canonical text. Raises 22P02 if it is invalid.
+
+    Braces, upper-case digits and a hyphen after any group of four digits are accepted.
+    """
     body = text
     if body.startswith("{"):
         if not body.endswith("}"):
@@ -349,10 +352,10 @@ def _ascii_encoder(context: Context) -> Encoder:
     return str.encode
 
 
-# tid and pg_lsn are kept as text-like values: a tid is (block, offset), a pg_lsn an int
+# tid and pg_lsn: a tid value is (block, offset), and a pg_lsn value is an int.
 
 _TID_DIGITS_MAX = 40
-"""Of a block's number: rows with long keys have numbers beyond PostgreSQL's 32 bits."""
+"""The maximum digits in a block number. For rows with long keys it exceeds PostgreSQL's 32 bits."""
 
 _TID = re.compile(r"\(\s*(\d+),\s*(\d+)\)\Z", re.ASCII)
 
@@ -376,7 +379,7 @@ def _tid_receive(data: bytes, typmod: int, context: Context) -> tuple[int, int]:
 
 def _tid_send(value: tuple[int, int], context: Context) -> bytes:
     if value[0] >= 2**32:
-        raise SqlError("22003", "tid out of range for the binary format", hint="Ask for ctid::text.")
+        raise SqlError("22003", "tid out of range for the binary format", hint="Select ctid::text instead.")
     return struct.pack(">IH", *value)
 
 
@@ -420,8 +423,8 @@ def _void_send(value: object, context: Context) -> bytes:
     return b""
 
 
-def _plain() -> TypeBehaviour:
-    return TypeBehaviour(
+def _plain() -> TypeBehavior:
+    return TypeBehavior(
         _text_input,
         _text_output,
         _text_receive,
@@ -433,12 +436,12 @@ def _plain() -> TypeBehaviour:
     )
 
 
-BEHAVIOURS: dict[int, TypeBehaviour] = {
+BEHAVIORS: dict[int, TypeBehavior] = {
     oids.TEXT: _plain(),
     oids.UNKNOWN: _plain(),
     oids.CSTRING: _plain(),
     oids.PG_NODE_TREE: _plain(),
-    oids.VARCHAR: TypeBehaviour(
+    oids.VARCHAR: TypeBehavior(
         _varchar_input,
         _text_output,
         _varchar_receive,
@@ -449,7 +452,7 @@ BEHAVIOURS: dict[int, TypeBehaviour] = {
         text_encoder=_text_encoder,
         binary_encoder=_text_encoder,
     ),
-    oids.BPCHAR: TypeBehaviour(
+    oids.BPCHAR: TypeBehavior(
         _bpchar_input,
         _text_output,
         _bpchar_receive,
@@ -462,7 +465,7 @@ BEHAVIOURS: dict[int, TypeBehaviour] = {
         sort_key=bpchar_key,
         hash_key=bpchar_key,
     ),
-    oids.NAME: TypeBehaviour(
+    oids.NAME: TypeBehavior(
         _name_input,
         _text_output,
         _name_receive,
@@ -470,8 +473,8 @@ BEHAVIOURS: dict[int, TypeBehaviour] = {
         text_encoder=_text_encoder,
         binary_encoder=_text_encoder,
     ),
-    oids.CHAR: TypeBehaviour(_char_input, _text_output, _char_receive, _char_send, sort_key=char_to_byte),
-    oids.BOOL: TypeBehaviour(
+    oids.CHAR: TypeBehavior(_char_input, _text_output, _char_receive, _char_send, sort_key=char_to_byte),
+    oids.BOOL: TypeBehavior(
         _bool_input,
         _bool_output,
         _bool_receive,
@@ -479,8 +482,8 @@ BEHAVIOURS: dict[int, TypeBehaviour] = {
         text_encoder=lambda context: _BOOL_TEXT.__getitem__,
         binary_encoder=lambda context: _BOOL_BINARY.__getitem__,
     ),
-    oids.BYTEA: TypeBehaviour(_bytea_input, _bytea_output, _bytea_receive, _bytea_send, text_encoder=_bytea_encoder),
-    oids.UUID: TypeBehaviour(
+    oids.BYTEA: TypeBehavior(_bytea_input, _bytea_output, _bytea_receive, _bytea_send, text_encoder=_bytea_encoder),
+    oids.UUID: TypeBehavior(
         _uuid_input,
         _text_output,
         _uuid_receive,
@@ -488,7 +491,7 @@ BEHAVIOURS: dict[int, TypeBehaviour] = {
         text_encoder=_ascii_encoder,
         binary_encoder=lambda context: _uuid_to_binary,
     ),
-    oids.TID: TypeBehaviour(_tid_input, _tid_output, _tid_receive, _tid_send),
-    oids.PG_LSN: TypeBehaviour(_lsn_input, _lsn_output, _lsn_receive, _lsn_send),
-    oids.VOID: TypeBehaviour(_void_input, _void_output, _void_receive, _void_send),
+    oids.TID: TypeBehavior(_tid_input, _tid_output, _tid_receive, _tid_send),
+    oids.PG_LSN: TypeBehavior(_lsn_input, _lsn_output, _lsn_receive, _lsn_send),
+    oids.VOID: TypeBehavior(_void_input, _void_output, _void_receive, _void_send),
 }

@@ -1,12 +1,13 @@
-"""A whole column at once: what loading and unloading many rows has instead of a call for each value.
+"""Column-at-a-time conversion between text and values, which avoids a call per value in bulk loads and exports.
 
     column_reader(oid, context)(["1", "2", None])  ──▶  [1, 2, None]
     column_writer(oid, context)([1, 2, None])      ──▶  ["1", "2", None]
 
-Texts and usual integers need no call at all. Of dates, times, numbers and truth values a column has few different ones, so each of them is read or written once.
-What a value means and looks like, and what is wrong with it, is its type's functions to say, as everywhere.
+Text and ordinary integers need no per-value call. Columns of dates, times, numbers and booleans tend to have few
+distinct values, so each distinct value is converted only once. The type's own functions still define each value's
+meaning, its format and its errors.
 
-HOT: COPY and long lists of VALUES: 0.02 to 0.1 µs a value instead of 0.2 to 1.5.
+Hot path: COPY and long VALUES lists take 0.02 to 0.1 µs per value instead of 0.2 to 1.5 µs.
 """
 
 from __future__ import annotations
@@ -26,46 +27,48 @@ if TYPE_CHECKING:
 Texts = Sequence[str | None]
 ColumnReader = Callable[[Texts], Sequence[Any]]
 
-AS_THEY_ARE = frozenset({oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.CSTRING})
-"""Types whose values are their texts; a length is for the cast to apply."""
+TEXT_VALUED_TYPES = frozenset({oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.CSTRING})
+"""Types whose values are identical to their text. A length limit is applied by the cast."""
 
-DIGITS_SURE = {oids.INT2: 4, oids.INT4: 9, oids.INT8: 18}
-"""So many digits are in range."""
+SAFE_DIGIT_COUNTS = {oids.INT2: 4, oids.INT4: 9, oids.INT8: 18}
+"""For each integer type, the number of digits that is always within its range."""
 
-_REMEMBERED_MAX = 10_000
-"""So many different values of a column are remembered."""
+_CACHE_SIZE_MAX = 10_000
+"""The size above which a column's cache of distinct values is cleared."""
 
 _PLAIN_NUMBERS = re.compile(r"[0-9]{1,30}+(?:\.[0-9]{1,30}+)?(?: [0-9]{1,30}+(?:\.[0-9]{1,30}+)?)*+")
 
-_FEW_DIFFERENT = frozenset(
+_CACHED_ON_READ = frozenset(
     {oids.BOOL, oids.NUMERIC, oids.FLOAT4, oids.FLOAT8, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ}
 )
-"""Types whose values nobody changes in place, and which come again in a column."""
+"""Types whose values are immutable and tend to repeat within a column, which makes them worth caching."""
 
 
 def column_reader(type_oid: int, context: Context, fit: Callable[[Any], Any] | None = None) -> ColumnReader:
-    """What reads the texts of one column, NULLs among them. It raises what the type's input function raises.
+    """Build a function that parses a column of texts, with None for NULL.
+
+    That function raises the same errors as the type's input function.
 
     Args:
-        fit: applies a length or precision to each value.
+        fit: Applies a length or precision to each value.
     """
-    if type_oid in AS_THEY_ARE:
+    if type_oid in TEXT_VALUED_TYPES:
         return _same if fit is None else partial(_each, fit)
     parse = type_by_oid(type_oid).input
 
     def read(text: str) -> Any:
         return parse(text, -1, context)
 
-    if type_oid in DIGITS_SURE and fit is None:
-        return partial(_read_integers, read, DIGITS_SURE[type_oid])
+    if type_oid in SAFE_DIGIT_COUNTS and fit is None:
+        return partial(_read_integers, read, SAFE_DIGIT_COUNTS[type_oid])
     if type_oid == oids.NUMERIC and fit is None:
         return partial(_read_numbers, read)
     whole = _both(read, fit)
-    return _Remembered(whole).of_each if type_oid in _FEW_DIFFERENT else partial(_each, whole)
+    return _ValueCache(whole).of_each if type_oid in _CACHED_ON_READ else partial(_each, whole)
 
 
 def each(read: Callable[[Any], Any], fit: Callable[[Any], Any] | None) -> ColumnReader:
-    """The same by a function for each field."""
+    """Build a column reader that calls `read`, and then `fit` if given, for each field that is not NULL."""
     return partial(_each, _both(read, fit))
 
 
@@ -73,8 +76,8 @@ def _both(read: Callable[[Any], Any], fit: Callable[[Any], Any] | None) -> Calla
     return read if fit is None else lambda field: fit(read(field))
 
 
-class _Remembered(dict[Any, Any]):
-    """What a function gives for the values that it was asked for lately."""
+class _ValueCache(dict[Any, Any]):
+    """A bounded cache of the results of a one-argument function. None maps to None."""
 
     def __init__(self, function: Callable[[Any], Any]) -> None:
         super().__init__({None: None})
@@ -85,8 +88,8 @@ class _Remembered(dict[Any, Any]):
         return found
 
     def of_each(self, values: Sequence[Any]) -> Sequence[Any]:
-        """What it gives for each of them."""
-        if len(self) > _REMEMBERED_MAX:
+        """Return the function's result for each of `values`."""
+        if len(self) > _CACHE_SIZE_MAX:
             self.clear()
             self[None] = None
         return list(map(self.__getitem__, values))
@@ -106,7 +109,7 @@ def _read_integers(read: Callable[[str], Any], digits_max: int, texts: Texts) ->
         if together.isdigit() and together.isascii():
             try:
                 numbers = list(map(int, texts))  # type: ignore[arg-type]
-            except ValueError:  # one is empty, or of thousands of digits
+            except ValueError:  # A field is empty or has thousands of digits.
                 return _each(read, texts)
             if max(numbers) < 10**digits_max:
                 return numbers
@@ -123,7 +126,7 @@ def _read_integers(read: Callable[[str], Any], digits_max: int, texts: Texts) ->
 def _read_numbers(read: Callable[[str], Any], texts: Texts) -> Sequence[Any]:
     given = [text for text in texts if text is not None] if None in texts else texts
     joined = " ".join(given)  # type: ignore[arg-type]
-    # A blank inside a field would pass for a separator.
+    # A space inside a field would be mistaken for a separator.
     if joined.count(" ") != len(given) - 1 or _PLAIN_NUMBERS.fullmatch(joined) is None:
         return _each(read, texts)
     return list(map(Decimal, texts)) if given is texts else [None if text is None else Decimal(text) for text in texts]  # type: ignore[arg-type]
@@ -134,17 +137,17 @@ ColumnWriter = Callable[[Sequence[Any]], Sequence[str | None]]
 ALWAYS_PLAIN = frozenset(
     {oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.NUMERIC, oids.FLOAT4, oids.FLOAT8, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.UUID}
 )  # fmt: skip
-"""Types whose texts have neither control characters nor backslashes."""
+"""Types whose text never contains control characters or backslashes."""
 
-_WRITTEN_ALIKE = frozenset({oids.BOOL, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ})
-"""Types of which equal values have equal texts; 1.0 is 1.00, and 0 is -0, but they are not written so."""
+_CACHED_ON_WRITE = frozenset({oids.BOOL, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ})
+"""Types for which equal values have identical text. Not numeric or float: 1.0 equals 1.00, and 0 equals -0."""
 
 _WHOLE_NUMBERS = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID})
 
 
 def column_writer(type_oid: int, context: Context) -> ColumnWriter:
-    """What makes the texts of one column's values, NULLs among them."""
-    if type_oid in AS_THEY_ARE:
+    """Build a function that converts a column of values to texts, with None for NULL."""
+    if type_oid in TEXT_VALUED_TYPES:
         return _same
     output = type_by_oid(type_oid).output
 
@@ -153,9 +156,9 @@ def column_writer(type_oid: int, context: Context) -> ColumnWriter:
 
     if type_oid in _WHOLE_NUMBERS:
         return _write_integers
-    if type_oid == oids.NUMERIC:  # also as it is stored, which is Python's text
+    if type_oid == oids.NUMERIC:  # Also accepts the stored form, which is Python's text for the number.
         return partial(_write_numbers, write)
-    return _Remembered(write).of_each if type_oid in _WRITTEN_ALIKE else partial(_each, write)
+    return _ValueCache(write).of_each if type_oid in _CACHED_ON_WRITE else partial(_each, write)
 
 
 def _write_integers(values: Sequence[Any]) -> Sequence[str | None]:
@@ -163,7 +166,7 @@ def _write_integers(values: Sequence[Any]) -> Sequence[str | None]:
 
 
 def _write_numbers(write: Callable[[Any], str], values: Sequence[Any]) -> Sequence[str | None]:
-    """Python writes a number as PostgreSQL does, but for one with many zeros behind the point."""
+    """Format numerics with `str`, which matches PostgreSQL except for tiny values, where it uses an exponent."""
     if None not in values:
         texts = list(map(str, values))
         if "E" not in "".join(texts):

@@ -1,4 +1,4 @@
-"""Composite types: reading rows from text and binary. Writing is that of any record, which knows its fields' types."""
+"""Text and binary input of composite types. Output is shared with anonymous records, which carry their field types."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.types.interface import TypeBehaviour, malformed_binary
+from frontend.types.interface import TypeBehavior, malformed_binary
 from storage.catalog.objects import Column
 from storage.encoding.records import record_class
 
@@ -22,7 +22,10 @@ def _malformed(text: str, detail: str) -> SqlError:
 
 
 def split_record(text: str, count: int) -> Iterator[str | None]:
-    """The fields of a record literal, as record_in reads it; None for an empty one. 22P02 unless there are as many as wanted."""
+    """Yield the fields of a record literal as PostgreSQL's record_in does, with None for an empty field.
+
+    Raises 22P02 if the literal is malformed or does not have exactly `count` fields.
+    """
     place = len(text) - len(text.lstrip(_SPACE))
     if text[place : place + 1] != "(":
         raise _malformed(text, "Missing left parenthesis.")
@@ -44,7 +47,7 @@ def split_record(text: str, count: int) -> Iterator[str | None]:
 
 
 def _field(text: str, place: int) -> tuple[str, int]:
-    """(a field, where it ends): quotes may stand anywhere in it, and are doubled inside of quotes."""
+    """Parse one field and return (text, end offset). Quotes may appear anywhere and are doubled inside quotes."""
     parts = []
     quoted = False
     while quoted or text[place : place + 1] not in (",", ")"):
@@ -67,18 +70,18 @@ def _field(text: str, place: int) -> tuple[str, int]:
     return "".join(parts), place
 
 
-def composite_behaviour(
-    columns: Sequence[Column], find: Callable[[int], TypeBehaviour], any_record: TypeBehaviour
-) -> TypeBehaviour:
-    """What one composite type, or the row type of a relation, reads.
+def composite_behavior(
+    columns: Sequence[Column], find: Callable[[int], TypeBehavior], any_record: TypeBehavior
+) -> TypeBehavior:
+    """Build the `TypeBehavior` of a composite type or of a relation's row type.
 
     Args:
-        columns: its attributes, dropped ones included.
-        find: gives the behaviour of an attribute's type.
-        any_record: of anonymous records.
+        columns: The attributes of the type, including dropped ones.
+        find: Returns the behavior for an attribute's type OID.
+        any_record: The behavior of anonymous records, which provides the output functions.
     """
     attributes = [column for column in columns if not column.dropped]
-    behaviours = [find(attribute.type) for attribute in attributes]
+    behaviors = [find(attribute.type) for attribute in attributes]
     make = record_class(
         tuple([attribute.type for attribute in attributes]), tuple([attribute.name for attribute in attributes])
     )
@@ -87,8 +90,8 @@ def composite_behaviour(
         fields = list(split_record(text, len(attributes)))
         return make(
             [
-                behaviour.check_null(context) if field is None else behaviour.input(field, attribute.typmod, context)
-                for field, attribute, behaviour in zip(fields, attributes, behaviours, strict=True)
+                behavior.check_null(context) if field is None else behavior.input(field, attribute.typmod, context)
+                for field, attribute, behavior in zip(fields, attributes, behaviors, strict=True)
             ]
         )
 
@@ -99,7 +102,7 @@ def composite_behaviour(
         if count != len(attributes):
             raise SqlError("42804", f"wrong number of columns: {count}, expected {len(attributes)}")
         place, items = 4, []
-        for number, (attribute, behaviour) in enumerate(zip(attributes, behaviours, strict=True), 1):
+        for number, (attribute, behavior) in enumerate(zip(attributes, behaviors, strict=True), 1):
             if len(data) < place + 8:
                 raise malformed_binary("insufficient data left in message")
             sent, size = struct.unpack_from(">Ii", data, place)
@@ -113,11 +116,11 @@ def composite_behaviour(
                 raise malformed_binary("insufficient data left in message")
             field = data[place : place + size]
             items.append(
-                behaviour.check_null(context) if size < 0 else behaviour.receive(field, attribute.typmod, context)
+                behavior.check_null(context) if size < 0 else behavior.receive(field, attribute.typmod, context)
             )
             place += max(size, 0)
         if place != len(data):
             raise malformed_binary()
         return make(items)
 
-    return TypeBehaviour(read, any_record.output, receive, any_record.send)
+    return TypeBehavior(read, any_record.output, receive, any_record.send)

@@ -1,4 +1,4 @@
-"""Calendar arithmetic and the text of dates and times.
+"""Calendar arithmetic and text output for dates and times, which are represented as follows.
 
     date         days since 2000-01-01              infinity 2147483647, -infinity -2147483648
     timestamp    microseconds since 2000-01-01      infinity 2**63 - 1, -infinity -2**63
@@ -6,8 +6,9 @@
     timetz       (microseconds, seconds west of UTC)
     interval     Interval(months, days, microseconds)
 
-The calendar is the proleptic Gregorian one from 4714-11-24 BC to the year 294276 (dates: 5874897). Python's own datetime
-reaches from 1 to 9999; other years are mapped there by 400-year cycles. Years are astronomical inside (0 is 1 BC).
+The calendar is proleptic Gregorian, from 4714-11-24 BC to the year 294276 (5874897 for dates). Python's datetime only
+covers the years 1 to 9999, so other years are mapped into that range in 400-year cycles. Internally, years are
+astronomical (0 is 1 BC).
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _LAST_ORDINAL = python_date.max.toordinal()
 
 
 class Interval(NamedTuple):
-    """PostgreSQL's interval: three parts that are only related by convention (30 days, 24 hours)."""
+    """A PostgreSQL interval. Its three fields are independent, and related only by convention (30 days, 24 hours)."""
 
     months: int
     days: int
@@ -53,7 +54,7 @@ class Interval(NamedTuple):
 
 
 def days_from_civil(year: int, month: int, day: int) -> int:
-    """Days since 2000-01-01 of a date whose month and day exist; the year is astronomical."""
+    """Return the days since 2000-01-01 for a valid date with an astronomical year."""
     if 1 <= year <= 9999:
         return python_date(year, month, day).toordinal() - _ORDINAL_OF_EPOCH
     cycles, remainder = divmod(year, 400)
@@ -61,7 +62,7 @@ def days_from_civil(year: int, month: int, day: int) -> int:
 
 
 def civil_from_days(days: int) -> tuple[int, int, int]:
-    """(astronomical year, month, day) of days since 2000-01-01."""
+    """Return (astronomical year, month, day) for a number of days since 2000-01-01."""
     ordinal = days + _ORDINAL_OF_EPOCH
     if 1 <= ordinal <= _LAST_ORDINAL:
         date = python_date.fromordinal(ordinal)
@@ -72,71 +73,71 @@ def civil_from_days(days: int) -> tuple[int, int, int]:
 
 
 def day_of_week(days: int) -> int:
-    """0 is Sunday."""
+    """Return the day of the week, from 0 for Sunday to 6, for a number of days since 2000-01-01."""
     return (days + 6) % 7
 
 
 def days_in_month(year: int, month: int) -> int:
-    """28 to 31."""
+    """Return the number of days in a month of an astronomical year."""
     if month == 2:
         return 29 if year % 4 == 0 and (year % 100 != 0 or year % 400 == 0) else 28
     return 30 if month in (4, 6, 9, 11) else 31
 
 
 def is_valid_civil(year: int, month: int, day: int) -> bool:
-    """Whether the date exists in the calendar."""
+    """Check whether the date exists in the calendar."""
     return 1 <= month <= 12 and 1 <= day <= days_in_month(year, month)
 
 
 def timestamp_out_of_range() -> SqlError:
-    """22008 of arithmetic and casts."""
+    """Build the 22008 error for a timestamp that arithmetic or a cast took out of range."""
     return SqlError("22008", "timestamp out of range")
 
 
 def date_out_of_range() -> SqlError:
-    """22008 of arithmetic and casts."""
+    """Build the 22008 error for a date that arithmetic or a cast took out of range."""
     return SqlError("22008", "date out of range")
 
 
 def interval_out_of_range() -> SqlError:
-    """22008 of interval arithmetic."""
+    """Build the 22008 error for an overflow in interval arithmetic."""
     return SqlError("22008", "interval out of range")
 
 
 def check_timestamp(value: int) -> int:
-    """The finite value if it is within PostgreSQL's range, else 22008."""
+    """Return a finite timestamp unchanged, or raise 22008 if it is outside PostgreSQL's range."""
     if TIMESTAMP_MIN <= value < TIMESTAMP_END:
         return value
     raise timestamp_out_of_range()
 
 
 def is_infinite_timestamp(value: int) -> bool:
-    """Whether a timestamp is infinity or -infinity."""
+    """Check whether a timestamp is infinity or -infinity."""
     return value in (TIMESTAMP_INFINITY, TIMESTAMP_NEGATIVE_INFINITY)
 
 
 def local_to_utc(local: int, zone: Zone) -> int:
-    """A finite local timestamp in a zone as UTC."""
+    """Convert a finite local timestamp in `zone` to UTC. Raises 22008 if the result is out of range."""
     return check_timestamp(local - zone.offset_of_local(local) * MICROSECONDS_PER_SECOND)
 
 
 def utc_to_local(utc: int, zone: Zone) -> int:
-    """A finite UTC timestamp as local time in a zone."""
+    """Convert a finite UTC timestamp to local time in `zone`."""
     return utc + zone.offset_at(utc) * MICROSECONDS_PER_SECOND
 
 
 def context_zone(context: Context) -> Zone:
-    """The zone of the session's TimeZone setting."""
+    """Return the zone that the session's TimeZone setting names."""
     return session_zone(context.time_zone)
 
 
 def format_fraction(microseconds: int) -> str:
-    """ ".5" for 500000, nothing for 0: at most six digits, trailing zeros left out."""
+    """Format fractional seconds without trailing zeros: ".5" for 500000, and an empty string for 0."""
     return f".{microseconds:06d}".rstrip("0") if microseconds else ""
 
 
 def format_time(value: int) -> str:
-    """hh:mm:ss[.ffffff]"""
+    """Format microseconds since midnight as hh:mm:ss[.ffffff]."""
     minutes, rest = divmod(value, MICROSECONDS_PER_MINUTE)
     seconds, fraction = divmod(rest, MICROSECONDS_PER_SECOND)
     if fraction:
@@ -145,7 +146,7 @@ def format_time(value: int) -> str:
 
 
 def format_offset(east: int) -> str:
-    """+hh[:mm[:ss]]"""
+    """Format an offset in seconds east of UTC as +hh[:mm[:ss]]."""
     sign = "-" if east < 0 else "+"
     minutes, second = divmod(abs(east), 60)
     hour, minute = divmod(minutes, 60)
@@ -155,13 +156,13 @@ def format_offset(east: int) -> str:
 
 
 def format_timetz(value: tuple[int, int]) -> str:
-    """hh:mm:ss[.ffffff]+hh[:mm]"""
+    """Format a timetz as hh:mm:ss[.ffffff]+hh[:mm]."""
     return format_time(value[0]) + format_offset(-value[1])
 
 
 @lru_cache(8192)
 def _iso_date(days: int) -> tuple[str, str]:
-    """The date, and " BC" for the end where it applies."""
+    """Return (yyyy-mm-dd, era suffix), where the suffix is " BC" or empty."""
     year, month, day = civil_from_days(days)
     if year > 0:
         return f"{year:04d}-{month:02d}-{day:02d}", ""
@@ -169,7 +170,7 @@ def _iso_date(days: int) -> tuple[str, str]:
 
 
 def format_date(value: int, style: tuple[str, str] = ("ISO", "MDY")) -> str:
-    """A date in the given DateStyle."""
+    """Format a date. `style` is the DateStyle setting as (output format, field order)."""
     if value == DATE_INFINITY:
         return "infinity"
     if value == DATE_NEGATIVE_INFINITY:
@@ -188,7 +189,7 @@ def format_date(value: int, style: tuple[str, str] = ("ISO", "MDY")) -> str:
 
 
 def format_timestamp(value: int, style: tuple[str, str] = ("ISO", "MDY"), zone: Zone | None = None) -> str:
-    """A timestamp in the given DateStyle; with a zone, `value` is UTC and the zone is shown."""
+    """Format a timestamp in the given DateStyle. With `zone`, `value` is UTC and is shown in that zone."""
     if value == TIMESTAMP_INFINITY:
         return "infinity"
     if value == TIMESTAMP_NEGATIVE_INFINITY:
@@ -215,12 +216,12 @@ def format_timestamp(value: int, style: tuple[str, str] = ("ISO", "MDY"), zone: 
     return f"{DAY_NAMES[day_of_week(days)]} {middle} {format_time(time)} {shown:04d}{suffix}{era}"
 
 
-_DAYS_REMEMBERED_MAX = 8192
+_DAY_CACHE_SIZE_MAX = 8192
 
 
 @lru_cache(256)
 def _ends(offset: str) -> tuple[bytes, ...]:
-    """The last part of a timestamp without a fraction, by second: `:ss` and the offset from UTC. Behind them the offset alone."""
+    """Return the timestamp suffixes for a UTC offset: `:ss` plus the offset for each second, then the offset alone."""
     return tuple([f"{text}{offset}".encode() for text in (*_SECOND_TEXTS, "")])
 
 
@@ -230,8 +231,12 @@ _LAST_DIGITS = [digits.rstrip(b"0") for digits in _THREE_DIGITS]
 
 
 def _iso_text_encoder(zone: Zone | None) -> Encoder:
-    """Timestamps in ISO style, put together from parts that are known: day, minute, second with the zone's offset. HOT."""
-    days: dict[int, bytes] = {}  # of the years 1 to 9999
+    """Build an encoder for ISO-style timestamps.
+
+    Hot path: the text is assembled from precomputed parts for the day, the minute, and the second with the zone's
+    offset.
+    """
+    days: dict[int, bytes] = {}  # Cached date prefixes. BC dates are not cached.
     minutes = [text.encode() for text in _MINUTE_TEXTS]
     moving_zone = None if zone is None or zone.name == "UTC" else zone
     ends = _ends("" if zone is None else "+00")
@@ -250,7 +255,7 @@ def _iso_text_encoder(zone: Zone | None) -> Encoder:
                 return b"infinity" if value > 0 else b"-infinity"
             if era:
                 return f"{text} {format_time(time)}".encode() + ending[-1] + era.encode()
-            if len(days) >= _DAYS_REMEMBERED_MAX:
+            if len(days) >= _DAY_CACHE_SIZE_MAX:
                 days.clear()
             date = days[day] = f"{text} ".encode()
         second, fraction = divmod(time, MICROSECONDS_PER_SECOND)
@@ -264,7 +269,7 @@ def _iso_text_encoder(zone: Zone | None) -> Encoder:
 
 
 def timestamp_text_encoder(context: Context) -> Encoder:
-    """For rows in bulk."""
+    """Build a text encoder for timestamps in the session's DateStyle, for bulk row output."""
     style = context.date_style
     if style[0] != "ISO":
         return lambda value: format_timestamp(value, style).encode()
@@ -272,7 +277,7 @@ def timestamp_text_encoder(context: Context) -> Encoder:
 
 
 def timestamptz_text_encoder(context: Context) -> Encoder:
-    """For rows in bulk."""
+    """Build a text encoder for timestamptz in the session's DateStyle and time zone, for bulk row output."""
     style = context.date_style
     zone = context_zone(context)
     if style[0] != "ISO":
@@ -281,7 +286,7 @@ def timestamptz_text_encoder(context: Context) -> Encoder:
 
 
 def round_microseconds(value: int, precision: int) -> int:
-    """To `precision` digits of a second, half away from zero."""
+    """Round microseconds to `precision` fractional digits of a second, half away from zero."""
     if precision >= 6:
         return value
     unit = (1_000_000, 100_000, 10_000, 1_000, 100, 10)[precision]

@@ -1,11 +1,12 @@
-"""Reading dates and times as people and programs write them.
+"""Parsing of date and time input in all the formats that PostgreSQL accepts.
 
-Input goes through two steps. `_split` cuts the text into fields by their looks alone (number, date, time, zone, word), and
-`_Reader` takes the fields from left to right, deciding what each means from what is still missing: PostgreSQL's rules, so
-that `Jan 2 2020`, `2020-01-02T03:04:05.678+02`, `20200102 030405`, `2/1/20` under any DateStyle, `J2451545`, `yesterday
-12:00` and `epoch` all read alike here and there.
+Parsing has two steps. `_split` divides the text into fields by their form alone (number, date, time, zone, word).
+`_Reader` then processes the fields from left to right, and decides what each one means from the parts that are still
+missing. The rules are PostgreSQL's, so `Jan 2 2020`, `2020-01-02T03:04:05.678+02`, `20200102 030405`, `2/1/20` under
+any DateStyle, `J2451545`, `yesterday 12:00` and `epoch` all have the same meaning as in PostgreSQL.
 
-Errors: 22007 where the text is no date, 22008 where it is one that does not exist, 22009 for an impossible zone offset.
+Errors: 22007 for invalid syntax, 22008 for a date or time that does not exist, and 22009 for a zone offset out of
+range.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from frontend.types.datetime import (
 )
 from frontend.types.integers import atoi
 from frontend.types.interface import invalid_syntax
-from frontend.types.iso_fast_path import usual_date, usual_moment
+from frontend.types.iso_fast_path import parse_iso_date, parse_iso_timestamp
 from frontend.types.zones import (
     MICROSECONDS_PER_DAY,
     MICROSECONDS_PER_SECOND,
@@ -96,7 +97,7 @@ _JULIAN = frozenset({"j", "jd", "julian"})
 _ZONE_HOURS_MAX = 15
 FIELDS_MAX = 25
 _CHARACTERS_MAX = 128
-"""PostgreSQL's MAXDATELEN: room for the fields of a text, each with the zero behind it."""
+"""PostgreSQL's MAXDATELEN: the buffer size for all fields of an input, each with a terminating NUL."""
 _TIMESTAMP_CHARACTERS_MAX = 152
 _NUMBER, _DATE, _TIME, _ZONE, _WORD, _SIGNED_WORD = range(6)
 _YEAR, _MONTH, _DAY, _CLOCK, _OFFSET, _WEEKDAY, _DAY_OF_YEAR = 1, 2, 4, 8, 16, 32, 64
@@ -105,19 +106,19 @@ _WHOLE_DATE = _YEAR | _MONTH | _DAY
 
 
 class _FormatError(Exception):
-    """22007: not a date or time."""
+    """The text is not a valid date or time. Reported as 22007."""
 
 
 class _RangeError(Exception):
-    """22008: a date or time that does not exist; the argument says whether DateStyle may be to blame."""
+    """A field is out of range. Reported as 22008, with a hint about DateStyle if the argument is true."""
 
 
 class _DisplacementError(Exception):
-    """22009: a zone offset that does not exist."""
+    """The zone offset is out of range. Reported as 22009."""
 
 
 class Reading(NamedTuple):
-    """What a text says: a special word, or local days and microseconds and the zone that it names."""
+    """A parsed input: either a special word, or local days and microseconds with the zone named in the text, if any."""
 
     special: str | None
     days: int | None
@@ -141,10 +142,10 @@ _WORD_TAIL = re.compile(r"[A-Za-z0-9+\-/_.:]*", re.ASCII)
 
 
 def _split(text: str, characters_max: int) -> list[tuple[int, str]]:
-    """Fields as (kind, text in lower case; zone names keep their case for the messages only).
+    """Split `text` into fields and return them as (kind, lower-case text).
 
-    They have at most `characters_max` characters, whatever is between them, and none is looked at any further. So no number in them is
-    long.
+    The fields may total at most `characters_max` characters, not counting separators, and no field is scanned beyond
+    that limit. This also bounds the length of any number in them.
     """
     fields: list[tuple[int, str]] = []
     position = 0
@@ -195,7 +196,7 @@ def _split(text: str, characters_max: int) -> list[tuple[int, str]]:
 
 
 def is_known_word(word: str) -> bool:
-    """Whether a word stands for itself when digits follow it directly, rather than starting a zone's name."""
+    """Check whether `word` is a keyword, so that digits right after it do not make it a zone name."""
     return (
         word in _MONTHS
         or word in _WEEKDAYS
@@ -207,7 +208,7 @@ def is_known_word(word: str) -> bool:
 
 
 def _microseconds_of(fraction: str) -> int:
-    """Microseconds of the digits behind a decimal point."""
+    """Convert the digits after a decimal point to microseconds, rounding half to even."""
     if not fraction:
         return 0
     if len(fraction) <= 6:
@@ -216,7 +217,7 @@ def _microseconds_of(fraction: str) -> int:
 
 
 def parse_clock(field: str) -> int:
-    """hh:mm[:ss[.f]] or mm:ss.f as microseconds, without an upper bound on the hours beyond 24."""
+    """Parse hh:mm[:ss[.f]] or mm:ss.f into microseconds. The hours are not limited to 24."""
     match = re.match(r"(\d+):(\d+)(?:\.(\d*)|:(\d+)(?:\.(\d*))?|:)?\Z", field)
     if match is None or field.endswith(":"):
         raise _FormatError
@@ -238,7 +239,7 @@ def parse_clock(field: str) -> int:
 
 
 def parse_zone_offset(field: str) -> int:
-    """+hh, +hhmm, +hhmmss, +hh:mm[:ss] as seconds east."""
+    """Parse a zone offset such as +hh, +hhmm or +hh:mm[:ss] into seconds east of UTC."""
     match = re.match(r"([+-])(\d+)(?::(\d*)(?::(\d*))?)?\Z", field)
     if match is None:
         raise _FormatError
@@ -253,7 +254,7 @@ def parse_zone_offset(field: str) -> int:
 
 
 class _Reader:
-    """Takes the fields of one text from left to right. `time_only` reads `time` and `timetz`."""
+    """Interprets the fields of one input from left to right. `time_only` selects the rules for time and timetz."""
 
     def __init__(self, context: Context, time_only: bool) -> None:
         self.context = context
@@ -389,12 +390,13 @@ class _Reader:
         elif point and self.seen & _WHOLE_DATE == 0:
             self.read_date_with_point(field)
         elif (point and len(whole) > 2) or (len(field) > 5 and not (self.seen & _WHOLE_DATE and self.seen & _CLOCK)):
-            self.read_run_together(field)  # five digits are a year, as are more behind a time and a part of the date
+            # Five digits are a year, and so are more digits once a time and part of the date have been seen.
+            self.read_run_together(field)
         else:
             self.read_number(field)
 
     def read_date_with_point(self, field: str) -> None:
-        """2001.360, the year and the day of the year; 20011225.5 and other dates run together."""
+        """Parse a year and day of the year, such as 2001.360. Other forms, such as 20011225.5, are rejected."""
         whole, _, rest = field.partition(".")
         if len(whole) == 4 and len(rest) == 3:
             self.read_number(whole)
@@ -403,7 +405,7 @@ class _Reader:
         raise _FormatError
 
     def read_run_together(self, field: str, time_only: bool = False) -> None:
-        """yyyymmdd, yymmdd, hhmmss[.f] or hhmm."""
+        """Parse a date or time without separators: yyyymmdd, yymmdd, hhmmss[.f] or hhmm."""
         whole, point, fraction = field.partition(".")
         if not point and not time_only and self.seen & _WHOLE_DATE != _WHOLE_DATE:
             if len(whole) >= 6:
@@ -428,7 +430,7 @@ class _Reader:
             raise _RangeError(False)
 
     def read_number(self, field: str) -> None:
-        """A number whose meaning follows from what of the date is there and from DateStyle."""
+        """Interpret a plain number according to the date parts seen so far and the DateStyle field order."""
         if not field.isdigit():
             raise _FormatError
         if len(field) > 9:
@@ -552,7 +554,7 @@ class _Reader:
         self.mark(_WHOLE_DATE)
         self.days = local // MICROSECONDS_PER_DAY + _DAYS_FROM_TODAY[word]
 
-    # the end
+    # final validation
 
     def finish(self) -> Reading:
         if self.special is not None:
@@ -569,7 +571,7 @@ class _Reader:
             if not self.seen & _CLOCK:
                 raise _FormatError
             if type(self.zone) is Zone and self.seen & _WHOLE_DATE != _WHOLE_DATE:
-                raise _FormatError  # its offset depends on the date
+                raise _FormatError  # The zone's offset depends on the date.
             if self.days is None and self.seen & _WHOLE_DATE == _WHOLE_DATE:
                 self.days = self.calendar_days()
             return Reading(None, self.days, self.time, self.zone, self.is_now)
@@ -625,15 +627,15 @@ def _read(
 
 
 def invalid_datetime(type_name: str, text: str) -> SqlError:
-    """22007 in PostgreSQL's words."""
+    """Build PostgreSQL's "invalid input syntax" error for a date/time type (22007)."""
     error = invalid_syntax(type_name, text)
     error.sqlstate = "22007"
     return error
 
 
 def parse_date(text: str, context: Context) -> int:
-    """A date; a time behind it is read and dropped."""
-    days = usual_date(text)
+    """Parse a date into days since 2000-01-01. A time in the text is validated and discarded."""
+    days = parse_iso_date(text)
     if days is not None:
         return days
     reading = _read(text, "date", context)
@@ -650,8 +652,8 @@ def parse_date(text: str, context: Context) -> int:
 
 
 def parse_timestamp(text: str, context: Context) -> int:
-    """A timestamp without time zone; a zone in the text is read and ignored."""
-    iso = usual_moment(text)
+    """Parse a timestamp without time zone. A zone in the text is validated and ignored."""
+    iso = parse_iso_timestamp(text)
     if iso is not None:
         return iso[0]
     reading = _read(text, "timestamp", context, characters_max=_TIMESTAMP_CHARACTERS_MAX)
@@ -666,8 +668,8 @@ def parse_timestamp(text: str, context: Context) -> int:
 
 
 def parse_timestamptz(text: str, context: Context) -> int:
-    """A timestamp with time zone, as UTC; without a zone in the text, the session's applies."""
-    iso = usual_moment(text)
+    """Parse a timestamp with time zone into UTC. If the text has no zone, the session's zone applies."""
+    iso = parse_iso_timestamp(text)
     if iso is not None:
         local, offset = iso
         return (
@@ -700,12 +702,15 @@ def _special_timestamp(reading: Reading) -> int | None:
 
 
 def parse_time(text: str, context: Context) -> int:
-    """A time of day; a zone in the text is read and ignored."""
+    """Parse a time into microseconds since midnight. A zone in the text is validated and ignored."""
     return _read(text, "time", context, time_only=True).time
 
 
 def parse_timetz(text: str, context: Context) -> tuple[int, int]:
-    """A time of day with its offset; a zone that changes over the year needs a date, or takes today's."""
+    """Parse a timetz into (microseconds since midnight, seconds west of UTC).
+
+    A named zone whose offset varies requires a date in the text. The session's zone falls back to today's date.
+    """
     reading = _read(text, "time with time zone", context, time_only=True)
     zone = reading.zone if reading.zone is not None else context_zone(context)
     days = reading.days
@@ -722,7 +727,7 @@ _PLAIN_TIMESTAMP = re.compile(
 
 
 def plain_date(data: bytes) -> int | None:
-    """yyyy-mm-dd in days, None for everything that needs the full reader."""
+    """Parse yyyy-mm-dd into days since 2000-01-01. Return None if the input needs the full parser."""
     match = _PLAIN_DATE.match(data)
     if match is None or data[:4] == b"0000":
         return None
@@ -733,9 +738,10 @@ def plain_date(data: bytes) -> int | None:
 
 
 def plain_timestamp(data: bytes, zone: Zone | None) -> int | None:
-    """An ISO timestamp in microseconds, None for everything that needs the full reader.
+    """Parse an ISO timestamp into microseconds. Return None if the input needs the full parser.
 
-    With a zone the result is UTC, by the offset in the text or else by the zone; without one an offset is ignored.
+    If `zone` is given, the result is UTC, converted with the offset in the text or else with `zone`. If `zone` is None,
+    any offset in the text is ignored.
     """
     match = _PLAIN_TIMESTAMP.match(data)
     if match is None:
@@ -761,7 +767,7 @@ _PLAIN_TIME = re.compile(rb"([01]\d|2[0-3]):([0-5]\d):([0-5]\d)(?:\.(\d{1,6}))?\
 
 
 def plain_time(data: bytes) -> int | None:
-    """hh:mm:ss[.f] in microseconds, None for everything that needs the full reader."""
+    """Parse hh:mm:ss[.f] into microseconds. Return None if the input needs the full parser."""
     match = _PLAIN_TIME.match(data)
     if match is None:
         return None
@@ -771,5 +777,5 @@ def plain_time(data: bytes) -> int | None:
 
 
 def today(context: Context) -> int:
-    """The session's current date."""
+    """Return the date on which the transaction started, in the session's time zone."""
     return utc_to_local(context.transaction_timestamp, context_zone(context)) // MICROSECONDS_PER_DAY

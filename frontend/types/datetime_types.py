@@ -1,4 +1,4 @@
-"""date, time, timetz, timestamp, timestamptz and interval as types: their forms and modifiers joined for the registry."""
+"""The `TypeBehavior` of date, time, timetz, timestamp, timestamptz and interval: their I/O and type modifiers."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from frontend.types.datetime_input import (
     plain_time,
     plain_timestamp,
 )
-from frontend.types.interface import Decoder, Encoder, TypeBehaviour, malformed_binary
+from frontend.types.interface import Decoder, Encoder, TypeBehavior, malformed_binary
 from frontend.types.interval import (
     format_interval,
     interval_input,
@@ -76,19 +76,19 @@ def _precision_out(typmod: int) -> str:
 
 
 def timestamp_typmod(value: int, typmod: int, explicit: bool) -> int:
-    """timestamp(p) and timestamptz(p): round to p digits of a second."""
+    """Coerce to timestamp(p) or timestamptz(p) by rounding to p fractional digits of a second."""
     if not 0 <= typmod < _PRECISION_MAX or is_infinite_timestamp(value):
         return value
     return round_microseconds(value, typmod)
 
 
 def time_typmod(value: int, typmod: int, explicit: bool) -> int:
-    """time(p)"""
+    """Coerce to time(p) by rounding to p fractional digits of a second."""
     return round_microseconds(value, typmod) if 0 <= typmod < _PRECISION_MAX else value
 
 
 def timetz_typmod(value: tuple[int, int], typmod: int, explicit: bool) -> tuple[int, int]:
-    """timetz(p)"""
+    """Coerce to timetz(p) by rounding to p fractional digits of a second."""
     return time_typmod(value[0], typmod, explicit), value[1]
 
 
@@ -243,7 +243,7 @@ def _interval_send(value: Interval, context: Context) -> bytes:
 
 
 def timetz_key(value: tuple[int, int]) -> tuple[int, int]:
-    """Orders by the moment in UTC, then by zone."""
+    """Return the sort key of a timetz: the time in UTC, then the zone offset."""
     return value[0] + value[1] * MICROSECONDS_PER_SECOND, value[1]
 
 
@@ -253,9 +253,9 @@ def _timestamp(
     suffix: str,
     text_encoder: Callable[[Context], Encoder],
     text_decoder: Callable[[int, Context], Decoder],
-) -> TypeBehaviour:
-    """timestamp and timestamptz: both are microseconds, which only their texts tell apart."""
-    return TypeBehaviour(
+) -> TypeBehavior:
+    """Build the behavior of timestamp or timestamptz. Both hold microseconds and differ only in their text."""
+    return TypeBehavior(
         read,
         write,
         _timestamp_receive,
@@ -269,8 +269,8 @@ def _timestamp(
     )
 
 
-BEHAVIOURS: dict[int, TypeBehaviour] = {
-    oids.DATE: TypeBehaviour(
+BEHAVIORS: dict[int, TypeBehavior] = {
+    oids.DATE: TypeBehavior(
         _date_input,
         _date_output,
         _date_receive,
@@ -283,7 +283,7 @@ BEHAVIOURS: dict[int, TypeBehaviour] = {
     oids.TIMESTAMPTZ: _timestamp(
         _timestamptz_input, _timestamptz_output, " WITH TIME ZONE", timestamptz_text_encoder, _timestamptz_decoder
     ),
-    oids.TIME: TypeBehaviour(
+    oids.TIME: TypeBehavior(
         _time_input,
         _time_output,
         _time_receive,
@@ -294,7 +294,7 @@ BEHAVIOURS: dict[int, TypeBehaviour] = {
         text_decoder=_time_decoder,
         binary_encoder=lambda context: _INT64.pack,
     ),
-    oids.TIMETZ: TypeBehaviour(
+    oids.TIMETZ: TypeBehavior(
         _timetz_input,
         _timetz_output,
         _timetz_receive,
@@ -304,7 +304,7 @@ BEHAVIOURS: dict[int, TypeBehaviour] = {
         typmod_out=_precision_out,
         sort_key=timetz_key,
     ),
-    oids.INTERVAL: TypeBehaviour(
+    oids.INTERVAL: TypeBehavior(
         interval_input,
         _interval_output,
         _interval_receive,

@@ -1,10 +1,13 @@
-"""The character sets that PostgreSQL knows, each with Python's codec for it.
+"""The character sets that PostgreSQL supports, each with its Python codec.
 
-Everything in here is UTF-8. A client may speak another set (client_encoding): then `Recoder` stands between its bytes and ours. It
-changes bytes into bytes, so that types, parser and encoders know nothing of it, and a client that speaks UTF-8 pays nothing.
+The server always works in UTF-8. If a client uses another character set (client_encoding), a `Recoder` converts its
+messages. The conversion is from bytes to bytes, so the types, the parser and the encoders are unaware of it, and UTF-8
+clients incur no cost.
 
-Python converts some characters of East Asian sets otherwise than PostgreSQL. `frontend/builtin/encodings.json` has the differences of those that clients may
-speak; the rest is refused (0A000), and for convert_from and its like good enough. tests/frontend/types/test_encodings.py compares every character.
+Python converts some characters of the East Asian sets differently from PostgreSQL. `frontend/builtin/encodings.json`
+lists those differences for the sets that are allowed as client encodings. The other sets are rejected as client
+encodings (0A000), but are close enough for convert_from and similar functions. tests/frontend/types/test_encodings.py
+compares every character with PostgreSQL.
 """
 
 from __future__ import annotations
@@ -25,12 +28,12 @@ from storage.catalog import type_oids
 
 
 class Encoding(NamedTuple):
-    """One character set.
+    """A character set.
 
     Attributes:
-        codec: Python's name for it; None: there is none.
-        bytes_max: the most that a character has.
-        exact: every character is converted as PostgreSQL converts it.
+        codec: The name of the Python codec, or None if there is none.
+        bytes_max: The maximum length of a character in bytes.
+        exact: Whether every character is converted exactly as in PostgreSQL.
     """
 
     name: str
@@ -55,7 +58,7 @@ ENCODINGS = (
     Encoding("BIG5", "cp950", 2, False), Encoding("GBK", "cp936", 2), Encoding("UHC", "cp949", 2),
     Encoding("GB18030", "gb18030", 4), Encoding("JOHAB", "johab", 3, False), Encoding("SHIFT_JIS_2004", "shift_jis_2004", 2, False),
 )  # fmt: skip
-"""In the order of PostgreSQL's numbers."""
+"""Indexed by PostgreSQL's encoding number."""
 
 _ALIASES = {
     "abc": "WIN1258", "alt": "WIN866", "koi8": "KOI8R", "mskanji": "SJIS", "shiftjis": "SJIS", "tcvn": "WIN1258",
@@ -67,7 +70,7 @@ _ALIASES = {
 
 
 def _plain(name: str) -> str:
-    """What counts of a name: its letters and digits."""
+    """Normalize an encoding name to its lower-case letters and digits."""
     return "".join([character for character in name.lower() if character.isascii() and character.isalnum()])
 
 
@@ -80,15 +83,15 @@ def _by_name() -> dict[str, Encoding]:
 
 
 def find_encoding(name: str) -> Encoding | None:
-    """The character set of this name, in any of PostgreSQL's spellings."""
+    """Look up a character set by any name that PostgreSQL accepts for it. Return None if it is unknown."""
     return _by_name().get(_plain(name))
 
 
 def decode(data: bytes, encoding: Encoding) -> str:
-    """Text in this character set.
+    """Decode bytes in the given character set.
 
     Raises:
-        SqlError: 22021 where the bytes are none of its characters, 22P05 where the character has no place in Unicode.
+        SqlError: 22021 for an invalid byte sequence, 22P05 for a character without a Unicode equivalent.
     """
     assert encoding.codec is not None
     differences = _differences(encoding.name)
@@ -110,7 +113,7 @@ def _undecodable(data: bytes, start: int, encoding: Encoding) -> SqlError:
 
 
 def encode(text: str, encoding: Encoding) -> bytes:
-    """Text as this character set has it; 22P05 where it lacks a character."""
+    """Encode text in the given character set. Raises 22P05 for a character that the set lacks."""
     assert encoding.codec is not None
     differences = _differences(encoding.name)
     try:
@@ -120,12 +123,13 @@ def encode(text: str, encoding: Encoding) -> bytes:
 
 
 class _Differences:
-    """What PostgreSQL converts otherwise than Python's codec.
+    """The characters that PostgreSQL converts differently from Python's codec, for one character set.
 
     Attributes:
-        errors: name of the handler of what only PostgreSQL knows.
-        refused: characters that only Python knows, and those with other bytes, made into something that the handler gets.
-        instead: characters that other ones have to stand for.
+        errors: The name of the codec error handler that converts the characters that only PostgreSQL supports.
+        refused: A translation table applied before encoding. It replaces characters that only Python supports, or
+            that PostgreSQL encodes differently, with placeholders that trigger the error handler.
+        instead: A translation table applied after decoding, from Python's characters to PostgreSQL's.
     """
 
     def __init__(self, name: str, codec: str | None) -> None:
@@ -161,7 +165,7 @@ class _Differences:
         codecs.register_error(self.errors, handle)
 
     def read(self, text: str, encoding: Encoding) -> str:
-        """Decoded text as PostgreSQL reads it."""
+        """Adjust text decoded by Python to PostgreSQL's result. Raises 22021 for characters that it rejects."""
         if not self.instead or text.isascii():
             return text
         text = text.translate(self.instead)
@@ -170,8 +174,8 @@ class _Differences:
         return text
 
 
-_NOTHING = "\uffff"  # no character
-_PRIVATE = 0x10F000  # nobody has characters there
+_NOTHING = "\uffff"  # A noncharacter, which marks input to reject.
+_PRIVATE = 0x10F000  # Private-use code points that none of these character sets maps.
 
 
 @cache
@@ -197,7 +201,7 @@ def _hexadecimal(data: bytes) -> str:
     return " ".join([f"0x{octet:02x}" for octet in data])
 
 
-# ── clients that speak another set ──────────────────────────────────────────────────────────────────────────────────
+# ── client encodings other than UTF-8 ───────────────────────────────────────────────────────────────────────────────
 
 Convert = Callable[[bytes], bytes]
 
@@ -206,7 +210,7 @@ _OID = Struct("!I")
 
 
 class Recoder:
-    """Between a client's character set and UTF-8. ASCII is the same in all of them."""
+    """Converts between a client's character set and UTF-8. ASCII passes through, since it is the same in every set."""
 
     def __init__(self, encoding: Encoding) -> None:
         if encoding.codec is None or not encoding.exact:
@@ -214,15 +218,15 @@ class Recoder:
         self.encoding = encoding
 
     def to_server(self, data: bytes) -> bytes:
-        """Text from the client, in UTF-8."""
+        """Convert text received from the client to UTF-8."""
         return data if data.isascii() and b"\0" not in data else decode(data, self.encoding).encode()
 
     def to_client(self, data: bytes) -> bytes:
-        """UTF-8 for the client; 22P05 where its set lacks a character."""
+        """Convert UTF-8 to the client's character set. Raises 22P05 for a character that the set lacks."""
         return data if data.isascii() else encode(data.decode(), self.encoding)
 
-    def to_client_in_any_case(self, data: bytes) -> bytes:
-        """The same for messages, which are told with question marks rather than not at all."""
+    def to_client_lossy(self, data: bytes) -> bytes:
+        """Convert a message for the client, replacing unsupported characters with "?" instead of failing."""
         assert self.encoding.codec is not None
         if data.isascii():
             return data
@@ -232,11 +236,11 @@ class Recoder:
             return data.decode().encode(self.encoding.codec, "replace")
 
 
-class TextInPieces:
-    """A client's text that comes in pieces, cut anywhere.
+class IncrementalRecoder:
+    """Incrementally converts client text that arrives in chunks, which may be split inside a character.
 
     Attributes:
-        failure: why the text cannot be read any further than it was given; None: it can.
+        failure: The error for an invalid byte sequence at which conversion stopped, or None.
     """
 
     def __init__(self, encoding: Encoding) -> None:
@@ -248,7 +252,7 @@ class TextInPieces:
         self.failure: SqlError | None = None
 
     def to_server(self, data: bytes) -> bytes:
-        """The next piece in UTF-8, up to a character that is wrong."""
+        """Convert the next chunk to UTF-8. At an invalid sequence, set `failure` and return the text before it."""
         try:
             text = self._decoder.decode(data)
         except UnicodeDecodeError as error:
@@ -258,7 +262,7 @@ class TextInPieces:
 
 
 def recoder_for(name: str | None) -> Recoder | None:
-    """What stands between us and a client with this client_encoding; None where nothing has to."""
+    """Return the `Recoder` for a client_encoding value, or None if no conversion is needed."""
     encoding = find_encoding(name or "UTF8")
     return None if encoding is None or encoding.codec == "utf-8" else Recoder(encoding)
 
@@ -267,7 +271,7 @@ _PLAIN_TEXT = frozenset({oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.J
 
 
 def binary_recoder(oid: int, convert: Convert) -> Convert | None:
-    """What changes the texts inside a type's binary form; None where it has none."""
+    """Build a function that applies `convert` to the text in a type's binary format, or None if it has no text."""
     if oid in _PLAIN_TEXT:
         return convert
     if oid == oids.JSONB:
@@ -285,7 +289,7 @@ def binary_recoder(oid: int, convert: Convert) -> Convert | None:
 
 
 def _recode_array(data: bytes, convert: Convert) -> bytes:
-    """Dimensions, flags, the elements' type, bounds; then each element with its length."""
+    """Recode a binary array: dimension count, flags, element type and bounds, then length-prefixed elements."""
     dimensions, element = _INT32.unpack_from(data, 0)[0], _OID.unpack_from(data, 8)[0]
     start = 12 + 8 * dimensions
     parts = [data[:start]]
@@ -296,7 +300,7 @@ def _recode_array(data: bytes, convert: Convert) -> bytes:
 
 
 def _recode_record(data: bytes, convert: Convert) -> bytes:
-    """The number of fields; then each with its type and length."""
+    """Recode a binary record: the field count, then each field with its type and length."""
     start, parts = 4, [data[:4]]
     while start < len(data):
         parts.append(data[start : start + 4])
@@ -306,7 +310,7 @@ def _recode_record(data: bytes, convert: Convert) -> bytes:
 
 
 def _recode_value(data: bytes, start: int, recode: Convert | None, parts: list[bytes]) -> int:
-    """Append the value whose length word is at `start`; where the next one begins."""
+    """Append the recoded value whose length word is at `start` to `parts`, and return the next offset."""
     (length,) = _INT32.unpack_from(data, start)
     start += 4
     if length < 0:

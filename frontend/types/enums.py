@@ -1,11 +1,12 @@
-"""Enums: a value is the key of its label, a short string whose order is the labels' order.
+"""Enum types. A value is the key of its label: a short string that sorts in the order of the labels.
 
     CREATE TYPE mood AS ENUM ('sad', 'ok', 'happy')    keys F V k
     ALTER TYPE mood ADD VALUE 'fine' BEFORE 'happy'    F V c k
 
-So rows, index entries and comparisons need no look into the catalog, and a new label anywhere in between touches no row. Between any two keys there
-is always another one: a key is a fraction written with 62 digits, and it gets longer where there is no room. Only text shows labels, and
-takes them from the catalog of whoever reads: AS OF shows the label of that time.
+Rows, index entries and comparisons therefore need no catalog lookup, and adding a label at any position rewrites no
+rows. A key is a fraction in base 62 that grows longer when necessary, so there is always a free key between any two
+others. Labels appear only on input and output, and come from the reader's catalog snapshot: an AS OF query shows the
+labels as they were at that time.
 """
 
 from __future__ import annotations
@@ -13,15 +14,15 @@ from __future__ import annotations
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types.characters import decode_utf8
-from frontend.types.interface import Decoder, Encoder, TypeBehaviour
+from frontend.types.interface import Decoder, Encoder, TypeBehavior
 from storage.catalog.objects import EnumType
 
-_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"  # in the order of their bytes
+_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"  # In byte order.
 _BASE = len(_DIGITS)
 
 
 def first_keys(count: int) -> list[str]:
-    """Keys for the labels of a new enum, as short as they can be with room between them."""
+    """Return `count` evenly spaced keys for a new enum, as short as possible while leaving gaps between them."""
     width = 1
     while _BASE**width <= 2 * count:
         width += 1
@@ -37,7 +38,10 @@ def _key(number: int, width: int) -> str:
 
 
 def key_after(last: str) -> str:
-    """A key behind all others. It takes the next digit rather than the middle of what is left: most labels are added at the end."""
+    """Return a key that sorts after `last`.
+
+    It takes the next digit rather than the midpoint of the remaining space, because most labels are added at the end.
+    """
     for place, digit in enumerate(last):
         if digit != _DIGITS[-1]:
             return last[:place] + _DIGITS[_DIGITS.index(digit) + 1]
@@ -45,7 +49,7 @@ def key_after(last: str) -> str:
 
 
 def key_between(low: str, high: str) -> str:
-    """A key between two neighbours; `low` is empty before the first label."""
+    """Return a key between two adjacent keys. `low` is empty to get a key before the first label."""
     shared = 0
     while (low[shared] if shared < len(low) else _DIGITS[0]) == high[shared]:
         shared += 1
@@ -59,15 +63,15 @@ def key_between(low: str, high: str) -> str:
 
 
 def _middle_above(low: str) -> str:
-    """A fraction halfway between this one and 1."""
+    """Return a fraction about halfway between `low` and 1."""
     lowest = _DIGITS.index(low[0]) if low else 0
     if lowest < _BASE - 1:
         return _DIGITS[(lowest + _BASE + 1) // 2]
     return low[0] + _middle_above(low[1:])
 
 
-def enum_behaviour(record: EnumType) -> TypeBehaviour:
-    """What one enum reads and writes."""
+def enum_behavior(record: EnumType) -> TypeBehavior:
+    """Build the `TypeBehavior` of an enum type, which converts between labels and keys."""
     keys = {label.name: label.key for label in record.labels}
     names = {label.key: label.name for label in record.labels}
     encoded = {label.key: label.name.encode() for label in record.labels}
@@ -84,9 +88,10 @@ def enum_behaviour(record: EnumType) -> TypeBehaviour:
     def encoder(context: Context) -> Encoder:
         return encoded.__getitem__
 
-    return TypeBehaviour(
+    return TypeBehavior(
         input=read,
-        output=lambda value, context: names.get(value, "???"),  # messages may show what another transaction has written
+        # An error message may show a value written by another transaction, whose label is unknown here.
+        output=lambda value, context: names.get(value, "???"),
         receive=lambda data, typmod, context: read(decode_utf8(data), typmod, context),
         send=lambda value, context: encoded[value],
         text_encoder=encoder,

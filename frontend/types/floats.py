@@ -1,8 +1,8 @@
-"""real and double precision: PostgreSQL's shortest text that reads back as the same number.
+"""The types real and double precision. As in PostgreSQL, output is the shortest text that round-trips.
 
-Python's `repr` finds the shortest digits of a double; PostgreSQL writes the same digits but switches to the exponent form
-at 1e15 already (1e6 for real) and leaves out a trailing ".0". For real, digits are tried from six up until the text reads
-back as the same float32.
+Python's `repr` finds the shortest digits for a double. PostgreSQL writes the same digits, but switches to exponent form
+earlier, at 1e15 (1e6 for real), and omits a trailing ".0". For real, precisions from six digits upward are tried until
+the text parses back to the same float32.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.interface import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary
+from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syntax, malformed_binary
 
 _FLOAT4 = struct.Struct(">f")
 _FLOAT8 = struct.Struct(">d")
@@ -33,8 +33,9 @@ _SPECIAL = {
     "+inf": math.inf,
     "-inf": -math.inf,
 }
-# Shortest digits must lie strictly between the midpoints to the neighbouring doubles; Python also accepts the midpoint
-# itself, which can only have as few digits as that among integers beyond 2**53 (1e23 is the famous one).
+# PostgreSQL requires the shortest digits to lie strictly between the midpoints to the adjacent doubles. Python also
+# accepts a midpoint itself. A midpoint can only have that few digits for integers above 2**53 (1e23 is the best-known
+# case).
 _MIDPOINTS_FROM = 2.0**53
 _DIGITS_TRIED = (6, 7, 8, 9)
 _FLOAT4_NORMAL_MIN = 2.0**-126
@@ -42,7 +43,7 @@ FLOAT4_MAX = float.fromhex("0x1.fffffep+127")
 
 
 def round_to_float4(value: float) -> float:
-    """The nearest float32 as a Python float; infinity where it is too large."""
+    """Round to the nearest float32, returned as a Python float. Overflow gives infinity."""
     try:
         return _FLOAT4.unpack(_FLOAT4.pack(value))[0]  # type: ignore[no-any-return]
     except OverflowError:
@@ -69,7 +70,7 @@ def _is_nonzero_literal(body: str) -> bool:
 
 
 def parse_float8(text: str) -> float:
-    """Input of double precision; 22003 for what over- or underflows."""
+    """Parse double precision input. Raises 22P02 for invalid syntax and 22003 on overflow or underflow."""
     value, body = _parse(text, "double precision")
     if body and (math.isinf(value) or (value == 0 and _is_nonzero_literal(body))):
         raise SqlError("22003", f'"{body}" is out of range for type double precision')
@@ -77,7 +78,7 @@ def parse_float8(text: str) -> float:
 
 
 def parse_float4(text: str) -> float:
-    """Input of real; 22003 for what over- or underflows a float32."""
+    """Parse real input. Raises 22P02 for invalid syntax and 22003 on float32 overflow or underflow."""
     value, body = _parse(text, "real")
     narrow = round_to_float4(value)
     if body and (math.isinf(narrow) or (narrow == 0 and _is_nonzero_literal(body))):
@@ -86,7 +87,7 @@ def parse_float4(text: str) -> float:
 
 
 def format_float8(value: float, extra_float_digits: int = 1) -> str:
-    """double precision as text."""
+    """Format a double precision value: shortest round-trip text if `extra_float_digits` is above 0, else rounded."""
     if extra_float_digits > 0:
         text = repr(value)
         if text.endswith(".0"):
@@ -109,7 +110,7 @@ def format_float8(value: float, extra_float_digits: int = 1) -> str:
 
 
 def _reads_back(candidate: float, value: float) -> bool:
-    """Whether the nearest float32 of a candidate, and of what is next to it, is the value."""
+    """Check whether `candidate` is `value`, or the doubles on both sides of it round to `value` as float32."""
     if candidate == value:
         return True
     return (
@@ -135,7 +136,7 @@ def _format_special(value: float) -> str:
 
 
 def format_float4(value: float, extra_float_digits: int = 1) -> str:
-    """real as text."""
+    """Format a real value: shortest round-trip text if `extra_float_digits` is above 0, else rounded."""
     if math.isinf(value) or value != value:
         return _format_special(value)
     if extra_float_digits <= 0:
@@ -152,12 +153,12 @@ def format_float4(value: float, extra_float_digits: int = 1) -> str:
 
 
 def float_key(value: float) -> tuple[bool, float]:
-    """Orders NaN after everything."""
+    """Return a sort key that places NaN after all other values."""
     return (True, 0.0) if value != value else (False, value)
 
 
 def float_hash_key(value: float) -> Any:
-    """NaN equals NaN; -0.0 and 0.0 already hash and compare alike."""
+    """Return a hash key under which NaN equals NaN. -0.0 and 0.0 already hash and compare as equal."""
     return "NaN" if value != value else value
 
 
@@ -210,8 +211,8 @@ def _float4_send(value: float, context: Context) -> bytes:
     return _FLOAT4.pack(value)
 
 
-BEHAVIOURS: dict[int, TypeBehaviour] = {
-    oids.FLOAT4: TypeBehaviour(
+BEHAVIORS: dict[int, TypeBehavior] = {
+    oids.FLOAT4: TypeBehavior(
         _float4_input,
         _float4_output,
         _receive(_FLOAT4),
@@ -221,7 +222,7 @@ BEHAVIOURS: dict[int, TypeBehaviour] = {
         sort_key=float_key,
         hash_key=float_hash_key,
     ),
-    oids.FLOAT8: TypeBehaviour(
+    oids.FLOAT8: TypeBehavior(
         _float8_input,
         _float8_output,
         _receive(_FLOAT8),

@@ -1,6 +1,8 @@
-"""hstore: texts by name, of the extension of that name. A value is the text of a JSON object, whose members are in hstore's order: short names first.
+"""The type of the hstore extension: a set of text keys with text or NULL values.
 
-"a"=>"1", "b c"=>NULL        {"a":"1","b c":null}
+A value is stored as the text of a JSON object whose members are in hstore's order, shortest key first:
+
+    "a"=>"1", "b c"=>NULL        {"a":"1","b c":null}
 """
 
 from __future__ import annotations
@@ -14,18 +16,18 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types.characters import decode_utf8
-from frontend.types.interface import TypeBehaviour, malformed_binary
+from frontend.types.interface import TypeBehavior, malformed_binary
 
 Pairs = dict[str, str | None]
 
 _SPACE = " \t\n\r\f\v"
 _encode = msgspec.json.Encoder().encode
 members = msgspec.json.Decoder(Pairs).decode
-"""A value's names with their texts."""
+"""Decodes an hstore value into a dict from key to text or None."""
 
 
 def hstore_of(pairs: Iterable[tuple[str, str | None]]) -> str:
-    """The value with these members; of several with one name the first counts."""
+    """Build an hstore value from (key, value) pairs. For a duplicate key, the first pair wins."""
     found: Pairs = {}
     for name, text in pairs:
         found.setdefault(name, text)
@@ -37,14 +39,14 @@ def hstore_of(pairs: Iterable[tuple[str, str | None]]) -> str:
 
 
 class _Reader:
-    """Reads the text form from left to right, as hstore_in does."""
+    """Parses the text format from left to right, like PostgreSQL's hstore_in."""
 
     def __init__(self, text: str) -> None:
         self._text = text
         self._place = 0
 
     def pairs(self) -> Iterable[tuple[str, str | None]]:
-        """The members as they come."""
+        """Yield the (key, value) pairs in input order. Raises 42601 for a syntax error."""
         while (name := self._word("=")) is not None:
             self._skip_space()
             self._expect("=")
@@ -75,7 +77,10 @@ class _Reader:
         return SqlError("42601", f'syntax error in hstore, near "{near}" at position {position}')
 
     def _word(self, end: str) -> tuple[str, bool] | None:
-        """A name or a text, and whether it was quoted; None at the end. Without quotes it goes to a space, or to `end`."""
+        """Read a key or value and return (text, whether it was quoted), or None at the end of the input.
+
+        An unquoted token ends at whitespace or at `end`.
+        """
         text = self._text
         self._skip_space()
         if self._place == len(text):
@@ -120,7 +125,7 @@ def _write(value: str, context: Context) -> str:
 
 
 def json_text(value: str) -> str:
-    """As hstore_to_json writes it."""
+    """Format an hstore value as JSON, as hstore_to_json does."""
     return json.dumps(members(value), ensure_ascii=False)
 
 
@@ -163,4 +168,4 @@ def _send(value: str, context: Context) -> bytes:
     return b"".join(parts)
 
 
-BEHAVIOUR = TypeBehaviour(_read, _write, _receive, _send)
+BEHAVIOR = TypeBehavior(_read, _write, _receive, _send)

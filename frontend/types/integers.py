@@ -1,8 +1,8 @@
-"""Integers: smallint, integer, bigint, and the unsigned identifiers oid, xid, cid, xid8.
+"""The integer types smallint, integer and bigint, and the unsigned identifier types oid, xid, cid and xid8.
 
-Text decoding is hot (Bind parameters, COPY): Python's `int(bytes)` accepts what PostgreSQL's parser accepts in decimal,
-underscores and surrounding whitespace included, so it is tried first (about 0.15 µs with the range check) and only its
-failures take the careful path that knows hexadecimal, octal, binary and the error texts.
+Hot path: text decoding (Bind parameters, COPY). Python's `int(bytes)` accepts the same decimal syntax as PostgreSQL,
+including underscores and surrounding whitespace, so it is tried first (about 0.15 µs with the range check). Only if it
+fails does the slow path run, which handles hexadecimal, octal and binary literals and the error messages.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.interface import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary, out_of_range
+from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syntax, malformed_binary, out_of_range
 
 WHITESPACE = " \t\n\v\f\r"
 _INTEGER = re.compile(
@@ -22,17 +22,18 @@ _INTEGER = re.compile(
     r"[ \t\n\v\f\r]*\Z"
 )
 SURE_DIGITS: dict[Callable[[bytes], int], int] = {}
-"""Text decoder of an integer type → as many plain digits are always one of its values, so that `int` alone will do."""
+"""Maps an integer type's text decoder to the number of digits that is always in range, so `int` is enough."""
 SURE_BYTES: dict[Callable[[bytes], int], int] = {}
-"""Binary decoder of an integer type → how many bytes a value has, big-endian and signed."""
-_DIGITS_CONSIDERED_MAX = 40  # of a decimal number; more are beyond all ranges
+"""Maps an integer type's binary decoder to the size in bytes of its big-endian signed values."""
+_DIGITS_CONSIDERED_MAX = 40  # Longer decimal numbers are out of range for every integer type.
 
 
 def saturating_int(text: str) -> int:
-    """What decimal digits say, white space and a sign before them, however many they are.
+    """Parse decimal digits of any length, with optional leading whitespace and sign.
 
-    A number beyond every range that PostgreSQL has stands for all of its sign: Python's `int` refuses more than 4,300 digits with an
-    error of its own, and takes the square of their number. So it is for every number that a client writes.
+    A number of more than 40 digits, which is beyond every integer range in PostgreSQL, is clamped to ±10**40. Use this
+    instead of `int` for every number that a client supplies: `int` takes quadratic time and raises its own error above
+    4,300 digits.
     """
     if len(text) <= _DIGITS_CONSIDERED_MAX:
         return int(text)
@@ -43,13 +44,16 @@ def saturating_int(text: str) -> int:
 
 
 def atoi(text: str) -> int:
-    """Digits as C's function reads them, where PostgreSQL calls it: within 64 bits, of which the lower 32 count."""
+    """Emulate C's atoi where PostgreSQL uses it: clamp to 64 bits, then keep the low 32 bits as a signed value."""
     value = max(-(2**63), min(saturating_int(text), 2**63 - 1))
     return (value + 2**31) % 2**32 - 2**31
 
 
 def parse_integer(text: str, type_name: str, low: int, high: int) -> int:
-    """An integer literal in any of PostgreSQL 16's notations, checked against [low, high]."""
+    """Parse an integer literal in any notation that PostgreSQL 16 accepts.
+
+    Raises 22P02 for invalid syntax and 22003 for a value outside [low, high].
+    """
     match = _INTEGER.match(text)
     if match is None:
         raise invalid_syntax(type_name, text)
@@ -70,7 +74,7 @@ def _encode_text(context: Context) -> Encoder:
     return b"%d".__mod__
 
 
-def _integer(type_name: str, code: str, low: int, high: int) -> TypeBehaviour:
+def _integer(type_name: str, code: str, low: int, high: int) -> TypeBehavior:
     packer = struct.Struct(">" + code)
     size, pack, unpack = packer.size, packer.pack, packer.unpack
 
@@ -104,7 +108,7 @@ def _integer(type_name: str, code: str, low: int, high: int) -> TypeBehaviour:
 
     SURE_BYTES[decode_binary] = size
 
-    return TypeBehaviour(
+    return TypeBehavior(
         input_value,
         output_value,
         receive,
@@ -126,8 +130,8 @@ def _constant(decoder: Decoder) -> Callable[[int, Context], Decoder]:
     return make
 
 
-def _unsigned(type_name: str, bits: int) -> TypeBehaviour:
-    """oid, xid, cid, xid8: PostgreSQL reads them as C does, so negative input wraps around."""
+def _unsigned(type_name: str, bits: int) -> TypeBehavior:
+    """Build the `TypeBehavior` of oid, xid, cid or xid8. As in PostgreSQL, negative input wraps around."""
     packer = struct.Struct(">I" if bits == 32 else ">Q")
     mask = (1 << bits) - 1
 
@@ -145,14 +149,14 @@ def _unsigned(type_name: str, bits: int) -> TypeBehaviour:
     def send(value: int, context: Context) -> bytes:
         return packer.pack(value & mask)
 
-    return TypeBehaviour(input_value, output_value, receive, send, text_encoder=_encode_text)
+    return TypeBehavior(input_value, output_value, receive, send, text_encoder=_encode_text)
 
 
 _UNSIGNED = re.compile(r"[ \t\n\v\f\r]*([+-]?)(0[xX][0-9a-fA-F]+|[0-9]+)[ \t\n\v\f\r]*\Z")
 
 
 def parse_unsigned(text: str, type_name: str, bits: int) -> int:
-    """strtoul's reading: decimal, 0x… or 0… (octal); a minus sign wraps around."""
+    """Parse like C's strtoul: decimal, hexadecimal (0x…) or octal (0…). A negative value wraps around."""
     match = _UNSIGNED.match(text)
     if match is None:
         raise invalid_syntax(type_name, text)
@@ -175,7 +179,7 @@ def parse_unsigned(text: str, type_name: str, bits: int) -> int:
     return value
 
 
-BEHAVIOURS: dict[int, TypeBehaviour] = {
+BEHAVIORS: dict[int, TypeBehavior] = {
     oids.INT2: _integer("smallint", "h", -(2**15), 2**15 - 1),
     oids.INT4: _integer("integer", "i", -(2**31), 2**31 - 1),
     oids.INT8: _integer("bigint", "q", -(2**63), 2**63 - 1),

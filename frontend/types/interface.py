@@ -1,9 +1,9 @@
-"""What a type can do, as plain functions: the contract between the families of types and the registry.
+"""The interface between the modules that implement data types and the type registry, as a set of plain functions.
 
-A family module (numbers, characters, moments …) builds one `TypeBehaviour` for each of its types; `registry.py` joins it
-with PostgreSQL's catalogue facts into a `TypeEntry`. Only `input`, `output`, `receive` and `send` are required. The
-optional makers (`text_encoder` …) return functions specialised for a session's settings; they exist for the types whose
-rows travel in bulk, everything else gets a generic wrapper.
+Each family of types (numbers, characters, dates and times, …) has a module that builds one `TypeBehavior` per type.
+`registry.py` combines it with the type's pg_type row into a `TypeEntry`. Only `input`, `output`, `receive` and `send`
+are required. The optional factories (`text_encoder`, …) return functions specialized for a session's settings. They are
+provided for types that are often transferred in bulk; all other types get a generic wrapper.
 """
 
 from __future__ import annotations
@@ -24,32 +24,37 @@ Decoder = Callable[[bytes], Any]
 
 
 def keep_value(value: Any, typmod: int, explicit: bool) -> Any:
-    """`apply_typmod` of types without modifiers."""
+    """Return `value` unchanged. This is the `apply_typmod` of types without modifiers."""
     return value
 
 
 def accept_null(context: Context) -> None:
-    """Do nothing: the `check_null` of every type but domains."""
+    """Do nothing. This is the `check_null` of all types except domains."""
 
 
 def invalid_syntax(type_name: str, text: str, detail: str | None = None) -> SqlError:
-    """22P02 in PostgreSQL's words."""
+    """Build PostgreSQL's "invalid input syntax" error (22P02)."""
     return SqlError("22P02", f'invalid input syntax for type {type_name}: "{text}"', detail=detail)
 
 
 def out_of_range(type_name: str, text: str) -> SqlError:
-    """22003 for a literal."""
+    """Build the 22003 error for a literal that is out of range for its type."""
     return SqlError("22003", f'value "{text}" is out of range for type {type_name}')
 
 
 def malformed_binary(what: str = "incorrect binary data format") -> SqlError:
-    """22P03: a binary parameter or COPY field that is not what its type sends; 08P01 where it is too short."""
+    """Build the error for a malformed binary parameter or COPY field.
+
+    The SQLSTATE is 08P01 if `what` starts with "insufficient" (truncated data), and otherwise 22P03.
+    """
     return SqlError("08P01" if what.startswith("insufficient") else "22P03", what)
 
 
 @dataclass(frozen=True, slots=True)
-class TypeBehaviour:
-    """See the module header. `sort_key` and `hash_key` are None where Python's own comparison and hashing are right.
+class TypeBehavior:
+    """The functions that implement one data type: text and binary I/O, type modifiers and comparison keys.
+
+    `sort_key` and `hash_key` are None if Python's own comparison and hashing are correct for the type.
 
     `check_null` returns None, or raises if a domain forbids NULL. Containers call it for their NULL members, which
     never reach `input` or `receive`.

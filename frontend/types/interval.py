@@ -1,8 +1,9 @@
-"""interval: reading and writing its four styles, and its modifiers.
+"""The interval type: input, output in the four interval styles, and type modifiers.
 
-Input accepts PostgreSQL's units (`1 year 2 mons -3 days 04:05:06.7`), the verbose form (`@ 1 day ago`), the SQL standard
-(`1-2 3 4:05:06`) and ISO 8601 (`P1Y2M3DT4H5M6.7S`, `P0001-02-03T04:05:06`). Fractions of a unit flow into the smaller parts
-with 12 months a year, 30 days a month and 24 hours a day, in floating point as PostgreSQL computes them.
+Input accepts PostgreSQL's format with units (`1 year 2 mons -3 days 04:05:06.7`), the verbose format (`@ 1 day ago`),
+the SQL standard format (`1-2 3 4:05:06`) and ISO 8601 (`P1Y2M3DT4H5M6.7S`, `P0001-02-03T04:05:06`). A fraction of a
+unit spills into the smaller fields at 12 months per year, 30 days per month and 24 hours per day, computed in floating
+point as in PostgreSQL.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ _UNITS: dict[str, str] = {
 }
 _TOKEN_LENGTH_MAX = 10
 _CHARACTERS_MAX = 255
-"""Room for the fields of a text, each with the zero behind it."""
+"""The buffer size for all fields of an input, each with a terminating NUL."""
 _DESIGNATED_MAX = 1e15
 _SECONDS = ("second", "millisecond", "microsecond")
 _CLOCK_UNITS = {
@@ -59,7 +60,7 @@ _CLOCK_UNITS = {
 _YEARS_IN = {"year": 1, "decade": 10, "century": 100, "millennium": 1000}
 _DAYS_IN = {"day": 1, "week": 7}
 
-# The bits of an interval's range modifier, as PostgreSQL numbers the fields.
+# The bits of the field mask in an interval's type modifier, numbered as in PostgreSQL.
 YEAR, MONTH, DAY, HOUR, MINUTE, SECOND = 1 << 2, 1 << 1, 1 << 3, 1 << 10, 1 << 11, 1 << 12
 FULL_RANGE, FULL_PRECISION = 0x7FFF, 0xFFFF
 _RANGES: dict[str, int] = {
@@ -88,7 +89,7 @@ _FIELD = re.compile(
     |(?P<ignored>[@,]+)""",
     re.VERBOSE | re.ASCII,
 )
-# What may not follow a word directly: these would make it part of a date or of a zone's name.
+# Characters that must not directly follow a word, because they would make it part of a date or a zone name.
 _BREAKS = frozenset("-/.")
 _JOINS = frozenset("+0123456789")
 _SPACE = re.compile(r"\s+")
@@ -104,14 +105,14 @@ class _RangeError(Exception):
 
 
 class _Parts:
-    """What has been read so far; months, days and microseconds accumulate, units may appear once."""
+    """The totals parsed so far. Months, days and microseconds accumulate, and each unit may appear only once."""
 
     def __init__(self) -> None:
         self.years = self.months = self.days = self.microseconds = 0
         self.seen: set[str] = set()
 
     def add(self, unit: str, whole: int, fraction: float) -> None:
-        """A number of units; `fraction` has the number's sign."""
+        """Add `whole + fraction` of the given unit. `fraction` has the same sign as the number."""
         if not -(2**63) <= whole < 2**63:
             raise _RangeError
         if unit in _CLOCK_UNITS:
@@ -139,7 +140,7 @@ class _Parts:
         self.microseconds += whole + (1 if rest > 0.5 else -1 if rest < -0.5 else 0)
 
     def finish(self, negate: bool) -> Interval:
-        """Each part has to fit by itself (22015), then years and months together (22008)."""
+        """Build the interval. Raises if one field overflows (22015) or if years plus months do (22008)."""
         parts = (self.years, self.months, self.days, self.microseconds)
         for sign in (1, -1) if negate else (1,):
             years, months, days, microseconds = (sign * part for part in parts)
@@ -155,7 +156,10 @@ class _Parts:
 
 
 def parse_interval(text: str, typmod: int = -1, style: str = "postgres") -> Interval:
-    """An interval literal; the modifier's range gives a bare number its unit. 22007 and 22015 as PostgreSQL has them."""
+    """Parse an interval literal. The field range in `typmod` determines the unit of a bare number.
+
+    As in PostgreSQL, raises 22007 for invalid syntax and 22015 for a field that is out of range.
+    """
     body = text.strip().lower()
     fields_range = typmod >> 16 & 0x7FFF if typmod >= 0 else FULL_RANGE
     try:
@@ -175,7 +179,8 @@ def _parse_units(body: str, fields_range: int, style: str) -> Interval:
     position = 0
     room = _CHARACTERS_MAX
     while position < len(body):
-        match = _FIELD.match(body, position, position + _CHARACTERS_MAX + 2)  # so no number in it is long
+        # The limit also bounds the length of any number.
+        match = _FIELD.match(body, position, position + _CHARACTERS_MAX + 2)
         if match is None:
             raise _FormatError
         position = match.end()
@@ -209,7 +214,7 @@ def _parse_units(body: str, fields_range: int, style: str) -> Interval:
         if kind == "time":
             _once(parts, "hour", "minute", *_SECONDS)
             value = _clock(digits, fields_range)
-            parts.microseconds = -value if negative else value  # replaces what fractions of later fields left
+            parts.microseconds = -value if negative else value  # Overwrites fractions spilled by fields to the right.
             unit = "day"
         elif kind == "months":
             years, _, months = digits.partition("-")
@@ -227,7 +232,7 @@ def _parse_units(body: str, fields_range: int, style: str) -> Interval:
             _once(parts, *(_SECONDS if unit == "second" and fraction else (unit,)))
             parts.add(unit, -whole if negative else whole, -fraction if negative else fraction)
             if unit == "hour":
-                unit = "day"  # what a number without a unit before hours counts
+                unit = "day"  # A bare number before the hours counts days.
     if not parts.seen:
         raise _FormatError
     return parts.finish(ago)
@@ -245,7 +250,7 @@ def _number(digits: str) -> tuple[int, float]:
 
 
 def _designated_number(text: str) -> tuple[int, float]:
-    """A number of ISO 8601's form with its sign, which PostgreSQL reads as double precision."""
+    """Parse a signed ISO 8601 number into (whole, fraction), through double precision as PostgreSQL does."""
     value = float(text)
     if math.isinf(value):
         raise _FormatError
@@ -334,13 +339,13 @@ def _designators(parts: _Parts, text: str, units: dict[str, str]) -> None:
 
 
 def _divide(value: int, unit: int) -> tuple[int, int]:
-    """C's division: both results have the sign of `value`."""
+    """Divide as C does, truncating toward zero, so that quotient and remainder have the sign of `value`."""
     quotient, remainder = divmod(abs(value), unit)
     return (-quotient, -remainder) if value < 0 else (quotient, remainder)
 
 
 def interval_fields(value: Interval) -> tuple[int, int, int, int, int, int, int]:
-    """(years, months, days, hours, minutes, seconds, microseconds), each part with its own sign."""
+    """Return (years, months, days, hours, minutes, seconds, microseconds), each with its own sign."""
     years, months = _divide(value.months, 12)
     hours, rest = _divide(value.microseconds, MICROSECONDS_PER_HOUR)
     minutes, rest = _divide(rest, MICROSECONDS_PER_MINUTE)
@@ -349,7 +354,7 @@ def interval_fields(value: Interval) -> tuple[int, int, int, int, int, int, int]
 
 
 def format_interval(value: Interval, style: str = "postgres") -> str:
-    """An interval in the given IntervalStyle."""
+    """Format an interval in the given IntervalStyle."""
     if style == "postgres":
         return _format_postgres(value)
     if style == "iso_8601":
@@ -439,7 +444,10 @@ def _format_iso(value: Interval) -> str:
 
 
 def interval_typmod_in(modifiers: Sequence[str]) -> int:
-    """["YEAR TO MONTH"], ["DAY TO SECOND", "3"], ["3"] (a precision alone), or PostgreSQL's numeric range mask."""
+    """Encode the modifiers of an interval type as a typmod, or -1 if they impose no restriction.
+
+    Accepts ["YEAR TO MONTH"], ["DAY TO SECOND", "3"], ["3"] (a precision alone), or PostgreSQL's numeric field mask.
+    """
     if len(modifiers) not in (1, 2):
         raise SqlError("22023", "invalid INTERVAL type modifier")
     first = modifiers[0].upper()
@@ -461,7 +469,7 @@ def interval_typmod_in(modifiers: Sequence[str]) -> int:
 
 
 def interval_typmod_out(typmod: int) -> str:
-    """ " year to month", "(3)", " second(3)"."""
+    """Format a typmod as the suffix of the type name, such as " year to month", "(3)" or " second(3)"."""
     if typmod < 0:
         return ""
     fields_range, precision = typmod >> 16 & 0x7FFF, typmod & 0xFFFF
@@ -471,7 +479,7 @@ def interval_typmod_out(typmod: int) -> str:
 
 
 def interval_typmod(value: Interval, typmod: int, explicit: bool) -> Interval:
-    """Drop the fields below the modifier's range and round the seconds."""
+    """Drop the fields smaller than the modifier's range, and round the seconds to its precision."""
     if typmod < 0:
         return value
     fields_range, precision = typmod >> 16 & 0x7FFF, typmod & 0xFFFF
@@ -492,7 +500,7 @@ def interval_typmod(value: Interval, typmod: int, explicit: bool) -> Interval:
 
 
 def interval_key(value: Interval) -> int:
-    """What intervals compare and hash by: a month is 30 days, a day 24 hours."""
+    """Return the comparison and hash key: total microseconds, with 30-day months and 24-hour days."""
     return (value[0] * 30 + value[1]) * MICROSECONDS_PER_DAY + value[2]
 
 
@@ -500,16 +508,16 @@ _BINARY = struct.Struct(">qii")
 
 
 def interval_send(value: Interval) -> bytes:
-    """Binary form: microseconds, days, months."""
+    """Encode an interval in the binary format: microseconds, days, months."""
     return _BINARY.pack(value[2], value[1], value[0])
 
 
 def interval_receive(data: bytes) -> Interval:
-    """The reverse of `interval_send`; the caller has checked the length."""
+    """Decode the binary format of `interval_send`. The caller must have checked the length."""
     microseconds, days, months = _BINARY.unpack(data)
     return Interval(months, days, microseconds)
 
 
 def interval_input(text: str, typmod: int, context: Context) -> Interval:
-    """`TypeEntry.input` of interval."""
+    """Parse an interval using the session's IntervalStyle. This is the type's `TypeEntry.input`."""
     return parse_interval(text, typmod, context.interval_style)

@@ -1,9 +1,9 @@
-"""json and jsonb: validation, PostgreSQL's canonical text of jsonb, its ordering.
+"""The json and jsonb types: validation, and the canonical text and ordering of jsonb.
 
-json keeps the text as written after checking it. jsonb is held as the text that PostgreSQL would print: keys once (the last
-wins), ordered by length in bytes and then by bytes, numbers as numeric prints them, ", " and ": " between. Python's C scanner
-does the work for valid documents; what it refuses, or might take too generously (surrogates, NUL), goes through `_Checker`,
-which finds PostgreSQL's message for it.
+A json value is the text as written, after validation. A jsonb value is the text that PostgreSQL would print: keys are
+unique (the last duplicate wins) and ordered by byte length and then bytewise, numbers are printed as numeric, and the
+separators are ", " and ": ". Python's C scanner parses valid documents. Input that it rejects or might wrongly accept
+(surrogates, NUL) goes through `_Checker`, which produces PostgreSQL's error message.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.characters import decode_utf8
-from frontend.types.interface import Encoder, TypeBehaviour, malformed_binary
+from frontend.types.interface import Encoder, TypeBehavior, malformed_binary
 from frontend.types.numeric import format_numeric, parse_numeric
 
 _DEPTH_MAX = 6000
 
 
 class JsonNumber(str):
-    """A number of a JSON document in PostgreSQL's numeric text."""
+    """A number in a JSON document, held as the text that PostgreSQL's numeric would print."""
 
     __slots__ = ()
 
@@ -52,9 +52,10 @@ _WHITESPACE = " \t\n\r"
 
 
 def parse_json(text: str, *, binary: bool = True) -> Any:
-    """A document as Python values: dict, list, str, bool, None, and `JsonNumber` for numbers.
+    """Parse a document into dict, list, str, bool, None, and `JsonNumber` for numbers.
 
-    Raises 22P02 with PostgreSQL's detail; with `binary` also what jsonb cannot hold (22P05 for \\u0000).
+    Raises 22P02 with PostgreSQL's detail message for invalid JSON. With `binary`, also rejects input that jsonb cannot
+    store (22P05 for \\u0000).
     """
     if binary and "\\u" in text:
         _Checker(text, binary).check()
@@ -76,13 +77,13 @@ _encode_string = json.encoder.encode_basestring
 
 
 def key_order(key: str) -> tuple[int, bytes]:
-    """jsonb orders an object's keys by length in bytes, then by bytes."""
+    """Return the sort key of a jsonb object key: its length in bytes, then its bytes."""
     encoded = key.encode()
     return len(encoded), encoded
 
 
 def dump_json(value: Any) -> str:
-    """Values of `parse_json` (or plain int, float as JsonNumber) as canonical jsonb text."""
+    """Serialize values like those of `parse_json` as canonical jsonb text. Numbers must be `JsonNumber`."""
     parts: list[str] = []
     _dump(value, parts.append)
     return "".join(parts)
@@ -118,7 +119,7 @@ def _dump(value: Any, write: Callable[[str], None]) -> None:
 
 
 def canonical_jsonb(text: str) -> str:
-    """Any JSON text as jsonb holds it."""
+    """Convert any JSON text to canonical jsonb text."""
     return dump_json(parse_json(text))
 
 
@@ -130,7 +131,7 @@ _NUMBER_TAIL = re.compile(r"[A-Za-z0-9_$.+\-\x80-\U0010ffff]*")
 
 
 class _Checker:
-    """Reads a document only to say, in PostgreSQL's words, what is wrong with it; silent where nothing is."""
+    """A validating parser that only exists to raise PostgreSQL's exact error for an invalid document."""
 
     def __init__(self, text: str, binary: bool) -> None:
         self.text = text
@@ -298,9 +299,10 @@ _NULL, _STRING, _NUMBER, _BOOLEAN, _ARRAY, _OBJECT = range(6)
 
 
 def jsonb_key(text: str) -> tuple[Any, ...]:
-    """Orders objects over arrays over booleans over numbers over strings over null, larger containers over smaller.
+    """Return the sort key of a jsonb value.
 
-    An empty array on top sorts before everything, scalars included, as in PostgreSQL.
+    The order is object > array > boolean > number > string > null, and a container with more members is greater. As in
+    PostgreSQL, an empty top-level array sorts before everything else, including scalars.
     """
     value = _DECODER.decode(text)
     return (-1,) if value == [] else _key(value)
@@ -326,12 +328,15 @@ def _json_input(text: str, typmod: int, context: Context) -> str:
 
 
 def check_json(text: str) -> None:
-    """Raise 22P02 unless the text is one JSON document."""
+    """Raise 22P02 unless `text` is exactly one valid JSON document."""
     parse_json(text, binary=False)
 
 
 def is_document(text: str, kind: str, unique_keys: bool) -> bool:
-    """IS JSON: whether the text is a document of this kind (value, object, array or scalar), if wanted with no key twice in an object."""
+    """Implement IS JSON: check whether `text` is a document of `kind` (value, object, array or scalar).
+
+    With `unique_keys`, a duplicate key in any object makes the result false.
+    """
     try:
         check_json(text)
     except SqlError as error:
@@ -388,9 +393,9 @@ def _text_encoder(context: Context) -> Encoder:
     return str.encode
 
 
-BEHAVIOURS: dict[int, TypeBehaviour] = {
-    oids.JSON: TypeBehaviour(_json_input, _output, _json_receive, _json_send, text_encoder=_text_encoder),
-    oids.JSONB: TypeBehaviour(
+BEHAVIORS: dict[int, TypeBehavior] = {
+    oids.JSON: TypeBehavior(_json_input, _output, _json_receive, _json_send, text_encoder=_text_encoder),
+    oids.JSONB: TypeBehavior(
         _jsonb_input,
         _output,
         _jsonb_receive,

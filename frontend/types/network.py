@@ -1,11 +1,11 @@
-"""inet, cidr, macaddr and macaddr8.
+"""The network address types inet, cidr, macaddr and macaddr8.
 
-An address is bytes whose order is PostgreSQL's order, so that rows, keys, sorting and hashing take it as it is:
+An inet value is a byte string that sorts in PostgreSQL's order, so rows, keys, sorting and hashing use it unchanged:
 
-    family (4 or 6) | the network's address | mask length | the address itself       10 or 34 bytes
+    family (4 or 6) | network address | mask length | full address       10 or 34 bytes
 
-First come the networks, the shorter mask before the longer one, then the hosts in them. cidr is the same with no bits right of the
-mask. MAC addresses are their 6 or 8 bytes.
+Values are ordered by network, then by mask length with the shorter first, then by host. cidr has the same layout, with
+no bits set to the right of the mask. A MAC address is its 6 or 8 bytes.
 """
 
 from __future__ import annotations
@@ -18,35 +18,35 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.integers import saturating_int
-from frontend.types.interface import TypeBehaviour, invalid_syntax, malformed_binary
+from frontend.types.interface import TypeBehavior, invalid_syntax, malformed_binary
 
-_WIDTHS = {4: 4, 6: 16}  # bytes of an address by family
+_WIDTHS = {4: 4, 6: 16}  # Address size in bytes, by family.
 _WIRE_FAMILIES = {4: 2, 6: 3}
 _HEX = frozenset(hexdigits)
 
 
 def pack(address: bytes, mask_length: int) -> bytes:
-    """The value of an address of 4 or 16 bytes."""
+    """Build an inet value from an address of 4 or 16 bytes and a mask length."""
     return bytes((4 if len(address) == 4 else 6,)) + masked(address, mask_length) + bytes((mask_length,)) + address
 
 
 def unpack(value: bytes) -> tuple[bytes, int]:
-    """(address, mask length)"""
+    """Return (address, mask length) of an inet value."""
     width = _WIDTHS[value[0]]
     return value[-width:], value[width + 1]
 
 
 def masked(address: bytes, mask_length: int) -> bytes:
-    """The address with the bits right of the mask cleared."""
+    """Return the address with the bits to the right of the mask cleared."""
     host_bits = len(address) * 8 - mask_length
     return (int.from_bytes(address, "big") >> host_bits << host_bits).to_bytes(len(address), "big")
 
 
-# ── text ────────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── text ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def parse(text: str, kind: Literal["inet", "cidr"]) -> bytes:
-    """22P02 for what is no address, and for a cidr with bits right of its mask."""
+    """Parse an inet or cidr. Raises 22P02 if it is invalid, or a cidr with bits set to the right of its mask."""
     body, slash, mask = text.partition("/")
     if ":" in body:
         address = _parse_v6(body)
@@ -76,7 +76,7 @@ def _octets(parts: list[str]) -> bytes | None:
 
 
 def _parse_v4(body: str, length: int | None) -> tuple[bytes | None, int | None]:
-    """Octets may be missing where the mask does not reach them."""
+    """Parse an IPv4 inet into (address, mask length). Octets that the mask does not cover may be omitted."""
     octets = _octets(body.removesuffix(".").split("."))
     if octets is None:
         return None, None
@@ -88,7 +88,10 @@ def _parse_v4(body: str, length: int | None) -> tuple[bytes | None, int | None]:
 
 
 def _parse_v4_network(body: str, length: int | None) -> tuple[bytes | None, int | None]:
-    """Without a mask, the class of the network and the octets written decide. Hexadecimal digits are accepted, too."""
+    """Parse an IPv4 cidr, in decimal or hexadecimal, into (address, mask length).
+
+    Without an explicit mask, the length follows from the network class and the number of octets written.
+    """
     if body[:2].lower() == "0x":
         digits = body[2:]
         if not digits or not set(digits) <= _HEX or len(digits) > 8:
@@ -110,7 +113,7 @@ def _parse_v4_network(body: str, length: int | None) -> tuple[bytes | None, int 
 def _parse_v6(body: str) -> bytes | None:
     head, dot, _ = body.partition(".")
     if dot and ":" in head:
-        # The last 32 bits as an IPv4 address; octets that are missing are 0.
+        # The last 32 bits are written as an IPv4 address. Missing octets are 0.
         start = head.rindex(":") + 1
         parts = body[start:].split(".")
         if any(part.startswith("0") and part != "0" for part in parts):
@@ -127,7 +130,7 @@ def _parse_v6(body: str) -> bytes | None:
 
 
 def host_text(value: bytes) -> str:
-    """The address without its mask."""
+    """Format the address without its mask length."""
     address, _ = unpack(value)
     if len(address) == 4:
         return ".".join(map(str, address))
@@ -142,7 +145,7 @@ def host_text(value: bytes) -> str:
 
 
 def _longest_zeros(words: list[int], least: int) -> tuple[int, int]:
-    """(start, length) of the first longest run of zeros, (0, 0) where it is shorter than `least`."""
+    """Return (start, length) of the first longest run of zeros, or (0, 0) if it is shorter than `least`."""
     best = (0, 0)
     start = 0
     for place, word in enumerate([*words, 1]):
@@ -154,18 +157,18 @@ def _longest_zeros(words: list[int], least: int) -> tuple[int, int]:
 
 
 def full_text(value: bytes) -> str:
-    """The address always with its mask: what casting to text gives."""
+    """Format the address with its mask length, as the cast to text does."""
     return f"{host_text(value)}/{unpack(value)[1]}"
 
 
 def inet_text(value: bytes) -> str:
-    """The mask only where it leaves out bits."""
+    """Format an inet, omitting the mask length if it covers the whole address."""
     address, length = unpack(value)
     return host_text(value) if length == len(address) * 8 else full_text(value)
 
 
 def short_network_text(value: bytes) -> str:
-    """abbrev(cidr): without the parts that the mask leaves out."""
+    """Implement abbrev(cidr): format a network without the trailing parts that lie outside the mask."""
     address, length = unpack(value)
     if len(address) == 4:
         return f"{'.'.join(map(str, address[: max((length + 7) // 8, 1)]))}/{length}"
@@ -183,11 +186,11 @@ def short_network_text(value: bytes) -> str:
 
 
 def peer_address(address: str | None) -> bytes | None:
-    """What a socket says of the other side, without an IPv6 zone; None on a Unix socket."""
+    """Convert a socket's peer address to inet, dropping any IPv6 zone. Return None for a Unix socket."""
     return None if address is None else parse(address.partition("%")[0], "inet")
 
 
-# ── binary ──────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── binary ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _send(value: bytes, is_cidr: bool) -> bytes:
@@ -216,11 +219,11 @@ def _receive(data: bytes, kind: Literal["inet", "cidr"]) -> bytes:
     return pack(address, length)
 
 
-# ── MAC addresses ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── MAC addresses ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def parse_mac(text: str) -> bytes:
-    """macaddr: six numbers with colons or hyphens, or digits in two, three or one group."""
+    """Parse a macaddr: six numbers separated by colons or hyphens, or hex digits in one, two or three groups."""
     body = text.strip()
     for separator, groups in ((":", 6), ("-", 6), (":", 2), ("-", 2), (".", 3), ("-", 3), ("", 1)):
         parts = body.split(separator) if separator else [body]
@@ -239,7 +242,7 @@ def parse_mac(text: str) -> bytes:
 
 
 def parse_mac8(text: str) -> bytes:
-    """macaddr8: pairs of digits, with one kind of separator between any of them; six bytes are made eight."""
+    """Parse a macaddr8: pairs of hex digits with at most one kind of separator. Six bytes are widened to eight."""
     body = text.strip()
     separators = set(body) - _HEX
     if len(separators) > 1 or not separators <= set(":-."):
@@ -252,7 +255,7 @@ def parse_mac8(text: str) -> bytes:
 
 
 def widen_mac(value: bytes) -> bytes:
-    """A MAC address of eight bytes; one of six gets FF FE in the middle."""
+    """Return a MAC address as eight bytes, inserting FF FE in the middle of a six-byte address."""
     return value if len(value) == 8 else value[:3] + b"\xff\xfe" + value[3:]
 
 
@@ -284,26 +287,26 @@ def _cidr(text: str, typmod: int, context: Context) -> Any:
     return parse(text, "cidr")
 
 
-BEHAVIOURS: dict[int, TypeBehaviour] = {
-    oids.INET: TypeBehaviour(
+BEHAVIORS: dict[int, TypeBehavior] = {
+    oids.INET: TypeBehavior(
         _inet,
         lambda value, context: inet_text(value),
         lambda data, typmod, context: _receive(data, "inet"),
         lambda value, context: _send(value, False),
     ),
-    oids.CIDR: TypeBehaviour(
+    oids.CIDR: TypeBehavior(
         _cidr,
         lambda value, context: full_text(value),
         lambda data, typmod, context: _receive(data, "cidr"),
         lambda value, context: _send(value, True),
     ),
-    oids.MACADDR: TypeBehaviour(
+    oids.MACADDR: TypeBehavior(
         lambda text, typmod, context: parse_mac(text),
         _mac_output,
         lambda data, typmod, context: _mac_receive(data),
         _mac_send,
     ),
-    oids.MACADDR8: TypeBehaviour(
+    oids.MACADDR8: TypeBehavior(
         lambda text, typmod, context: parse_mac8(text),
         _mac_output,
         lambda data, typmod, context: _mac8_receive(data),

@@ -1,8 +1,9 @@
-"""numeric: exact decimals with PostgreSQL's limits, text and binary form.
+"""The numeric type: exact decimals with PostgreSQL's limits, text format and binary format.
 
-A value is a `decimal.Decimal` that holds to three rules: the exponent is never positive (it is minus the display scale),
-there is no negative zero, and NaN has no sign. Arithmetic uses `EXACT`, a context without traps and with room for every
-result that PostgreSQL allows (131072 digits before the point, 16383 after), never the thread's own context.
+A value is a `decimal.Decimal` with three invariants: the exponent is never positive (it is the negated display scale),
+there is no negative zero, and NaN has no sign. Arithmetic always uses `EXACT` rather than the thread's context. `EXACT`
+has no traps and enough precision for every result that PostgreSQL allows (131072 digits before the point and 16383
+after).
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from typing import Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import heavy_digits
+from frontend.evaluation.large_values import check_numeric_size
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
 from frontend.types.integers import saturating_int
-from frontend.types.interface import Decoder, Encoder, TypeBehaviour, invalid_syntax, malformed_binary
+from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syntax, malformed_binary
 
 EXACT = decimal.Context(
     prec=400_000,
@@ -36,10 +37,10 @@ PRECISION_MAX = 1000
 SCALE_MAX = 16383
 INTEGER_DIGITS_MAX = 131072
 LIGHT_DIGITS_MAX = 1000
-"""Numbers with more digits before the point are asked about (`frontend/evaluation/large_values.py`): their arithmetic may take long."""
+"""Arithmetic on numbers with more integer digits can be slow, so their size is checked (`frontend/evaluation/large_values.py`)."""
 _HEADER = 4
 _EXPONENT_CONSIDERED_MAX = 2**30
-_GROUPS_FEW = 100  # of four digits in the binary form
+_GROUPS_FEW = 100  # Counted in base-10,000 digits of the binary format.
 
 _NUMBER = re.compile(
     r"([+-]?)((?:[0-9]+(?:_[0-9]+)*)?)(?:\.((?:[0-9]+(?:_[0-9]+)*)?))?(?:[eE]([+-]?[0-9]+(?:_[0-9]+)*))?\Z"
@@ -59,18 +60,18 @@ _SPECIAL = {
 
 
 def numeric_overflow() -> SqlError:
-    """22003 of values beyond the format's limits."""
+    """Build the 22003 error for a value beyond the limits of numeric."""
     return SqlError("22003", "value overflows numeric format")
 
 
 def _check_digits(digits: int) -> None:
     if digits >= INTEGER_DIGITS_MAX:
         raise numeric_overflow()
-    heavy_digits(digits)
+    check_numeric_size(digits)
 
 
 def normalize(value: Decimal) -> Decimal:
-    """Bring any Decimal under the module's three rules, and check PostgreSQL's limits."""
+    """Apply this module's three invariants to any Decimal. Raises 22003 if it has too many integer digits."""
     if value.is_finite():
         exponent = value.as_tuple().exponent
         assert isinstance(exponent, int)
@@ -88,12 +89,12 @@ def normalize(value: Decimal) -> Decimal:
 
 
 def scale_of(value: Decimal) -> int:
-    """Digits after the point of a finite value."""
+    """Return the number of digits after the decimal point of a finite value."""
     return -value.as_tuple().exponent  # type: ignore[operator]
 
 
 def round_to_scale(value: Decimal, scale: int) -> Decimal:
-    """Half away from zero, to `scale` digits after the point (negative: before it)."""
+    """Round half away from zero to `scale` decimal places. A negative `scale` rounds before the point."""
     rounded = value.quantize(Decimal((0, (1,), -scale)), rounding=decimal.ROUND_HALF_UP, context=EXACT)
     if scale < 0:
         rounded = rounded.quantize(Decimal(1), context=EXACT)
@@ -104,9 +105,9 @@ _SHORT = 40
 
 
 def parse_numeric(text: str) -> Decimal:
-    """A numeric literal in any of PostgreSQL 16's notations."""
+    """Parse a numeric literal in any notation that PostgreSQL 16 accepts. Raises 22P02 or 22003."""
     if len(text) < _SHORT and text.replace(".", "", 1).isdigit() and text.isascii():
-        return Decimal(text)  # nearly all
+        return Decimal(text)  # Fast path for nearly all inputs.
     number = text.strip(" \t\n\v\f\r")
     match = _NUMBER.match(number)
     if match is None or not (match[2] or match[3]):
@@ -132,7 +133,7 @@ def parse_numeric(text: str) -> Decimal:
 
 
 def numeric_typmod(value: Decimal, typmod: int, explicit: bool) -> Decimal:
-    """numeric(p,s): round to the scale; 22003 "numeric field overflow" where the precision does not suffice."""
+    """Coerce to numeric(p,s) by rounding to the scale. Raises 22003 if the value exceeds the precision."""
     if typmod < _HEADER:
         return value
     precision, scale = numeric_modifier(typmod)
@@ -157,7 +158,7 @@ def numeric_typmod(value: Decimal, typmod: int, explicit: bool) -> Decimal:
 
 
 def numeric_modifier(typmod: int) -> tuple[int, int]:
-    """(precision, scale) of a type modifier."""
+    """Return (precision, scale) for a numeric type modifier."""
     packed = typmod - _HEADER
     scale = packed & 0x7FF
     return packed >> 16 & 0xFFFF, (scale ^ 1024) - 1024
@@ -183,12 +184,12 @@ def _typmod_out(typmod: int) -> str:
 
 
 def format_numeric(value: Decimal) -> str:
-    """numeric as text."""
+    """Format a numeric as text, without an exponent."""
     return format(value, "f")
 
 
 def _encode_text(value: Decimal) -> bytes:
-    text = str(value)  # which takes half as long
+    text = str(value)  # Twice as fast as format(value, "f").
     return (format(value, "f") if "E" in text else text).encode()
 
 
@@ -232,7 +233,7 @@ def _encode_any_binary(value: Decimal) -> bytes:
         while number:
             number, group = divmod(number, 10000)
             groups.append(group)
-    else:  # by way of text, see `_decode_binary`
+    else:  # Convert through text to avoid quadratic time; see `_decode_binary`.
         digits = format(shifted.to_integral_value(), "f")
         groups = [int(digits[max(end - 4, 0) : end]) for end in range(len(digits), 0, -4)]
     weight = len(groups) - 1 - fraction_groups
@@ -264,9 +265,11 @@ def _decode_binary(data: bytes) -> Decimal:
     groups = struct.unpack_from(f">{count}H", data, 8)
     if any(group > 9999 for group in groups):
         raise malformed_binary('invalid digit in external "numeric" value')
-    spare = 4 * (count - weight - 1) - scale  # digits sent beyond the scale, zeros as a rule; negative: zeros left out
+    # Digits sent beyond the scale, usually zeros. Negative if trailing zeros were omitted.
+    spare = 4 * (count - weight - 1) - scale
     if count > _GROUPS_FEW or abs(spare) > 4 * _GROUPS_FEW:
-        # By way of text, which takes as long as there are digits: an `int` takes their square, and one group may stand for 131,072 of them.
+        # Convert through text, which takes time linear in the number of digits. Converting an `int` is quadratic, and a
+        # single group with a large weight can represent 131,072 digits.
         digits = "".join([f"{group:04d}" for group in groups]) or "0"
         value = Decimal(f"{digits}E{-spare - scale}").quantize(
             Decimal((0, (1,), -scale)), rounding=decimal.ROUND_DOWN, context=EXACT
@@ -283,12 +286,12 @@ def _decode_binary(data: bytes) -> Decimal:
 
 
 def numeric_key(value: Decimal) -> tuple[bool, Decimal]:
-    """Orders NaN after everything, infinity included."""
+    """Return a sort key that places NaN after all other values, including infinity."""
     return (True, _ZERO) if value.is_nan() else (False, value)
 
 
 def numeric_hash_key(value: Decimal) -> Any:
-    """NaN equals NaN; everything else hashes right by itself."""
+    """Return a hash key under which NaN equals NaN. All other values are their own keys."""
     return "NaN" if value.is_nan() else value
 
 
@@ -336,8 +339,8 @@ def _text_decoder(typmod: int, context: Context) -> Decoder:
     return decode
 
 
-BEHAVIOURS: dict[int, TypeBehaviour] = {
-    oids.NUMERIC: TypeBehaviour(
+BEHAVIORS: dict[int, TypeBehavior] = {
+    oids.NUMERIC: TypeBehavior(
         _input,
         _output,
         _receive,

@@ -1,4 +1,4 @@
-"""PostgreSQL's OIDs of the types that Boreal supports, by the names that PostgreSQL's documentation uses."""
+"""PostgreSQL's OIDs for the types that Boreal supports, named as in PostgreSQL's documentation."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ MACADDR = 829
 INET = 869
 CSTRING = 2275
 FIRST_USER_OID = 16384
-"""OIDs of user objects begin here, as in PostgreSQL."""
+"""The first OID assigned to user objects, as in PostgreSQL."""
 
 ANY = 2276
 ANYARRAY = 2277

@@ -1,6 +1,6 @@
-"""PostgreSQL 16's own rows of pg_type, as `frontend/builtin` holds them, by OID and by name.
+"""The built-in pg_type rows of PostgreSQL 16, stored in `frontend/builtin` and indexed by OID and by name.
 
-The files are facts dumped from a real server, read once, when first asked for. Procedures, operators and casts are in
+The data files were dumped from a real server, and are loaded once, on first use. Procedures, operators and casts are in
 `frontend/builtin/procs.py`.
 """
 
@@ -15,20 +15,20 @@ from frontend.types import oids
 
 
 def load_rows(name: str) -> tuple[list[str], list[list[Any]]]:
-    """Columns and rows of one fact file, e.g. `load_rows("pg_type")`."""
+    """Return (column names, rows) of a dumped system catalog, e.g. `load_rows("pg_type")`."""
     document = json.loads(resources.files("frontend.builtin").joinpath(f"{name}.json").read_bytes())
     return document["columns"], document["rows"]
 
 
 UNEQUAL = frozenset({oids.JSON, 142, 600, 601, 602, 603, 604, 628, 718, oids.JSONPATH})
-"""Types whose values cannot be told to be equal: without an operator class, whatever operators they have."""
+"""Types that do not support equality: they have no operator class, whatever operators they may have."""
 
 UNORDERED = UNEQUAL | {oids.XID, oids.CID, oids.ACLITEM}
-"""Types whose values cannot be sorted."""
+"""Types that do not support sorting."""
 
 
 class TypeFact(NamedTuple):
-    """One row of pg_type; `kind` is typtype (b base, c composite, p pseudo, r range, m multirange)."""
+    """One row of pg_type. `kind` is typtype: b (base), c (composite), p (pseudo), r (range) or m (multirange)."""
 
     oid: int
     name: str
@@ -48,7 +48,7 @@ class TypeFact(NamedTuple):
 
 @cache
 def type_facts() -> dict[int, TypeFact]:
-    """pg_type by OID."""
+    """Return the built-in pg_type rows by OID."""
     columns, rows = load_rows("pg_type")
     at = {name: index for index, name in enumerate(columns)}
     return {
@@ -74,5 +74,5 @@ def type_facts() -> dict[int, TypeFact]:
 
 @cache
 def type_oids_by_name() -> dict[str, int]:
-    """OID by pg_type.typname."""
+    """Return the OIDs of the built-in types by pg_type.typname."""
     return {fact.name: fact.oid for fact in type_facts().values()}

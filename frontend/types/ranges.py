@@ -1,17 +1,17 @@
-"""Ranges and multiranges: their text and binary forms, canonical form, order, and the arithmetic that all operators share.
+"""Ranges and multiranges: text and binary formats, canonical form, ordering, and the arithmetic behind the operators.
 
-A range is `Range(lower, upper, bounds)`; a multirange is a tuple of ranges that neither overlap nor touch, in order. Both are always in
-canonical form, so that equal ones are equal tuples: ranges of integers and dates are written [lower,upper).
+A range is `Range(lower, upper, bounds)`. A multirange is a sorted tuple of ranges that neither overlap nor touch. Both
+are always in canonical form, so equal values are equal tuples; integer and date ranges are normalized to [lower,upper).
 
-Everything is said by *cuts*. A cut lies between values: right before one or right behind it, or before or behind all of them. A range is what
-lies between two cuts, and each operator is a comparison of them:
+All operations are defined in terms of *cuts*. A cut is a position between values: just before a value, just after a
+value, or before or after all values. A range is everything between two cuts, and each operator is a comparison of cuts:
 
-    [2,5)  from before 2 to before 5        (2,5]  from behind 2 to behind 5
+    [2,5)  from before 2 to before 5        (2,5]  from after 2 to after 5
     left << right                           upper_cut(left) <= lower_cut(right)
-    left -|- right                          upper_cut(left) == lower_cut(right), or the other way round
+    left -|- right                          upper_cut(left) == lower_cut(right), or vice versa
 
-`RangeType` is what this needs to know of a type. PostgreSQL's rangetypes.c and multirangetypes.c are the specification, also of which of
-two equal bounds is kept (1.0 or 1.00).
+`RangeType` holds the properties of a type that these operations need. PostgreSQL's rangetypes.c and multirangetypes.c
+are the specification, including which of two equal bounds is kept (1.0 or 1.00).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.datetime import DATE_END, DATE_INFINITY, DATE_NEGATIVE_INFINITY, date_out_of_range
 from frontend.types.floats import float_key
-from frontend.types.interface import TypeBehaviour, malformed_binary
+from frontend.types.interface import TypeBehavior, malformed_binary
 from frontend.types.numeric import numeric_key
 from storage.catalog.type_oids import form_of
 from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_SUBTYPES, Range
@@ -38,7 +38,7 @@ Cut = tuple[Any, ...]
 EMPTY = Range(None, None, "")
 BRACKETS = frozenset({"[]", "[)", "(]", "()"})
 _BEFORE_ALL: Cut = (-1,)
-_BEHIND_ALL: Cut = (1,)
+_AFTER_ALL: Cut = (1,)
 _OPENING = {")": "[", "]": "("}
 _CLOSING = {"[": ")", "(": "]"}
 _WHITESPACE = " \t\n\v\f\r"
@@ -47,13 +47,14 @@ _EMPTY_WORD = "empty"
 
 @dataclass(frozen=True, slots=True)
 class RangeType:
-    """A type of ranges.
+    """A range type and the operations on its values.
 
     Attributes:
-        oid, multirange: of the type, and of the one of multiranges over it.
-        subtype: what its bounds are.
-        key: the subtype's order, None where it is Python's.
-        following: of a discrete subtype the value behind one; None for one that has none (infinity). 22003 or 22008 at the end of the type.
+        oid, multirange: The OIDs of the range type and of its multirange type.
+        subtype: The type OID of the bounds.
+        key: The sort key of the subtype, or None if Python's order is correct.
+        following: For a discrete subtype, returns the successor of a value, or None if it has none (infinity). Raises
+            22003 or 22008 at the type's maximum.
     """
 
     oid: int
@@ -63,25 +64,25 @@ class RangeType:
     following: Callable[[Any], Any] | None = None
 
     def lower_cut(self, value: Range) -> Cut:
-        """Where a range that is not empty begins."""
+        """Return the cut at which a non-empty range starts."""
         bound = value.lower
         if bound is None:
             return _BEFORE_ALL
         return 0, bound if self.key is None else self.key(bound), value.bounds[0] == "("
 
     def upper_cut(self, value: Range) -> Cut:
-        """Where a range that is not empty ends."""
+        """Return the cut at which a non-empty range ends."""
         bound = value.upper
         if bound is None:
-            return _BEHIND_ALL
+            return _AFTER_ALL
         return 0, bound if self.key is None else self.key(bound), value.bounds[1] == "]"
 
     def sort_key(self, value: Range) -> tuple[Cut, ...]:
-        """Empty ranges first, then by where they begin, then by where they end."""
+        """Return a sort key that orders empty ranges first, and the others by lower and then upper bound."""
         return (self.lower_cut(value), self.upper_cut(value)) if value.bounds else ()
 
     def make(self, lower: Any, upper: Any, bounds: str) -> Range:
-        """The range in canonical form; None is no bound. 22000 where the lower bound is above the upper one."""
+        """Build a range in canonical form. A bound of None is unbounded. Raises 22000 if `lower` exceeds `upper`."""
         if lower is not None and upper is not None and self._is_empty(lower, upper, bounds):
             return EMPTY
         opening = "(" if lower is None else bounds[0]
@@ -104,7 +105,7 @@ class RangeType:
         return bounds != "[]" and bool(lower == upper)
 
     def hull(self, left: Range, right: Range) -> Range:
-        """The smallest range that holds both."""
+        """Return the smallest range that contains both ranges."""
         if not left.bounds or not right.bounds:
             return left if left.bounds else right
         first = left if self.lower_cut(left) < self.lower_cut(right) else right
@@ -112,7 +113,7 @@ class RangeType:
         return Range(first.lower, last.upper, first.bounds[0] + last.bounds[1])
 
     def intersection(self, left: Range, right: Range) -> Range:
-        """What is in both."""
+        """Return the intersection of two ranges, which may be empty."""
         if not self.overlap(left, right):
             return EMPTY
         first = left if self.lower_cut(left) >= self.lower_cut(right) else right
@@ -120,7 +121,7 @@ class RangeType:
         return Range(first.lower, last.upper, first.bounds[0] + last.bounds[1])
 
     def overlap(self, left: Range, right: Range) -> bool:
-        """Whether there is anything in both."""
+        """Check whether two ranges have a value in common."""
         return (
             bool(left.bounds and right.bounds)
             and self._begins_before_end(left, right)
@@ -128,7 +129,7 @@ class RangeType:
         )
 
     def _begins_before_end(self, left: Range, right: Range) -> bool:
-        """lower_cut(left) < upper_cut(right), without making them: filters ask this of every row."""
+        """Check `lower_cut(left) < upper_cut(right)` without building the cuts, since filters call this per row."""
         lower, upper = left.lower, right.upper
         if lower is None or upper is None:
             return True
@@ -137,7 +138,7 @@ class RangeType:
         return bool(lower < upper or (lower == upper and left.bounds[0] == "[" and right.bounds[1] == "]"))
 
     def has(self, whole: Range, value: Any) -> bool:
-        """Whether a value of the subtype is in the range."""
+        """Check whether the range contains a value of the subtype."""
         lower, upper, bounds = whole
         if self.key is not None:
             value = self.key(value)
@@ -150,15 +151,15 @@ class RangeType:
         )
 
     def before(self, value: Range, other: Range) -> Range:
-        """What of a range comes before the beginning of another one, which is inside of it."""
+        """Return the part of `value` before the start of `other`, which must start inside `value`."""
         return self.make(value.lower, other.lower, value.bounds[0] + _CLOSING[other.bounds[0]])
 
-    def behind(self, value: Range, other: Range) -> Range:
-        """What of a range comes behind the end of another one, which is inside of it."""
+    def after(self, value: Range, other: Range) -> Range:
+        """Return the part of `value` after the end of `other`, which must end inside `value`."""
         return self.make(other.upper, value.upper, _OPENING[other.bounds[1]] + value.bounds[1])
 
     def merge(self, ranges: Iterable[Range]) -> Multirange:
-        """The multirange of any ranges: in order, those that overlap or touch made one."""
+        """Build a multirange from arbitrary ranges by sorting them and merging those that overlap or touch."""
         merged: list[Range] = []
         end: Cut = ()
         for item in sorted([item for item in ranges if item.bounds], key=self.sort_key):
@@ -170,7 +171,7 @@ class RangeType:
         return tuple(merged)
 
     def intersect_all(self, left: Multirange, right: Multirange) -> Multirange:
-        """What is in both multiranges."""
+        """Return the intersection of two multiranges."""
         found = []
         place = 0
         for item in left:
@@ -184,7 +185,7 @@ class RangeType:
         return tuple(found)
 
     def subtract_all(self, left: Multirange, right: Multirange) -> Multirange:
-        """What is in the left multirange and not in the right one."""
+        """Return the parts of the multirange `left` that are not in `right`."""
         left_over = []
         place = 0
         for item in left:
@@ -200,7 +201,7 @@ class RangeType:
                 if self.upper_cut(rest) <= self.upper_cut(other):
                     rest = EMPTY
                     break
-                rest = self.behind(rest, other)
+                rest = self.after(rest, other)
             if rest.bounds:
                 left_over.append(rest)
         return tuple(left_over)
@@ -235,7 +236,7 @@ _MULTIRANGES = {member: oid for oid, member in MULTIRANGE_RANGES.items()}
 
 
 def plain_key(value: Any) -> Any:
-    """What floats, texts and bytes compare by."""
+    """Return the comparison key for a bound that is a float, text or bytes."""
     return float_key(value) if isinstance(value, float) else value
 
 
@@ -244,39 +245,42 @@ RANGE_FORMS: dict[int, RangeType] = {
     oid: RangeType(oid, _MULTIRANGES[oid], subtype, _KEYS.get(subtype), _FOLLOWING.get(subtype))
     for oid, subtype in RANGE_SUBTYPES.items()
 }
-"""What ranges are kept as, by OID: the built-in types, and one more for those that users make (`storage/catalog/type_oids.py`)."""
+"""The storage forms of ranges by OID: the built-in types, plus one for user-defined types (`storage/catalog/type_oids.py`)."""
 _MULTIRANGE_FORMS = {kind.multirange: kind for kind in RANGE_FORMS.values()}
 RANGE_TYPES = {oid: kind for oid, kind in RANGE_FORMS.items() if kind.subtype}
 """Built-in range types by OID."""
 MULTIRANGE_TYPES = {kind.multirange: kind for kind in RANGE_TYPES.values()}
-"""The same by the OID of their multiranges."""
+"""Built-in range types by the OID of their multirange type."""
 
 
 @cache
 def form_of_ranges(oid: int) -> RangeType | None:
-    """How the ranges of a range or multirange type compare; None for other types. Only built-in types have a canonical form."""
+    """Return the `RangeType` that compares values of a range or multirange type, or None for other types.
+
+    Only built-in types canonicalize discrete bounds.
+    """
     form = form_of(oid)
     kind = RANGE_FORMS.get(form) or _MULTIRANGE_FORMS.get(form)
     return kind if kind is None or form == oid else replace(kind, following=None)
 
 
 def is_range(oid: int) -> bool:
-    """Whether a type's values are ranges."""
+    """Check whether the values of a type are ranges."""
     return form_of(oid) in RANGE_FORMS
 
 
 def is_multirange(oid: int) -> bool:
-    """Whether a type's values are multiranges."""
+    """Check whether the values of a type are multiranges."""
     return form_of(oid) in _MULTIRANGE_FORMS
 
 
 @cache
 def range_type_among(types: tuple[int, ...]) -> RangeType:
-    """What a polymorphic call is about: the first range or multirange type of its arguments and result."""
+    """Return the `RangeType` of a polymorphic call: that of the first range or multirange type in `types`."""
     return next(kind for oid in types if (kind := form_of_ranges(oid)) is not None)
 
 
-# ── text ────────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── text ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _malformed(kind: str, text: str, detail: str) -> SqlError:
@@ -284,7 +288,7 @@ def _malformed(kind: str, text: str, detail: str) -> SqlError:
 
 
 def parse_range(text: str) -> tuple[str | None, str | None, str]:
-    """(lower, upper, bounds) of a literal, the bounds still as text; 22P02 for what is none."""
+    """Parse a range literal into (lower text, upper text, brackets). Raises 22P02 if it is malformed."""
     body = text.strip(_WHITESPACE)
     if body[: len(_EMPTY_WORD)].lower() == _EMPTY_WORD:
         if len(body) > len(_EMPTY_WORD):
@@ -304,33 +308,33 @@ def parse_range(text: str) -> tuple[str | None, str | None, str]:
 
 
 def _parse_bound(text: str, body: str, start: int) -> tuple[str | None, int]:
-    """(the bound, where it ends: at a comma or a closing bracket)"""
-    pieces: list[str] = []
+    """Parse one bound and return (its text or None if omitted, offset of the comma or bracket that ends it)."""
+    parts: list[str] = []
     place = start
     quoted = False
     while place < len(body):
         character = body[place]
         if character in ",)]" and not quoted:
-            return "".join(pieces) if place > start else None, place
+            return "".join(parts) if place > start else None, place
         place += 1
         if character == '"':
             if quoted and body[place : place + 1] == '"':
-                pieces.append('"')
+                parts.append('"')
                 place += 1
             else:
                 quoted = not quoted
         elif character == "\\":
             if place == len(body):
                 break
-            pieces.append(body[place])
+            parts.append(body[place])
             place += 1
         else:
-            pieces.append(character)
+            parts.append(character)
     raise _malformed("range", text, "Unexpected end of input.")
 
 
 def format_range(value: Range, output: Callable[[Any], str]) -> str:
-    """A range as text; `output` writes a bound."""
+    """Format a range as text. `output` formats one bound."""
     lower, upper, bounds = value
     if not bounds:
         return _EMPTY_WORD
@@ -349,7 +353,7 @@ def _quoted(text: str) -> str:
 
 
 def split_multirange(text: str) -> Iterator[str]:
-    """The literals of the ranges in a multirange's; 22P02 for what is none."""
+    """Yield the non-empty range literals in a multirange literal. Raises 22P02 if it is malformed."""
 
     def refuse(detail: str) -> NoReturn:
         raise _malformed("multirange", text, detail)
@@ -386,7 +390,7 @@ def _skip(text: str, place: int) -> int:
 
 
 def _end_of_range(text: str, place: int) -> int:
-    """Behind the bracket that closes the range; 0 where there is none."""
+    """Return the offset just after the range's closing bracket, or 0 if there is none."""
     quoted = False
     while place < len(text):
         character = text[place]
@@ -400,7 +404,7 @@ def _end_of_range(text: str, place: int) -> int:
     return 0
 
 
-# ── binary: flags, then each bound with its length ──────────────────────────────────────────────────────────────────────
+# ── binary: flags, then each bound with its length ──────────────────────────────────────────────────────────────────
 
 _FLAG_EMPTY, _FLAG_LOWER_INCLUSIVE, _FLAG_UPPER_INCLUSIVE, _FLAG_NO_LOWER, _FLAG_NO_UPPER = 1, 2, 4, 8, 16
 _INT32 = struct.Struct(">i")
@@ -420,7 +424,7 @@ def _with_length(data: bytes) -> bytes:
 
 
 def _receive_parts(data: bytes, place: int, count: int) -> list[bytes]:
-    """Parts with their lengths before them, which must fill the rest of the data."""
+    """Read `count` length-prefixed parts starting at `place`. They must fill the rest of `data` exactly."""
     parts = []
     for _ in range(count):
         start = place + 4
@@ -446,11 +450,11 @@ def _receive_range(data: bytes, kind: RangeType, receive: Callable[[bytes], Any]
     return kind.make(parts[0] if has_lower else None, parts[-1] if has_upper else None, opening + closing)
 
 
-# ── types ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── types ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def range_behaviour(kind: RangeType, bound: TypeBehaviour) -> TypeBehaviour:
-    """The behaviour of a range type; `bound` is that of its subtype."""
+def range_behavior(kind: RangeType, bound: TypeBehavior) -> TypeBehavior:
+    """Build the `TypeBehavior` of a range type from `bound`, the behavior of its subtype."""
 
     def read(text: str, typmod: int, context: Context) -> Range:
         lower, upper, bounds = parse_range(text)
@@ -471,7 +475,7 @@ def range_behaviour(kind: RangeType, bound: TypeBehaviour) -> TypeBehaviour:
             bounds,
         )
 
-    return TypeBehaviour(
+    return TypeBehavior(
         read,
         lambda value, context: format_range(value, lambda item: bound.output(item, context)),
         lambda data, typmod, context: _receive_range(data, kind, lambda part: bound.receive(part, typmod, context)),
@@ -481,8 +485,8 @@ def range_behaviour(kind: RangeType, bound: TypeBehaviour) -> TypeBehaviour:
     )
 
 
-def multirange_behaviour(kind: RangeType, member: TypeBehaviour) -> TypeBehaviour:
-    """The behaviour of a multirange type; `member` is that of its ranges."""
+def multirange_behavior(kind: RangeType, member: TypeBehavior) -> TypeBehavior:
+    """Build the `TypeBehavior` of a multirange type from `member`, the behavior of its range type."""
 
     def receive(data: bytes, typmod: int, context: Context) -> Multirange:
         if len(data) < 4:
@@ -497,7 +501,7 @@ def multirange_behaviour(kind: RangeType, member: TypeBehaviour) -> TypeBehaviou
         assert member.hash_key is not None
         return tuple(map(member.hash_key, value))
 
-    return TypeBehaviour(
+    return TypeBehavior(
         lambda text, typmod, context: kind.merge(
             [member.input(item, typmod, context) for item in split_multirange(text)]
         ),

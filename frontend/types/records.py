@@ -1,8 +1,9 @@
-"""Records (rows as values): tuples that know the types of their fields.
+"""Records (row values): tuples that carry the types of their fields.
 
-A record's text and binary forms need the types of its fields, which a bare tuple does not tell. `storage.encoding.records.record_class` makes,
-once for each combination, a subclass of tuple that carries them; row constructors build values of it. A bare tuple is
-accepted too and read by the Python types of its items (an int prints as an integer).
+The text and binary formats of a record need its field types, which a plain tuple does not have.
+`storage.encoding.records.record_class` creates one tuple subclass per combination of types, and row constructors build instances
+of it. A plain tuple is also accepted, in which case the field types are inferred from the Python types of its items (an
+int prints as an integer).
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Any
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.interface import TypeBehaviour
+from frontend.types.interface import TypeBehavior
 from storage.encoding.records import Record
 
 _INFERRED: dict[type, int] = {
@@ -30,7 +31,7 @@ _INFERRED: dict[type, int] = {
 
 
 def field_types(value: tuple[Any, ...]) -> tuple[int, ...]:
-    """OIDs of a record's fields."""
+    """Return the type OIDs of a record's fields, inferring them for a plain tuple."""
     if isinstance(value, Record):
         return value.types
     return tuple(_infer(item) for item in value)
@@ -54,14 +55,14 @@ _DOUBLED = re.compile(r'(["\\])')
 
 
 def quote_field(text: str) -> str:
-    """A field's text as it stands inside parentheses: quotes and backslashes are doubled."""
+    """Quote a field's text for a record literal if necessary, doubling quotes and backslashes."""
     if not text or _NEEDS_QUOTES.search(text):
         return '"' + _DOUBLED.sub(r"\1\1", text) + '"'
     return text
 
 
-def record_behaviour(find: Callable[[int], TypeBehaviour]) -> TypeBehaviour:
-    """The behaviour of anonymous records; `find` gives the behaviour of a field's type."""
+def record_behavior(find: Callable[[int], TypeBehavior]) -> TypeBehavior:
+    """Build the `TypeBehavior` of anonymous records. `find` returns the behavior for a field's type OID."""
 
     def refuse_input(text: str, typmod: int, context: Context) -> Any:
         raise SqlError("0A000", "input of anonymous composite types is not implemented")
@@ -102,7 +103,7 @@ def record_behaviour(find: Callable[[int], TypeBehaviour]) -> TypeBehaviour:
             for item, oid in zip(value, field_types(value), strict=True)
         )
 
-    return TypeBehaviour(refuse_input, output, refuse_receive, send, sort_key=sort_key, hash_key=hash_key)
+    return TypeBehavior(refuse_input, output, refuse_receive, send, sort_key=sort_key, hash_key=hash_key)
 
 
 def _apply(key: Callable[[Any], Any] | None, item: Any) -> Any:

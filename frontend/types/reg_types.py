@@ -1,8 +1,8 @@
-"""The reg* types: OIDs of catalogue objects that read and print as names.
+"""The reg* types: OIDs of catalog objects that are read and printed as names.
 
-What a name means depends on the catalog and the search path, which belong to a higher layer: it installs one pair of
-functions for each type with `set_name_resolver`. Built in are regtype and regproc(edure) over PostgreSQL's own types and
-functions; the others print as numbers and accept only numbers until they have a resolver.
+Resolving a name depends on the catalog and the search path, which belong to a higher layer. That layer installs a pair
+of functions for each type with `set_name_resolver`. Resolvers for regtype and regproc(edure) over PostgreSQL's built-in
+types and functions are installed by default. The other types print and accept only numbers until they have a resolver.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.integers import parse_unsigned
-from frontend.types.interface import TypeBehaviour, malformed_binary
+from frontend.types.interface import TypeBehavior, malformed_binary
 
 ToText = Callable[[int, Context], str | None]
 FromText = Callable[[str, Context], int]
@@ -38,21 +38,22 @@ _NAMES = {
 
 
 def set_name_resolver(kind: str, to_text: ToText, from_text: FromText) -> None:
-    """Install how a reg* type ("regclass", …) names OIDs and finds names.
+    """Install the functions that convert between OIDs and names for a reg* type, such as "regclass".
 
     Args:
-        to_text: the name of an OID as the session would write it, None where there is no such object.
-        from_text: the OID of a name as written (quotes and schema included); raises 42P01, 42704 … for unknown ones.
+        to_text: Returns the name of an OID as the session would write it, or None if there is no such object.
+        from_text: Returns the OID for a name as written, possibly quoted and schema-qualified. Raises 42P01, 42704 or a
+            similar error for an unknown name.
     """
     _RESOLVERS[_NAMES[kind]] = (to_text, from_text)
 
 
 def name_resolver(kind: str) -> tuple[ToText, FromText] | None:
-    """What is installed for a reg* type."""
+    """Return the (to_text, from_text) pair installed for a reg* type, or None."""
     return _RESOLVERS.get(_NAMES[kind])
 
 
-def _behaviour(oid: int) -> TypeBehaviour:
+def _behavior(oid: int) -> TypeBehavior:
     name = next(name for name, candidate in _NAMES.items() if candidate == oid)
 
     def input_name(text: str, typmod: int, context: Context) -> int:
@@ -84,10 +85,10 @@ def _behaviour(oid: int) -> TypeBehaviour:
     def send(value: int, context: Context) -> bytes:
         return struct.pack(">I", value)
 
-    return TypeBehaviour(input_name, output_name, receive, send)
+    return TypeBehavior(input_name, output_name, receive, send)
 
 
-BEHAVIOURS: dict[int, TypeBehaviour] = {oid: _behaviour(oid) for oid in _NAMES.values()}
+BEHAVIORS: dict[int, TypeBehavior] = {oid: _behavior(oid) for oid in _NAMES.values()}
 
 
 def _strip_catalog(text: str) -> str:
@@ -96,7 +97,10 @@ def _strip_catalog(text: str) -> str:
 
 
 def procedure_to_text(oid: int, context: Context) -> str | None:
-    """regproc: the name, qualified where it is overloaded, or an extension's."""
+    """Return the regproc text for a function OID, or None if it is unknown.
+
+    The name is schema-qualified if it is overloaded or belongs to an extension.
+    """
     try:
         proc = procs.proc_by_oid(oid)
     except KeyError:
@@ -108,7 +112,7 @@ def procedure_to_text(oid: int, context: Context) -> str | None:
 
 
 def procedure_from_text(text: str, context: Context) -> int:
-    """regproc: the one function of that name."""
+    """Resolve a regproc name to its OID. Raises 42883 if it is unknown and 42725 if it is overloaded."""
     found = procs.procs_by_name(_strip_catalog(text))
     if not found:
         raise SqlError("42883", f'function "{text}" does not exist')

@@ -1,14 +1,15 @@
-"""The one table of types: OIDs, names, text and binary forms, modifiers, ordering.
+"""The registry of all data types: OIDs, names, text and binary formats, type modifiers and ordering.
 
-    facts (pg_type.json)  +  behaviour (one module a family)  ->  TypeEntry
+    pg_type row (pg_type.json)  +  TypeBehavior (one module per family of types)  ->  TypeEntry
 
-`type_by_oid` and `type_by_name` find entries; arrays are derived from their element type. Types that users make have entries, too, which
-look into the catalog of their context for what may change (`user_types.py`). `text_encoder` and its three
-companions return functions specialised for the session's settings (DateStyle, TimeZone, IntervalStyle, bytea_output,
-extra_float_digits), so that the row encoder pays for one call a value and nothing else: 0.1 to 0.2 µs for integers and
-text. They hold for as long as the settings do not change.
+`type_by_oid` and `type_by_name` look up entries. Array entries are derived from their element type. User-defined types
+also have entries, which consult the catalog of the calling context for anything that can change (`user_types.py`).
 
-Values are the ones of the table in the package's DESIGN.md; NULL never reaches any function here.
+`text_encoder`, `binary_encoder`, `text_decoder` and `binary_decoder` return functions specialized for the session's
+settings (DateStyle, TimeZone, IntervalStyle, bytea_output, extra_float_digits). Encoding a row then costs just one call
+per value: 0.1 to 0.2 µs for integers and text. These functions are valid until the settings change.
+
+The Python representation of each type is listed in the package's DESIGN.md. NULL is never passed to these functions.
 """
 
 from __future__ import annotations
@@ -38,29 +39,29 @@ from frontend.types import (
     reg_types,
 )
 from frontend.types.aclitem import parse_access_item
-from frontend.types.interface import Decoder, Encoder, Input, Output, Receive, Send, TypeBehaviour
+from frontend.types.interface import Decoder, Encoder, Input, Output, Receive, Send, TypeBehavior
 from frontend.types.pg_type import TypeFact, type_facts, type_oids_by_name
-from frontend.types.user_types import row_reader, user_behaviour
+from frontend.types.user_types import row_reader, user_behavior
 from storage.catalog import type_oids
 from storage.encoding.ascii_case import lower_ascii
 
 
 @dataclass(frozen=True, slots=True)
 class TypeEntry:
-    """One type.
+    """The registry entry for one type.
 
     Attributes:
-        name: internal name (int4); `sql_name` is what format_type prints without a modifier (integer).
-        length: bytes, -1 varlena, -2 cstring, as in pg_type.typlen.
-        element: OID of an array's elements, 0 for other types (`array` is the reverse).
-        collatable: whether COLLATE may be applied.
-        input: text to value under a modifier; raises SqlError (22P02, 22003, 22007, 22008 …).
-        output: value to text.
-        receive, send: the same for the binary form; malformed data is 22P03.
-        apply_typmod: value, modifier, whether the cast is explicit, to value; raises 22001, 22003 …
-        typmod_in: modifiers as written to the stored integer; `typmod_out` is the reverse, "(10,2)".
-        sort_key: None where Python's own order of values is the type's order, else the key to order by.
-        hash_key: None where the value itself may be a dictionary key, else what makes equal values alike.
+        name: The internal name (int4). `sql_name` is the name that format_type prints without a modifier (integer).
+        length: The size in bytes, or -1 for varlena and -2 for cstring, as in pg_type.typlen.
+        element: The element type OID of an array type, otherwise 0. `array` is the OID of this type's array type.
+        collatable: Whether COLLATE may be applied.
+        input: Parses text under a type modifier. Raises SqlError (22P02, 22003, 22007, 22008, …).
+        output: Formats a value as text.
+        receive, send: The binary equivalents of `input` and `output`. Malformed data raises 22P03.
+        apply_typmod: Coerces a value, given (value, typmod, whether the cast is explicit). Raises 22001, 22003, …
+        typmod_in: Encodes the modifiers as written into the stored integer. `typmod_out` formats that as "(10,2)".
+        sort_key: The key function to sort by, or None if Python's order of the values is the type's order.
+        hash_key: Maps equal values to the same dictionary key, or is None if the value itself can be the key.
     """
 
     oid: int
@@ -81,12 +82,12 @@ class TypeEntry:
     apply_typmod: Callable[[Any, int, bool], Any]
     typmod_in: Callable[[Sequence[str]], int]
     typmod_out: Callable[[int], str]
-    behaviour: TypeBehaviour
+    behavior: TypeBehavior
     sort_key: Callable[[Any], Any] | None
     hash_key: Callable[[Any], Any] | None
 
 
-# What SQL calls the types whose internal name differs.
+# SQL names of the types whose internal name is different.
 SQL_NAMES: dict[int, str] = {
     oids.BOOL: "boolean",
     oids.CHAR: '"char"',
@@ -106,11 +107,11 @@ SQL_NAMES: dict[int, str] = {
     oids.VARBIT: "bit varying",
 }
 
-# "character" and "bit" without a length mean a length of 1, so these types of any length have names of their own.
+# "character" and "bit" without a length imply a length of 1, so the unconstrained types are printed under other names.
 _LENGTH_ONE_BY_DEFAULT = {oids.BPCHAR: "bpchar", oids.BIT: '"bit"'}
 
 _WITHOUT_MODIFIER = frozenset({oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.FLOAT4, oids.FLOAT8})
-"""Types that are shown without one, whatever it is."""
+"""Types that format_type always prints without a modifier."""
 
 _ALIASES: dict[str, int] = {
     "int": oids.INT4,
@@ -138,26 +139,26 @@ _ALIASES: dict[str, int] = {
     "bit varying": oids.VARBIT,
 }
 
-_BEHAVIOURS: dict[int, TypeBehaviour] = {
-    **integers.BEHAVIOURS,
-    **floats.BEHAVIOURS,
-    **numeric.BEHAVIOURS,
-    **characters.BEHAVIOURS,
-    **datetime_types.BEHAVIOURS,
-    **json_types.BEHAVIOURS,
-    **reg_types.BEHAVIOURS,
-    **network.BEHAVIOURS,
-    **bits.BEHAVIOURS,
-    oids.ACLITEM: replace(characters.BEHAVIOURS[oids.CSTRING], input=parse_access_item, text_decoder=None),
+_BEHAVIORS: dict[int, TypeBehavior] = {
+    **integers.BEHAVIORS,
+    **floats.BEHAVIORS,
+    **numeric.BEHAVIORS,
+    **characters.BEHAVIORS,
+    **datetime_types.BEHAVIORS,
+    **json_types.BEHAVIORS,
+    **reg_types.BEHAVIORS,
+    **network.BEHAVIORS,
+    **bits.BEHAVIORS,
+    oids.ACLITEM: replace(characters.BEHAVIORS[oids.CSTRING], input=parse_access_item, text_decoder=None),
 }
-_BEHAVIOURS[type_oids.CASELESS_TEXT] = replace(
-    characters.BEHAVIOURS[oids.TEXT], sort_key=lower_ascii, hash_key=lower_ascii
+_BEHAVIORS[type_oids.CASELESS_TEXT] = replace(
+    characters.BEHAVIORS[oids.TEXT], sort_key=lower_ascii, hash_key=lower_ascii
 )
-_BEHAVIOURS[type_oids.HSTORE] = hstore.BEHAVIOUR
-_PLAIN_BOUND = replace(characters.BEHAVIOURS[oids.TEXT], hash_key=ranges.plain_key)
+_BEHAVIORS[type_oids.HSTORE] = hstore.BEHAVIOR
+_PLAIN_BOUND = replace(characters.BEHAVIORS[oids.TEXT], hash_key=ranges.plain_key)
 for _kind in ranges.RANGE_FORMS.values():
-    _BEHAVIOURS[_kind.oid] = ranges.range_behaviour(_kind, _BEHAVIOURS.get(_kind.subtype, _PLAIN_BOUND))
-    _BEHAVIOURS[_kind.multirange] = ranges.multirange_behaviour(_kind, _BEHAVIOURS[_kind.oid])
+    _BEHAVIORS[_kind.oid] = ranges.range_behavior(_kind, _BEHAVIORS.get(_kind.subtype, _PLAIN_BOUND))
+    _BEHAVIORS[_kind.multirange] = ranges.multirange_behavior(_kind, _BEHAVIORS[_kind.oid])
 
 
 LIKE_BUILT_IN = {
@@ -170,20 +171,20 @@ LIKE_BUILT_IN = {
     type_oids.HSTORE: oids.JSONB,
     type_oids.HSTORE + 1: 3807,
 }
-"""Forms that are no types of PostgreSQL's, and those whose facts they share."""
+"""Maps storage forms that are not PostgreSQL types to the built-in type whose pg_type row they borrow."""
 _ARRAY_SUBSCRIPT_HANDLER = 6179  # pg_proc.oid
 
 
 def is_known_type(oid: int) -> bool:
-    """Whether PostgreSQL has a type of this OID built in (Boreal may still refuse to use it)."""
+    """Check whether `oid` is a built-in PostgreSQL type. Boreal does not necessarily support it."""
     return oid in type_facts()
 
 
 @cache
 def type_by_oid(oid: int) -> TypeEntry:
-    """The entry of a built-in type, of one that users made, or of a table's row type; 42704 for an unknown OID.
+    """Return the entry for a built-in type, a user-defined type or a table's row type.
 
-    Using an unsupported type's functions is 0A000.
+    Raises 42704 for an unknown OID. An unsupported type has an entry, but its functions raise 0A000.
     """
     fact = type_facts().get(oid)
     if fact is None:
@@ -193,72 +194,75 @@ def type_by_oid(oid: int) -> TypeEntry:
             form = form._replace(oid=oid, array=type_oids.array_of(oid))
             if type_oids.holds_labels(oid):
                 form = form._replace(length=4, by_value=True, category="E", preferred=False, collation=0)
-            return _entry(form, _behaviour_of(oid))
+            return _entry(form, _behavior_of(oid))
         if oid >= oids.FIRST_USER_OID:
             record = type_facts()[oids.RECORD]
-            return _entry(record._replace(oid=oid, kind="c", category="C"), _behaviour_of(oid))
+            return _entry(record._replace(oid=oid, kind="c", category="C"), _behavior_of(oid))
         raise SqlError("42704", f"type with OID {oid} does not exist")
-    return _entry(fact, _behaviour_of(oid))
+    return _entry(fact, _behavior_of(oid))
 
 
 @cache
-def _behaviour_of(oid: int) -> TypeBehaviour:
-    behaviour = _BEHAVIOURS.get(oid)
-    if behaviour is not None:
-        return behaviour
+def _behavior_of(oid: int) -> TypeBehavior:
+    behavior = _BEHAVIORS.get(oid)
+    if behavior is not None:
+        return behavior
     element = type_oids.element_of(oid)
     if element:
-        return arrays.array_behaviour(element, ",", _behaviour_of(element))
+        return arrays.array_behavior(element, ",", _behavior_of(element))
     if type_oids.is_user_type(oid):
-        return user_behaviour(oid, _behaviour_of, _behaviour_of(type_oids.form_of(oid)))
+        return user_behavior(oid, _behavior_of, _behavior_of(type_oids.form_of(oid)))
     if oid >= oids.FIRST_USER_OID:
-        return _row_type_behaviour(oid)
+        return _row_type_behavior(oid)
     if oid == oids.RECORD:
-        return records.record_behaviour(_behaviour_of)
+        return records.record_behavior(_behavior_of)
     if oid == oids.ANYARRAY:
-        return arrays.any_array_behaviour(_behaviour_of)
+        return arrays.any_array_behavior(_behavior_of)
     if oid in arrays.VECTOR_ELEMENTS:
         element = arrays.VECTOR_ELEMENTS[oid]
-        return arrays.vector_behaviour(element, _behaviour_of(element), sql_name(oid))
+        return arrays.vector_behavior(element, _behavior_of(element), sql_name(oid))
     fact = type_facts()[oid]
     if is_array(oid) and is_supported(oid):
-        return arrays.array_behaviour(fact.element, fact.delimiter, _behaviour_of(fact.element))
-    return _refused(sql_name(oid))
+        return arrays.array_behavior(fact.element, fact.delimiter, _behavior_of(fact.element))
+    return _unsupported_behavior(sql_name(oid))
 
 
-def _row_type_behaviour(oid: int) -> TypeBehaviour:
-    """The behaviour of a relation's row type or of the array type over it, which the OID alone does not tell apart: by the value."""
-    row, rows = _behaviour_of(oids.RECORD), _behaviour_of(oids.RECORDARRAY)
+def _row_type_behavior(oid: int) -> TypeBehavior:
+    """Build the behavior of a relation's row type or its array type.
 
-    def behaviour(value: Any) -> TypeBehaviour:
+    The OID alone does not distinguish the two, so output and comparison decide by the value.
+    """
+    row, rows = _behavior_of(oids.RECORD), _behavior_of(oids.RECORDARRAY)
+
+    def behavior(value: Any) -> TypeBehavior:
         return rows if isinstance(value, list) else row
 
     def key(name: str, value: Any) -> Any:
-        function = getattr(behaviour(value), name)
+        function = getattr(behavior(value), name)
         return value if function is None else function(value)
 
-    return TypeBehaviour(
-        lambda text, typmod, context: row_reader(oid, _behaviour_of, context).input(text, typmod, context),
-        lambda value, context: behaviour(value).output(value, context),
-        lambda data, typmod, context: row_reader(oid, _behaviour_of, context).receive(data, typmod, context),
-        lambda value, context: behaviour(value).send(value, context),
+    return TypeBehavior(
+        lambda text, typmod, context: row_reader(oid, _behavior_of, context).input(text, typmod, context),
+        lambda value, context: behavior(value).output(value, context),
+        lambda data, typmod, context: row_reader(oid, _behavior_of, context).receive(data, typmod, context),
+        lambda value, context: behavior(value).send(value, context),
         sort_key=partial(key, "sort_key"),
         hash_key=partial(key, "hash_key"),
     )
 
 
 def is_supported(oid: int) -> bool:
-    """Whether Boreal can hold values of the type."""
-    if oid in _BEHAVIOURS or oid == oids.RECORD or oid in arrays.VECTOR_ELEMENTS or type_oids.is_user_type(oid):
+    """Check whether Boreal supports values of the type."""
+    if oid in _BEHAVIORS or oid == oids.RECORD or oid in arrays.VECTOR_ELEMENTS or type_oids.is_user_type(oid):
         return True
     element = type_facts()[oid].element if is_array(oid) else 0
     return element not in arrays.VECTOR_ELEMENTS and element != 0 and is_supported(element)
 
 
 def type_by_name(name: str) -> TypeEntry:
-    """The entry of a built-in type by internal name or SQL name, "[]" behind it for its array type.
+    """Return the entry for a built-in type by internal or SQL name. A trailing "[]" selects its array type.
 
-    `"char"` with its quotes is the one-byte type, `char` without them is bpchar. 42704 where there is none.
+    `"char"` with quotes is the one-byte type, and `char` without them is bpchar. Raises 42704 for an unknown name.
     """
     if name.endswith("[]"):
         array = type_by_name(name[:-2].rstrip())
@@ -270,7 +274,7 @@ def type_by_name(name: str) -> TypeEntry:
 
 
 def is_array(oid: int) -> bool:
-    """Whether a type is a true array (int2vector and oidvector are not, though they have elements)."""
+    """Check whether a type is a true array. int2vector and oidvector have elements but are not true arrays."""
     fact = type_facts().get(oid)
     if fact is None:
         return type_oids.element_of(oid) != 0
@@ -278,12 +282,12 @@ def is_array(oid: int) -> bool:
 
 
 def element_type(oid: int) -> int:
-    """Of a true array its elements' type, else 0."""
+    """Return the element type of a true array type, or 0 for any other type."""
     return type_oids.element_of(oid) or (type_facts()[oid].element if oid in type_facts() and is_array(oid) else 0)
 
 
 def sql_name(oid: int) -> str:
-    """What format_type prints without a modifier."""
+    """Return the name that format_type prints without a modifier, or "???" if the type is not built in."""
     fact = type_facts().get(oid)
     if fact is None:
         return "???"
@@ -293,7 +297,7 @@ def sql_name(oid: int) -> str:
 
 
 def format_type(oid: int, typmod: int | None = None) -> str:
-    """format_type(oid, typmod): the type as SQL writes it; typmod None is "not given"."""
+    """Implement format_type(oid, typmod) for built-in types. A `typmod` of None means that none was given."""
     if oid == 0:
         return "-"
     fact = type_facts().get(oid)
@@ -309,57 +313,57 @@ def format_type(oid: int, typmod: int | None = None) -> str:
         return name
     assert typmod is not None
     modifier = type_by_oid(oid).typmod_out(typmod)
-    first, separator, rest = name.partition(" with")  # time(3) with time zone
+    first, separator, rest = name.partition(" with")  # The modifier goes before the suffix: time(3) with time zone.
     return f"{first}{modifier}{separator}{rest}"
 
 
 def text_encoder(oid: int, context: Context) -> Encoder:
-    """Value to the bytes of its text form, specialised for the session's settings of this moment."""
+    """Return a function that encodes a value as text bytes, specialized for the session's current settings."""
     entry = type_by_oid(oid)
-    if entry.behaviour.text_encoder is not None:
-        return entry.behaviour.text_encoder(context)
+    if entry.behavior.text_encoder is not None:
+        return entry.behavior.text_encoder(context)
     output = entry.output
     return lambda value: output(value, context).encode()
 
 
 def binary_encoder(oid: int, context: Context) -> Encoder:
-    """Value to its binary form."""
+    """Return a function that encodes a value in the binary format."""
     entry = type_by_oid(oid)
-    if entry.behaviour.binary_encoder is not None:
-        return entry.behaviour.binary_encoder(context)
+    if entry.behavior.binary_encoder is not None:
+        return entry.behavior.binary_encoder(context)
     send = entry.send
     return lambda value: send(value, context)
 
 
 def text_decoder(oid: int, typmod: int, context: Context) -> Decoder:
-    """Bytes of the text form (Bind parameter, COPY field) to a value."""
+    """Return a function that decodes a value from text bytes, such as a Bind parameter or COPY field."""
     entry = type_by_oid(oid)
-    if entry.behaviour.text_decoder is not None:
-        return entry.behaviour.text_decoder(typmod, context)
+    if entry.behavior.text_decoder is not None:
+        return entry.behavior.text_decoder(typmod, context)
     parse, decode = entry.input, characters.decode_utf8
     return lambda data: parse(decode(data), typmod, context)
 
 
 def binary_decoder(oid: int, typmod: int, context: Context) -> Decoder:
-    """Binary form (Bind parameter, COPY field) to a value."""
+    """Return a function that decodes a value from the binary format, such as a Bind parameter or COPY field."""
     entry = type_by_oid(oid)
-    if entry.behaviour.binary_decoder is not None:
-        return entry.behaviour.binary_decoder(typmod, context)
+    if entry.behavior.binary_decoder is not None:
+        return entry.behavior.binary_decoder(typmod, context)
     receive = entry.receive
     return lambda data: receive(data, typmod, context)
 
 
 def sort_key(oid: int) -> Callable[[Any], Any] | None:
-    """See `TypeEntry.sort_key`."""
+    """Return the type's sort key function, or None if Python's order of its values is correct."""
     return type_by_oid(oid).sort_key
 
 
 def hash_key(oid: int) -> Callable[[Any], Any] | None:
-    """See `TypeEntry.hash_key`."""
+    """Return the type's hash key function, or None if its values can be used as dictionary keys directly."""
     return type_by_oid(oid).hash_key
 
 
-def _entry(fact: TypeFact, behaviour: TypeBehaviour) -> TypeEntry:
+def _entry(fact: TypeFact, behavior: TypeBehavior) -> TypeEntry:
     name = sql_name(fact.oid) if fact.oid in type_facts() else fact.name
 
     def refuse_modifier(modifiers: Sequence[str]) -> int:
@@ -382,16 +386,16 @@ def _entry(fact: TypeFact, behaviour: TypeBehaviour) -> TypeEntry:
         array=fact.array,
         delimiter=fact.delimiter,
         collatable=fact.collation != 0,
-        input=behaviour.input,
-        output=behaviour.output,
-        receive=behaviour.receive,
-        send=behaviour.send,
-        apply_typmod=behaviour.apply_typmod,
-        typmod_in=behaviour.typmod_in or refuse_modifier,
-        typmod_out=behaviour.typmod_out or print_modifier,
-        behaviour=behaviour,
-        sort_key=behaviour.sort_key,
-        hash_key=behaviour.hash_key,
+        input=behavior.input,
+        output=behavior.output,
+        receive=behavior.receive,
+        send=behavior.send,
+        apply_typmod=behavior.apply_typmod,
+        typmod_in=behavior.typmod_in or refuse_modifier,
+        typmod_out=behavior.typmod_out or print_modifier,
+        behavior=behavior,
+        sort_key=behavior.sort_key,
+        hash_key=behavior.hash_key,
     )
 
 
@@ -407,8 +411,8 @@ def _type_from_text(text: str, context: Context) -> int:
 reg_types.set_name_resolver("regtype", _type_to_text, _type_from_text)
 
 
-def _refused(name: str) -> TypeBehaviour:
-    """The behaviour of a type that Boreal does not have: known by name, refused when used."""
+def _unsupported_behavior(name: str) -> TypeBehavior:
+    """Build the behavior of an unsupported type, which is known by name but raises 0A000 when used."""
 
     def refuse_input(text: str, typmod: int, context: Context) -> Any:
         raise unsupported(f"type {name}")
@@ -422,4 +426,4 @@ def _refused(name: str) -> TypeBehaviour:
     def refuse_send(value: Any, context: Context) -> bytes:
         raise unsupported(f"type {name}")
 
-    return TypeBehaviour(refuse_input, refuse_output, refuse_receive, refuse_send)
+    return TypeBehavior(refuse_input, refuse_output, refuse_receive, refuse_send)

@@ -1,7 +1,8 @@
-"""Groups of three characters, by which pg_trgm compares texts and its indexes find them.
+"""Trigram extraction, which pg_trgm uses to compare texts and to index them.
 
-A text's words are taken in small letters, with two blanks before each and one behind it, and cut into all groups of three. Letters and
-digits of any script make words, as in a PostgreSQL whose locale is not C.
+Each word of a text is lower-cased, padded with two spaces in front and one after, and split into all its
+three-character substrings. Words consist of letters and digits of any script, as in PostgreSQL with a locale other than
+C.
 """
 
 from __future__ import annotations
@@ -12,43 +13,43 @@ _WORD = re.compile(r"[^\W_]+")
 
 
 def words_of(text: str) -> list[list[str]]:
-    """The groups of each word, in order."""
+    """Return the trigrams of each word of `text`, in order."""
     return [groups_of(f"  {word} ") for word in _WORD.findall(text.lower())]
 
 
 def groups_of(text: str) -> list[str]:
-    """All groups of three of a text as it is."""
+    """Return all three-character substrings of `text`, without lower-casing or padding it."""
     return [text[place : place + 3] for place in range(len(text) - 2)]
 
 
 def trigrams(text: str) -> set[str]:
-    """The groups of a text."""
+    """Return the set of trigrams of `text`."""
     return {group for word in words_of(text) for group in word}
 
 
 def pattern_trigrams(pattern: str) -> set[str]:
-    """The groups that every text has which is LIKE (or ILIKE) the pattern.
+    """Return the trigrams that every text matching a LIKE or ILIKE pattern must contain.
 
-    A word that a wildcard touches may go on there, so it has no blanks on that side.
+    A word next to a wildcard may continue on that side, so it is not padded there.
     """
     found: set[str] = set()
-    pieces = _pieces(pattern)
-    for place, piece in enumerate(pieces):
-        text = piece.lower()
+    segments = _literal_segments(pattern)
+    for place, segment in enumerate(segments):
+        text = segment.lower()
         for word in _WORD.finditer(text):
             begins = word.start() > 0 or place == 0
-            ends = word.end() < len(text) or place == len(pieces) - 1
+            ends = word.end() < len(text) or place == len(segments) - 1
             found.update(groups_of(("  " if begins else "") + word[0] + (" " if ends else "")))
     return found
 
 
-def _pieces(pattern: str) -> list[str]:
-    """The pattern cut at its wildcards, escapes resolved."""
-    pieces = [""]
+def _literal_segments(pattern: str) -> list[str]:
+    """Split a LIKE pattern at its wildcards, resolving escapes."""
+    segments = [""]
     characters = iter(pattern)
     for character in characters:
         if character in "%_":
-            pieces.append("")
+            segments.append("")
         else:
-            pieces[-1] += next(characters, "") if character == "\\" else character
-    return pieces
+            segments[-1] += next(characters, "") if character == "\\" else character
+    return segments

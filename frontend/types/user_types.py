@@ -1,9 +1,9 @@
-"""Types that users make: the OID tells what values are kept as, the catalog of whoever asks tells the rest.
+"""User-defined types. The OID determines the storage form, and the calling session's catalog supplies the rest.
 
-    16 …1073  ──form_of──▶ text                          how values compare, hash and lie in rows (`storage/catalog/type_oids.py`)
-              ──context.catalog──▶ EnumType ──▶ labels   what they look like
+    16 …1073  ──form_of──▶ text                          comparison, hashing, row storage (`storage/catalog/type_oids.py`)
+              ──context.catalog──▶ EnumType ──▶ labels   input and output
 
-A new kind of type adds its record in `storage/catalog/objects.py`, and how it reads and writes to `_behaviour`.
+To add a new kind of type, add its record to `storage/catalog/objects.py` and its input and output to `_behavior`.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.types import oids
-from frontend.types.arrays import array_behaviour
+from frontend.types.arrays import array_behavior
 from frontend.types.characters import decode_utf8
-from frontend.types.composites import composite_behaviour
-from frontend.types.enums import enum_behaviour
-from frontend.types.interface import Decoder, Encoder, TypeBehaviour
-from frontend.types.ranges import RangeType, multirange_behaviour, range_behaviour, range_type_among
+from frontend.types.composites import composite_behavior
+from frontend.types.enums import enum_behavior
+from frontend.types.interface import Decoder, Encoder, TypeBehavior
+from frontend.types.ranges import RangeType, multirange_behavior, range_behavior, range_type_among
 from storage.catalog.objects import (
     CatalogObject,
     CompositeType,
@@ -35,75 +35,78 @@ from storage.catalog.type_oids import form_of
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
 
-Find = Callable[[int], TypeBehaviour]
+Find = Callable[[int], TypeBehavior]
 DomainCheck = Callable[[int, Any, "Context"], Any]
 
-_latest: dict[int, tuple[CatalogObject, TypeBehaviour]] = {}
-"""By OID, of the definition that was asked for last."""
+_latest: dict[int, tuple[CatalogObject, TypeBehavior]] = {}
+"""Cache by type OID: the most recently used definition and the behavior built from it."""
 
 _domain_checks: list[DomainCheck] = []
 
 
 def set_domain_check(check: DomainCheck) -> None:
-    """Install what tests a domain's constraints, which are expressions and so belong to a higher layer."""
+    """Install the function that checks domain constraints, which are expressions and belong to a higher layer."""
     _domain_checks[:] = [check]
 
 
 def checked_in_domain(oid: int, value: Any, context: Context) -> Any:
-    """The value, None included, as one of a domain; 23502 or 23514 where it is none."""
+    """Check a value, which may be None, against a domain and return it. Raises 23502 or 23514 on a violation."""
     return _domain_checks[0](oid, value, context)
 
 
-def _defined(oid: int, context: Context, find: Find) -> TypeBehaviour:
+def _defined(oid: int, context: Context, find: Find) -> TypeBehavior:
     record = context.catalog.user_type(oid)
     if record is None:
         raise SqlError("42704", f"type with OID {oid} does not exist")
     known = _latest.get(oid)
     if known is None or known[0] is not record:
-        known = _latest[oid] = record, _behaviour(record, find)
+        known = _latest[oid] = record, _behavior(record, find)
     return known[1]
 
 
-def _behaviour(record: UserType, find: Find) -> TypeBehaviour:
+def _behavior(record: UserType, find: Find) -> TypeBehavior:
     match record:
         case EnumType():
-            return enum_behaviour(record)
+            return enum_behavior(record)
         case Domain():
-            return _domain_behaviour(record, find(record.type))
+            return _domain_behavior(record, find(record.type))
         case CompositeType():
-            return composite_behaviour(record.attributes, find, find(oids.RECORD))
+            return composite_behavior(record.attributes, find, find(oids.RECORD))
         case UserRange():
-            return range_behaviour(user_range(record), find(record.subtype))
+            return range_behavior(user_range(record), find(record.subtype))
         case UserMultirange():
-            return multirange_behaviour(range_type_among((record.range,)), find(record.range))
+            return multirange_behavior(range_type_among((record.range,)), find(record.range))
         case ExtensionType():
             return find(form_of(record.oid))
 
 
 def user_range(record: UserRange) -> RangeType:
-    """What the operations on a range type need to know."""
+    """Return the `RangeType` for a user-defined range type."""
     return replace(
         range_type_among((record.oid,)), oid=record.oid, multirange=record.multirange, subtype=record.subtype
     )
 
 
-def row_reader(oid: int, find: Find, context: Context) -> TypeBehaviour:
-    """What reads values of a relation's row type, or of the array type over it."""
+def row_reader(oid: int, find: Find, context: Context) -> TypeBehavior:
+    """Return the behavior that parses values of a relation's row type or its array type.
+
+    Raises 42704 if no relation has that type.
+    """
     relation = context.catalog.relation_of_type(oid)
     if relation is None:
         raise SqlError("42704", f"type with OID {oid} does not exist")
     known = _latest.get(oid)
     if known is None or known[0] is not relation:
         if relation.type == oid:
-            behaviour = composite_behaviour(relation.columns, find, find(oids.RECORD))
+            behavior = composite_behavior(relation.columns, find, find(oids.RECORD))
         else:
-            behaviour = array_behaviour(relation.type, ",", find(relation.type))
-        known = _latest[oid] = relation, behaviour
+            behavior = array_behavior(relation.type, ",", find(relation.type))
+        known = _latest[oid] = relation, behavior
     return known[1]
 
 
-def _domain_behaviour(record: Domain, base: TypeBehaviour) -> TypeBehaviour:
-    """What it is over reads and writes; what was read is checked."""
+def _domain_behavior(record: Domain, base: TypeBehavior) -> TypeBehavior:
+    """Build the behavior of a domain: the base type's input and output, with constraint checks on input."""
 
     def read(text: str, typmod: int, context: Context) -> Any:
         return checked_in_domain(record.oid, base.input(text, record.typmod, context), context)
@@ -111,17 +114,17 @@ def _domain_behaviour(record: Domain, base: TypeBehaviour) -> TypeBehaviour:
     def receive(data: bytes, typmod: int, context: Context) -> Any:
         return checked_in_domain(record.oid, base.receive(data, record.typmod, context), context)
 
-    return TypeBehaviour(
+    return TypeBehavior(
         read, base.output, receive, base.send, text_encoder=base.text_encoder, binary_encoder=base.binary_encoder
     )
 
 
-def user_behaviour(oid: int, find: Find, form: TypeBehaviour) -> TypeBehaviour:
-    """The behaviour of a type, whatever its definition is at the moment.
+def user_behavior(oid: int, find: Find, form: TypeBehavior) -> TypeBehavior:
+    """Build the behavior of a user-defined type, which looks up the type's current definition on each use.
 
     Args:
-        find: gives the behaviour of another type.
-        form: of the built-in type with the same values.
+        find: Returns the behavior for another type OID.
+        form: The behavior of the built-in type with the same representation, which provides the sort and hash keys.
     """
 
     def read(text: str, typmod: int, context: Context) -> Any:
@@ -162,7 +165,7 @@ def user_behaviour(oid: int, find: Find, form: TypeBehaviour) -> TypeBehaviour:
             return found.binary_decoder(typmod, context)
         return lambda data: found.receive(data, typmod, context)
 
-    return TypeBehaviour(
+    return TypeBehavior(
         read,
         write,
         receive,

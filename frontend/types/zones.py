@@ -1,9 +1,9 @@
-"""Time zones: names, abbreviations, POSIX specifications and fixed offsets, all as one small class.
+"""Time zones. Names, abbreviations, POSIX specifications and fixed offsets all share the `Zone` interface.
 
-Rules come from the IANA database through `zoneinfo`. What Python's datetime cannot reach (years beyond 1…9999) is shifted
-by whole 400-year cycles into its range: the calendar repeats, and so do the rules in force at either end. A zone remembers
-the offset of every day it was asked for whose first and last moment agree, so that converting costs a dictionary look-up
-(about 0.15 µs) except on the days of a transition.
+The rules come from the IANA database through `zoneinfo`. Timestamps outside the range of Python's datetime (years 1 to
+9999) are shifted into it by whole 400-year cycles, since the calendar repeats and so do the rules in effect at either
+end. A zone caches the offset of each day that starts and ends with the same offset, so a conversion costs one
+dictionary lookup (about 0.15 µs) except on transition days.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _EPOCH = datetime(2000, 1, 1)
 _EPOCH_UTC = datetime(2000, 1, 1, tzinfo=UTC)
 _LOW = -1998 * 365 * MICROSECONDS_PER_DAY  # safely after 0001-01-02
 _HIGH = 7998 * 365 * MICROSECONDS_PER_DAY  # safely before 9999-12-30
-_DAYS_REMEMBERED_MAX = 100_000
+_DAY_CACHE_SIZE_MAX = 100_000
 
 
 class Zone:
-    """One time zone; offsets are seconds east of UTC, timestamps microseconds since 2000-01-01."""
+    """A time zone. Offsets are in seconds east of UTC, and timestamps in microseconds since 2000-01-01."""
 
     __slots__ = ("_days", "_rules", "name")
 
@@ -39,7 +39,7 @@ class Zone:
         self._days: dict[int, int] = {}
 
     def offset_at(self, utc: int) -> int:
-        """The offset in force at a moment."""
+        """Return the offset in effect at a UTC timestamp."""
         day = utc // MICROSECONDS_PER_DAY
         offset = self._days.get(day)
         if offset is not None:
@@ -48,14 +48,14 @@ class Zone:
         last = self._offset_at((day + 1) * MICROSECONDS_PER_DAY - 1)
         if first != last:
             return self._offset_at(utc)
-        if len(self._days) >= _DAYS_REMEMBERED_MAX:
+        if len(self._days) >= _DAY_CACHE_SIZE_MAX:
             self._days.clear()
         self._days[day] = first
         return first
 
     def _local(self, utc: int) -> datetime:
-        moment = _EPOCH_UTC + timedelta(microseconds=_into_range(utc))
-        return moment.astimezone(self._rules)
+        instant = _EPOCH_UTC + timedelta(microseconds=_into_range(utc))
+        return instant.astimezone(self._rules)
 
     def _offset_at(self, utc: int) -> int:
         offset = self._local(utc).utcoffset()
@@ -63,25 +63,25 @@ class Zone:
         return round(offset.total_seconds())
 
     def abbreviation_at(self, utc: int) -> str:
-        """EST, CEST, +03 … at a moment."""
+        """Return the abbreviation in effect at a UTC timestamp, such as EST, CEST or +03."""
         return self._local(utc).tzname() or ""
 
     def offset_of_local(self, local: int) -> int:
-        """The offset that a local time means.
+        """Return the offset that applies to a local timestamp.
 
-        As PostgreSQL has it: a time skipped in spring is read with the offset before, a repeated one in autumn with the
-        offset after the change.
+        As in PostgreSQL, a time skipped in spring uses the offset before the transition, and a time repeated in autumn
+        uses the offset after it.
         """
-        moment = _EPOCH + timedelta(microseconds=_into_range(local))
-        early = moment.replace(tzinfo=self._rules, fold=0).utcoffset()
-        late = moment.replace(tzinfo=self._rules, fold=1).utcoffset()
+        naive = _EPOCH + timedelta(microseconds=_into_range(local))
+        early = naive.replace(tzinfo=self._rules, fold=0).utcoffset()
+        late = naive.replace(tzinfo=self._rules, fold=1).utcoffset()
         assert early is not None
         assert late is not None
         return round(min(early, late).total_seconds())
 
 
 class FixedZone(Zone):
-    """A constant offset."""
+    """A time zone with a constant offset."""
 
     __slots__ = ("_abbreviation", "_offset")
 
@@ -123,12 +123,12 @@ _UTC_NAMES = {
     name.lower(): name
     for name in ("UTC", "GMT", "Etc/UTC", "UCT", "Zulu", "Etc/GMT", "Etc/UCT", "Etc/Zulu", "Greenwich", "Universal")
 }
-"""Most sessions need no other zone, and `_names` takes tens of milliseconds the first time."""
+"""Most sessions only use these zones, which avoids `_names`, whose first call takes tens of milliseconds."""
 
 
 @lru_cache(4096)
 def find_zone(name: str) -> Zone | None:
-    """A zone by IANA name (any case) or POSIX specification; None where there is none."""
+    """Look up a zone by case-insensitive IANA name or POSIX specification. Return None if it is unknown."""
     lowered = name.lower()
     canonical = _UTC_NAMES.get(lowered)
     if canonical is not None:
@@ -164,14 +164,14 @@ def _posix_seconds(text: str) -> int:
 
 
 def _tzif(footer: str, offset: int) -> bytes:
-    """A time zone file without transitions whose footer holds the rules (RFC 8536)."""
+    """Build a TZif file (RFC 8536) without transitions, whose footer holds the rules."""
     header = b"TZif2" + bytes(15) + struct.pack(">6l", 0, 0, 0, 0, 1, 4)
     body = struct.pack(">lbb", offset, 0, 0) + b"LMT\0"
     return header + body + header + body + b"\n" + footer.encode() + b"\n"
 
 
 class Abbreviation:
-    """One entry of PostgreSQL's default abbreviation set: a fixed offset, or a zone whose history decides."""
+    """An entry in PostgreSQL's default abbreviation set: a fixed offset, or a zone whose history defines it."""
 
     __slots__ = ("is_daylight", "offset", "zone")
 
@@ -183,13 +183,16 @@ class Abbreviation:
 
 @cache
 def abbreviations() -> dict[str, Abbreviation]:
-    """By lower-case abbreviation."""
+    """Return the default time zone abbreviations, keyed in lower case."""
     return {row[0]: Abbreviation(row[1], row[2], row[3]) for row in load_rows("timezone_abbreviations")[1]}
 
 
 @lru_cache(1024)
 def zone_of_abbreviation(word: str) -> Zone | None:
-    """The zone that an abbreviation stands for. EST is always UTC-5; MSK follows what Moscow called MSK at the time."""
+    """Return the zone for an abbreviation, or None if it is unknown.
+
+    EST is always UTC-5, whereas MSK means whichever offset Moscow called MSK at the time.
+    """
     entry = abbreviations().get(word.lower())
     if entry is None:
         return None
@@ -201,7 +204,7 @@ def zone_of_abbreviation(word: str) -> Zone | None:
 
 
 class _AbbreviatedZone(Zone):
-    """An abbreviation whose meaning changed in the course of its zone's history."""
+    """An abbreviation whose offset changed during the history of its zone."""
 
     __slots__ = ("_zone",)
 
@@ -210,13 +213,13 @@ class _AbbreviatedZone(Zone):
         self._zone = zone
 
     def offset_at(self, utc: int) -> int:
-        """The offset last (or else next) called by this abbreviation at a moment."""
+        """Return the offset that the abbreviation denoted at `utc`, or else at its nearest earlier or later use."""
         if self._zone.abbreviation_at(utc) == self.name:
             return self._zone.offset_at(utc)
-        for distance in range(1, 60):  # half-years, back first: the latest use counts
-            for moment in (utc - distance * _HALF_YEAR, utc + distance * _HALF_YEAR):
-                if self._zone.abbreviation_at(moment) == self.name:
-                    return self._zone.offset_at(moment)
+        for distance in range(1, 60):  # Search in half-year steps, trying the earlier time first.
+            for candidate in (utc - distance * _HALF_YEAR, utc + distance * _HALF_YEAR):
+                if self._zone.abbreviation_at(candidate) == self.name:
+                    return self._zone.offset_at(candidate)
         return self._zone.offset_at(utc)
 
     def offset_of_local(self, local: int) -> int:
@@ -228,7 +231,7 @@ _HALF_YEAR = 182 * MICROSECONDS_PER_DAY
 
 @lru_cache(4096)
 def parse_fixed_offset(text: str) -> int | None:
-    """Seconds east for "+h[h][:m[m][:s[s]]]" or "+hhmm"; None where it is no such thing."""
+    """Parse "+h[h][:m[m][:s[s]]]" or "+hhmm" into seconds east of UTC. Return None for any other text."""
     match = re.match(r"([+-])(\d{1,4})(?::(\d{0,2})(?::(\d{0,2}))?)?\Z", text)
     if match is None:
         return None
@@ -242,7 +245,7 @@ def parse_fixed_offset(text: str) -> int | None:
 
 
 def zone_by_name(name: str) -> Zone:
-    """What AT TIME ZONE accepts: an abbreviation, a zone name or a POSIX specification; else 22023."""
+    """Resolve an AT TIME ZONE argument: an abbreviation, zone name or POSIX specification. Raises 22023."""
     zone = zone_of_abbreviation(name) or find_zone(name)
     if zone is None:
         raise SqlError("22023", f'time zone "{name}" not recognized')
@@ -251,7 +254,7 @@ def zone_by_name(name: str) -> Zone:
 
 @lru_cache(1024)
 def session_zone(setting: str) -> Zone:
-    """The zone of a TimeZone setting."""
+    """Return the zone for a value of the TimeZone setting. Raises 22023 if it is not recognized."""
     zone = find_zone(setting)
     if zone is None:
         offset = parse_fixed_offset(setting)

@@ -1,12 +1,12 @@
-"""Cancel keys: from the pair in a CancelRequest to the session it means, on whichever node that lives.
+"""Cancel keys: routes a CancelRequest to its session, on any node of the cluster.
 
-BackendKeyData gives every client a process id and a secret. A CancelRequest brings both back on a connection of its own,
-which may reach another node when the nodes share an address. So the process id carries the node:
+BackendKeyData gives every client a process id and a secret. A CancelRequest sends both back on a separate connection,
+which may reach a different node if the nodes share an address. The process id therefore includes the node id:
 
     bits 30…20  node      bits 19…0  connection number on that node, reused only after it is free
 
-A node that gets a key of another one tells the others. The secret is 32 random bits, compared in constant time. A wrong one is ignored
-without an answer, as the protocol has it.
+A node that receives another node's key forwards it to the other nodes. The secret is 32 random bits and is compared in
+constant time. A wrong secret is ignored without a response, as the protocol specifies.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ _KEY = Struct("!II")
 
 
 class Cancellable(Protocol):
-    """What can be cancelled: a connection."""
+    """A connection whose running query can be canceled."""
 
     def cancel(self) -> None:
-        """Stop the query that is running now, if one is."""
+        """Cancel the running query, if there is one."""
 
 
 class CancelRegistry:
-    """The cancel keys that this node gave out.
+    """The cancel keys that this node has issued.
 
     Args:
-        node: number of this node, 0…2047.
-        forward: tells the other nodes the key of a request for a session that is not here; they call `forwarded`.
+        node: The id of this node, from 0 to 2047.
+        forward: Broadcasts the key of a request for a remote session to the other nodes, which call `forwarded`.
     """
 
     def __init__(self, node: int = 0, forward: Callable[[bytes], None] | None = None) -> None:
@@ -47,7 +47,7 @@ class CancelRegistry:
         self._last = 0
 
     def allocate(self) -> tuple[int, int]:
-        """A process id that is free, and a new secret. `register` completes it."""
+        """Return (unused process id, new secret). The key takes effect with `register`."""
         for _ in range(NUMBER_MASK):
             self._last = self._last % NUMBER_MASK + 1
             process_id = self.node << NODE_SHIFT | self._last
@@ -56,22 +56,25 @@ class CancelRegistry:
         raise RuntimeError("no free process id")
 
     def register(self, process_id: int, secret: int, target: Cancellable) -> None:
-        """From now on the pair cancels `target`."""
+        """Route cancel requests with this process id and secret to `target`."""
         self._entries[process_id] = (secret, target)
 
     def release(self, process_id: int) -> None:
-        """The connection is gone."""
+        """Remove the key of a closed connection."""
         self._entries.pop(process_id, None)
 
     def cancel(self, process_id: int, secret: int) -> bool:
-        """Serve a CancelRequest; True when it met its session or was forwarded (for metrics, never for the client)."""
+        """Handle a CancelRequest and return whether it matched a session or was forwarded.
+
+        The result is for metrics and must never be revealed to the client.
+        """
         if process_id >> NODE_SHIFT != self.node and self.forward is not None:
             self.forward(_KEY.pack(process_id, secret))
             return True
         return self._cancel_here(process_id, secret)
 
     def forwarded(self, key: bytes) -> None:
-        """Another node got a request with this key; it may be for a third one."""
+        """Handle a cancel key forwarded by another node. Keys that belong to a third node are ignored."""
         self._cancel_here(*_KEY.unpack(key))
 
     def _cancel_here(self, process_id: int, secret: int) -> bool:

@@ -1,8 +1,7 @@
-"""A client that does not speak UTF-8: what is text in its messages becomes UTF-8 when they come, and what is text in ours its character
-set when they go.
+"""Client encodings other than UTF-8: converts the text in incoming messages to UTF-8, and back in outgoing messages.
 
-Values are none of this module's business, because a message does not tell their types. They are translated where these are known: parameters
-in session/state/prepared.py, rows in session/state/replies.py, COPY in session/commands/copy.py.
+Data values are not converted here, because a message does not specify their types. They are converted where the types
+are known: parameters in session/state/prepared.py, rows in session/state/replies.py, and COPY data in session/commands/copy.py.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ from frontend.wire.session_contract import Session
 
 _HEADER = Struct("!cI").unpack_from
 _FRAME = Struct("!cI").pack
-_FIXED_COLUMN_BYTES = 18  # of RowDescription, behind a column's name
+_FIXED_COLUMN_BYTES = 18  # the fields that follow a column's name in RowDescription
 
 
 class Channel(Protocol):
-    """What stands between a connection and its transport: TLS, a translation, or both."""
+    """A byte filter between a connection and its transport: TLS, encoding conversion, or both."""
 
     @property
     def closed_by_peer(self) -> bool: ...
@@ -36,11 +35,11 @@ _STRINGS = {
     **dict.fromkeys((_PARSE, _BIND), (0, 2)),
     **dict.fromkeys((_DESCRIBE, _CLOSE), (1, 1)),
 }
-"""Of a client's message: where its strings begin, and how many there are."""
+"""By frontend message type: (offset of the first string, number of strings)."""
 
 
 def _to_server(recoder: Recoder, kind: int, body: bytes) -> bytes:
-    """The body of a client's message, its strings in UTF-8. What is wrong with its form is for its reader to say."""
+    """Convert the strings in a frontend message body to UTF-8. Malformed bodies are left to the parser."""
     if kind not in _STRINGS:
         return body
     start, count = _STRINGS[kind]
@@ -54,7 +53,10 @@ def _to_server(recoder: Recoder, kind: int, body: bytes) -> bytes:
 
 
 def handle_translated(session: Session, recoder: Recoder, kind: int, body: bytes) -> bool:
-    """Give a message of such a client to its session, as `PostgresConnection._dispatch` does; False: it is none of the usual ones."""
+    """Convert a message to UTF-8 and pass it to the session, as `PostgresConnection._dispatch` does.
+
+    Return False, without handling the message, if it is not one of the common types.
+    """
     body = _to_server(recoder, kind, body)
     if kind == _QUERY:
         session.query(messages.parse_string(body))
@@ -79,33 +81,33 @@ def handle_translated(session: Session, recoder: Recoder, kind: int, body: bytes
 
 
 class TranslatedChannel:
-    """Translates the messages that go to the client, on their way to `inner` (TLS), if there is one."""
+    """A channel that converts outgoing messages to the client encoding and passes them to `inner` (TLS), if any."""
 
     def __init__(self, recoder: Recoder, inner: Channel | None) -> None:
         self.inner = inner
         self._recoder = recoder
-        self._held = b""  # the beginning of a message that is to be translated as a whole
-        self._passing = 0  # so many bytes belong to a message that is not translated
+        self._held = b""  # the start of a message that must be complete before it is converted
+        self._passing = 0  # remaining bytes of a message that passes through unchanged
 
     @property
     def closed_by_peer(self) -> bool:
-        """See TlsChannel."""
+        """Check whether the peer has closed the inner channel."""
         return self.inner is not None and self.inner.closed_by_peer
 
     def receive(self, data: bytes) -> bytes:
-        """See TlsChannel. What the client sends is translated one message at a time, by `handle_translated`."""
+        """Pass input through `inner`. `handle_translated` converts it later, one message at a time."""
         return data if self.inner is None else self.inner.receive(data)
 
     def outgoing(self) -> bytes:
-        """See TlsChannel."""
+        """Return the inner channel's pending protocol output."""
         return b"" if self.inner is None else self.inner.outgoing()
 
     def close_notify(self) -> bytes:
-        """See TlsChannel."""
+        """Return the inner channel's close_notify alert, if there is an inner channel."""
         return b"" if self.inner is None else self.inner.close_notify()
 
     def encrypt(self, data: bytes) -> bytes:
-        """The messages as the client reads them, and as `inner` sends them."""
+        """Convert backend messages to the client encoding, then encrypt them with `inner`, if any."""
         data = self._translated(data)
         return data if self.inner is None else self.inner.encrypt(data)
 
@@ -134,10 +136,10 @@ class TranslatedChannel:
         return b"".join(parts)
 
     def _body(self, kind: bytes, body: bytes) -> bytes:
-        """Of RowDescription, NotificationResponse, or one that has nothing but texts."""
+        """Convert the body of a RowDescription, a NotificationResponse, or a message that has only strings."""
         if body.isascii():
             return body
-        translate = self._recoder.to_client_in_any_case
+        translate = self._recoder.to_client_lossy
         if kind == b"A":
             return body[:4] + translate(body[4:])
         if kind != b"T":
@@ -152,7 +154,7 @@ class TranslatedChannel:
 
 
 def copy_data_to_client(recoder: Recoder, data: bytes) -> bytes:
-    """CopyData messages of text, one or more and whole, as the client reads them."""
+    """Convert one or more complete text-format CopyData messages to the client encoding."""
     parts: list[bytes] = []
     position = 0
     while position < len(data):

@@ -1,23 +1,24 @@
-"""One authenticated client: finds the messages in what arrives, and gives them to its session, one at a time.
+"""The connection of an authenticated client: splits the input into messages and passes them to the session in order.
 
     data_received ─▶ buffer ─▶ _dispatch: one session method per message ─▶ output ─▶ one write per batch (write_batching.py)
 
-Order and completeness are kept by three small pieces of state:
+Three state variables ensure that every message is handled completely and in order:
 
-- `_blocked`, a set of reasons for which nothing is dispatched: the session suspended the message, the client does not read
-  its replies, other connections are to have their turn, a strong read asks how recent it must be, the connection is closed. Whatever arrives meanwhile waits in the buffer; above a bound reading pauses.
-- `_mode`: normal, or translating from another character set; copying in (only COPY messages make sense); skipping (an extended-protocol message failed, and all
-  is discarded up to Sync). **`_fail` is the one place that reports errors and starts skipping, `_complete` the one place
-  that sends ReadyForQuery.**
-- `_command`: what kind of message is being handled, which decides what its end and its failure mean.
+- `_blocked` is a bit set of the reasons not to dispatch: the session has suspended the current message, the client is
+  not reading its replies, the connection has yielded to others, a strong read is waiting for its read barrier, or the
+  connection is closed. Input is buffered in the meantime, and reading pauses when the buffer exceeds a limit.
+- `_mode` is one of: normal; translating from another client encoding; copying in (only COPY messages are valid);
+  skipping (an extended-query message failed, and everything up to Sync is discarded). **Only `_fail` reports errors and
+  starts skipping. Apart from the fast paths, only `_complete` sends ReadyForQuery.**
+- `_command` is the kind of message being handled, which determines what happens when it completes or fails.
 
-The buffer is immutable bytes with a position, and a list of chunks that arrived while it could not be used; they are joined
-when a whole message is there or dispatching goes on, so that neither a 64 MiB Bind in small packets nor ten
-thousand pipelined commits cost quadratic copying.
+The input buffer is an immutable bytes object with an offset, plus a list of the chunks that arrived while it could not
+be processed. They are joined only when a message is complete or dispatching resumes, so that neither a 64 MiB Bind in
+small packets nor ten thousand pipelined commits cause quadratic copying.
 
-HOT: `data_received` and `_dispatch` run for every message of every client. There is no task, no future and no allocation but
-the message's own strings; a trivial session answers more than 90,000 simple queries a second on one core
-(tests/frontend/wire/bench_wire.py).
+Hot path: `data_received` and `_dispatch` run for every message of every client. They create no tasks or futures, and
+allocate only the message's own strings. A trivial session answers more than 90,000 simple queries per second on one
+core (tests/frontend/wire/bench_wire.py).
 """
 
 from __future__ import annotations
@@ -49,17 +50,17 @@ SUSPENDED: Final = 1
 WRITE_PAUSED: Final = 2
 CLOSED: Final = 4
 YIELDED: Final = 8
-ASKING: Final = 64  # the message at hand needs a snapshot, and the node asks how far its view must have come
-STOPS: Final = SUSPENDED | WRITE_PAUSED | CLOSED | YIELDED | ASKING
-# Two that do not stop dispatching, but send every message's end through _settle:
+AWAITING_BARRIER: Final = 64  # the current message needs a snapshot and is waiting for the read barrier
+STOPS: Final = SUSPENDED | WRITE_PAUSED | CLOSED | YIELDED | AWAITING_BARRIER
+# These two do not stop dispatching, but make every message finish through _complete_if_done:
 DRAINING: Final = 16
-REPORTING: Final = 32  # the session has something to tell before the next ReadyForQuery
+REPORTING: Final = 32  # the session has messages to send before the next ReadyForQuery
 
 # Modes (_mode).
 NORMAL: Final = 0
 SKIPPING: Final = 1
 COPYING_IN: Final = 2
-TRANSLATING: Final = 3  # like NORMAL, for a client that does not speak UTF-8
+TRANSLATING: Final = 3  # like NORMAL, for a client encoding other than UTF-8
 
 # Kinds of message in progress (_command).
 NO_COMMAND: Final = 0
@@ -68,14 +69,14 @@ QUERY: Final = 2
 EXTENDED: Final = 3
 SYNC: Final = 4
 
-TURN_MESSAGES_MAX: Final = 256
-"""After so many messages in one go, other connections get their turn."""
+MESSAGES_PER_YIELD: Final = 256
+"""Number of consecutive messages after which a connection yields to other connections."""
 
-GONE_SECONDS: Final = 0.5
-"""How long what a client has sent may take when it has gone, unless client_connection_check_interval says otherwise."""
-LOOK_SECONDS: Final = 0.25
+DISCONNECT_GRACE_SECONDS: Final = 0.5
+"""Time allowed for a disconnected client's remaining messages. client_connection_check_interval overrides it."""
+DISCONNECT_POLL_SECONDS: Final = 0.25
 
-# What almost every driver sends behind a Bind: [Describe the unnamed portal,] Execute it without a row limit, Sync.
+# What almost every driver sends after Bind: [Describe the unnamed portal,] Execute without a row limit, Sync.
 _EXECUTE_SYNC: Final = b"E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04"
 _DESCRIBE_EXECUTE_SYNC: Final = b"D\0\0\0\x06P\0" + _EXECUTE_SYNC
 assert (len(_DESCRIBE_EXECUTE_SYNC), len(_EXECUTE_SYNC)) == (22, 15)
@@ -85,7 +86,7 @@ _HEADER = Struct("!BI").unpack_from
 _LENGTH = Struct("!I").unpack_from
 _READY = messages.READY_FOR_QUERY
 
-# Message types by their byte, and the longest that PostgreSQL lets each be.
+# Message type bytes, and PostgreSQL's maximum length for each type.
 _Q, _P, _B, _D, _E, _C, _H, _S, _X, _F, _d, _c, _f = b"QPBDECHSXFdcf"
 _READING = frozenset((_Q, _P, _D, _B, _E))
 _BYTES_MAX = {
@@ -95,23 +96,25 @@ _BYTES_MAX = {
 
 
 class PostgresConnection(asyncio.Protocol):
-    """The connection of one client from authentication to its end. See session_contract.Connection for what sessions use.
+    """A client connection from the end of authentication until it closes.
+
+    `session_contract.Connection` documents the methods that sessions use.
 
     Args:
-        transport: connected; `start` makes this object its protocol.
-        startup: who the client is.
-        secret: the cancel key's second half.
-        registry: where the cancel key is entered.
-        lost: called once when the connection is gone.
-        turn: shared by the connections of the loop.
-        incomplete: likewise; None: nobody counts.
+        transport: A connected transport; `start` makes this object its protocol.
+        startup: The client's identity and startup parameters.
+        secret: The secret half of the cancel key.
+        registry: The registry in which the cancel key is entered.
+        lost: Called once, when the connection has closed.
+        write_batcher: Batches the writes of all connections on the event loop.
+        incomplete: Shared memory accounting for partially received messages; None disables it.
     """
 
     __slots__ = (
-        "_asked_in", "_buffer", "_buffered", "_channel", "_chunks", "_command", "_dispatching", "_ended",
-        "_gone_seconds", "_granted", "_blocked", "_incomplete", "_limits", "_lost", "_mode", "_needed", "_refusal",
+        "_barrier_batch", "_buffer", "_buffered", "_channel", "_chunks", "_command", "_dispatching", "_ended",
+        "_disconnect_grace_seconds", "_granted", "_blocked", "_incomplete", "_limits", "_lost", "_mode", "_needed", "_barrier_error",
         "_output", "_output_bytes", "_position", "_reading_paused", "_reads", "_recoder", "_registry", "_secret",
-        "_session_ended", "_transport", "_turn", "_usual_mode", "batches", "loop", "session", "startup",
+        "_session_ended", "_transport", "_write_batcher", "_usual_mode", "batches", "loop", "session", "startup",
         "write_paused",
     )  # fmt: skip
 
@@ -124,7 +127,7 @@ class PostgresConnection(asyncio.Protocol):
         limits: WireLimits,
         channel: Channel | None,
         lost: Callable[[PostgresConnection], None],
-        turn: LoopTurn,
+        write_batcher: LoopTurn,
         incomplete: IncompleteMessages | None = None,
     ) -> None:
         self.startup = startup
@@ -138,32 +141,32 @@ class PostgresConnection(asyncio.Protocol):
         self._limits = limits
         self._channel = channel
         self._lost = lost
-        self._turn = turn
+        self._write_batcher = write_batcher
         self._incomplete = incomplete
         self._reads: StrongReads = LocalReads()
-        self._granted = False  # the message at hand may read
-        self._asked_in = 0  # of `batches`
-        self._refusal: SqlError | None = None  # or why it may not
+        self._granted = False  # the current message has passed the read barrier
+        self._barrier_batch = 0  # value of `batches` when the barrier was requested
+        self._barrier_error: SqlError | None = None  # set if the barrier failed
         self._blocked = 0
         self._mode = NORMAL
-        self._usual_mode = NORMAL  # what `_mode` goes back to
+        self._usual_mode = NORMAL  # the mode to return to after COPY or skipping
         self._recoder: Recoder | None = None
         self._command = NO_COMMAND
         self._dispatching = False
-        self._ended = False  # the client has sent its last byte
+        self._ended = False  # the client has sent EOF
         self._session_ended = False
-        self._gone_seconds = GONE_SECONDS
+        self._disconnect_grace_seconds = DISCONNECT_GRACE_SECONDS
         self._reading_paused = False
         self._buffer = b""
         self._position = 0
         self._chunks: list[bytes] = []
-        self._buffered = 0  # bytes in buffer (from position) and chunks
-        self._needed = HEADER_BYTES  # how many of them the next message takes
+        self._buffered = 0  # unprocessed bytes in `_buffer` and `_chunks`
+        self._needed = HEADER_BYTES  # bytes required to complete the next message
         self._output: list[bytes] = []
         self._output_bytes = 0
 
     def start(self, factory: SessionFactory, already_received: bytes) -> None:
-        """Become the transport's protocol, make the session, send the first ReadyForQuery, handle what came early."""
+        """Take over the transport, create the session, send ReadyForQuery, and process any early input."""
         self._transport.set_protocol(self)
         self._transport.set_write_buffer_limits(high=self._limits.output_bytes_high)
         self._registry.register(self.startup.process_id, self._secret, self)
@@ -182,17 +185,17 @@ class PostgresConnection(asyncio.Protocol):
             self._buffered = len(already_received)
         self._continue()
 
-    # --- what the session uses ------------------------------------------------------------------------------------
+    # --- called by the session ------------------------------------------------------------------------------------
 
     def send(self, data: bytes) -> None:
-        """See session_contract.Connection."""
+        """Queue output for the client, flushing if it exceeds the high-water mark."""
         self._output.append(data)
         self._output_bytes += len(data)
         if self._output_bytes > self._limits.output_bytes_high:
             self.flush()
 
     def flush(self) -> None:
-        """See session_contract.Connection."""
+        """Write the queued output to the transport."""
         output = self._output
         if output:
             if (
@@ -200,7 +203,7 @@ class PostgresConnection(asyncio.Protocol):
                 and self._channel is None
                 and not self._blocked & CLOSED
             ):
-                self._transport.writelines(output)  # without a copy of what may be very long
+                self._transport.writelines(output)  # avoids copying potentially large output
                 output.clear()
                 self._output_bytes = 0
                 return
@@ -211,7 +214,7 @@ class PostgresConnection(asyncio.Protocol):
                 self._transport.write(data if self._channel is None else self._channel.encrypt(data))
 
     def redirect(self, transport: asyncio.Transport) -> None:
-        """See session_contract.Connection."""
+        """Discard the queued output and send all further output directly to `transport`."""
         self._output.clear()
         self._output_bytes = 0
         self._channel = None
@@ -219,22 +222,22 @@ class PostgresConnection(asyncio.Protocol):
         self.write_paused = False
 
     def suspend(self) -> None:
-        """See session_contract.Connection."""
+        """Stop dispatching until the session calls `resume` or `answer`."""
         self._blocked |= SUSPENDED
 
     def resume(self, error: SqlError | None = None) -> None:
-        """See session_contract.Connection."""
+        """Finish the suspended message, reporting `error` if given, and continue dispatching."""
         if self._blocked & CLOSED:
             return
         self._blocked &= ~SUSPENDED
         if error is not None:
             self._fail(error)
         if not self._dispatching:
-            self._settle()
+            self._complete_if_done()
             self._continue()
 
     def answer(self, reply: bytes) -> None:
-        """See session_contract.Connection."""
+        """Send `reply` and resume, with a fast path for a Sync that has no input waiting behind it."""
         if (
             self._command != SYNC
             or self._blocked != SUSPENDED
@@ -247,21 +250,21 @@ class PostgresConnection(asyncio.Protocol):
             self.send(reply)
             self.resume()
             return
-        # Nothing else is to be done: what `_settle` and `_continue` come to then.
+        # Fast path: with nothing else pending, `_complete_if_done` and `_continue` reduce to this.
         self._blocked = 0
         self._command = NO_COMMAND
         session = self.session
         assert session is not None
         self._output.append(reply + _READY[session.transaction_status])
-        self._turn.add(self)
+        self._write_batcher.add(self)
 
     def report(self) -> None:
-        """See session_contract.Connection."""
+        """Arrange for `Session.report` to be called before the next ReadyForQuery."""
         self._blocked |= REPORTING
 
     def translate(self, encoding: str) -> None:
-        """See session_contract.Connection."""
-        self.flush()  # what was said before is in the other character set
+        """Switch to the client encoding `encoding`."""
+        self.flush()  # queued output must use the previous encoding
         recoder = self._recoder = recoder_for(encoding)
         channel = self._channel.inner if isinstance(self._channel, TranslatedChannel) else self._channel
         self._channel = channel if recoder is None else TranslatedChannel(recoder, channel)
@@ -270,46 +273,46 @@ class PostgresConnection(asyncio.Protocol):
             self._mode = self._usual_mode
 
     def begin_copy_in(self) -> None:
-        """See session_contract.Connection."""
+        """Enter copy-in mode, in which only COPY messages are accepted."""
         self._mode = COPYING_IN
 
     def terminate(self, error: SqlError) -> None:
-        """See session_contract.Connection."""
+        """Send `error` as FATAL and close the connection, or abort it if the client is not reading."""
         if self._blocked & CLOSED:
             return
         if self.write_paused:
-            self._transport.abort()  # it would not read this either
+            self._transport.abort()  # the client would not read the error either
         else:
             self._output.append(messages.error_response(error, severity="FATAL"))
             self._close()
 
     @property
     def idle(self) -> bool:
-        """See session_contract.Connection."""
+        """Check whether no message is being handled or is waiting to be handled."""
         held = self._blocked & (STOPS & ~WRITE_PAUSED) or self._mode != self._usual_mode
         return not (held or self._buffered or self._dispatching)
 
     def tune(self, parameter: str, amount: int) -> None:
-        """See session_contract.Connection."""
+        """Apply a TCP setting or client_connection_check_interval (in milliseconds) to this connection."""
         if parameter == "client_connection_check_interval":
-            self._gone_seconds = amount / 1000
+            self._disconnect_grace_seconds = amount / 1000
         else:
             set_socket_option(self._transport, parameter, amount)
 
-    # --- what the listener uses -----------------------------------------------------------------------------------
+    # --- called by the listener -----------------------------------------------------------------------------------
 
     def cancel(self) -> None:
-        """See session_contract.Connection."""
+        """Cancel the suspended statement or the COPY FROM in progress, if there is one."""
         if self._blocked & (SUSPENDED | CLOSED):
             if self.session is not None and not self._blocked & CLOSED:
                 self.session.cancel()
         elif self._mode == COPYING_IN:
             self._fail(SqlError("57014", "canceling statement due to user request"))
-            self._settle()
+            self._complete_if_done()
             self._continue()
 
     def drain(self) -> None:
-        """End as soon as no transaction is open; now, if the client is idle."""
+        """Close the connection as soon as no transaction is open, or immediately if it is idle."""
         self._blocked |= DRAINING
         if self.idle and not self.write_paused and self.session is not None and self.session.transaction_status == "I":
             self.terminate(messages.admin_shutdown())
@@ -317,15 +320,21 @@ class PostgresConnection(asyncio.Protocol):
     # --- the transport's callbacks --------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        """Bytes from the client."""
+        """Buffer bytes from the client and dispatch the messages that are complete."""
         self.batches += 1
         if self._channel is not None:
             data = self._decrypt(data)
             if not data:
                 return
-        if data[0] == _B and not self._blocked and not self._mode and not self._buffered and self._run_segment(data):
+        if (
+            data[0] == _B
+            and not self._blocked
+            and not self._mode
+            and not self._buffered
+            and self._run_extended_batch(data)
+        ):
             return
-        self._turn.touch()
+        self._write_batcher.touch()
         if self._buffered or self._blocked & STOPS:
             self._chunks.append(data)
             self._buffered += len(data)
@@ -333,7 +342,7 @@ class PostgresConnection(asyncio.Protocol):
                 if self._buffered > self._limits.pipeline_bytes_max and not self._reading_paused:
                     self._reading_paused = True
                     self._transport.pause_reading()
-                    self.loop.call_later(LOOK_SECONDS, self._look_for_client)
+                    self.loop.call_later(DISCONNECT_POLL_SECONDS, self._poll_for_disconnect)
                 return
             if self._buffered < self._needed:
                 if self._buffered > LONG_BYTES and self._incomplete is not None:
@@ -344,13 +353,16 @@ class PostgresConnection(asyncio.Protocol):
             self._buffer = data
         self._dispatch()
         if self._output:
-            if self._turn.only is self:
+            if self._write_batcher.only is self:
                 self.flush()
             else:
-                self._turn.add(self)
+                self._write_batcher.add(self)
 
-    def _run_segment(self, data: bytes) -> bool:
-        """Exactly one segment and nothing else: what `_dispatch` does with it, without a loop. False: let `_dispatch` look."""
+    def _run_extended_batch(self, data: bytes) -> bool:
+        """Run `data` without the dispatch loop if it is exactly one Bind, [Describe,] Execute, Sync batch.
+
+        Return False if the caller must use `_dispatch` instead.
+        """
         size = len(data)
         if not data.endswith(_EXECUTE_SYNC):
             return False
@@ -363,7 +375,7 @@ class PostgresConnection(asyncio.Protocol):
         self._command = SYNC
         self._dispatching = True
         try:
-            reply = session.run_segment(data[5:end], described, permitted=False)
+            reply = session.run_extended_batch(data[5:end], described, permitted=False)
             if reply is None:
                 return False
             if not self._blocked:
@@ -372,41 +384,45 @@ class PostgresConnection(asyncio.Protocol):
                 if reply:
                     self._output.append(reply)
                 if not self._blocked & SUSPENDED:
-                    self._settle()
+                    self._complete_if_done()
         except Exception as error:
             self._fail(error)
-            self._settle()
+            self._complete_if_done()
         finally:
             self._dispatching = False
-        turn = self._turn
-        if self._output and turn.only is not self:
-            ready = turn.ready  # HOT: `LoopTurn.add` without its call
+        write_batcher = self._write_batcher
+        if self._output and write_batcher.only is not self:
+            ready = write_batcher.ready  # hot path: `LoopTurn.add`, inlined
             ready.append(self)
-            if not turn.scheduled or len(ready) >= REPLIES_MAX:
-                turn.added()
+            if not write_batcher.scheduled or len(ready) >= REPLIES_MAX:
+                write_batcher.added()
         else:
             self.flush()
-            turn.touch()
+            write_batcher.touch()
         return True
 
     def eof_received(self) -> bool:
-        """The client sends no more. What it sent is still handled (it may have pipelined a COMMIT and left), if that does not take long."""
+        """Handle EOF from the client and return whether to keep the transport open.
+
+        Buffered messages are still processed, within a time limit, because the client may have pipelined a COMMIT
+        before disconnecting.
+        """
         self._ended = True
         if self._blocked & STOPS and self._buffered:
-            self._expect_end()
+            self._schedule_abort()
             return True
         self._close()
         return False
 
     def pause_writing(self) -> None:
-        """The client does not read."""
+        """Stop dispatching and notify the session, because the client is not reading its output."""
         self._blocked |= WRITE_PAUSED
         self.write_paused = True
         if self.session is not None:
             self.session.pause_writing()
 
     def resume_writing(self) -> None:
-        """The client reads again."""
+        """Notify the session and resume dispatching, because the client is reading again."""
         if not self._blocked & WRITE_PAUSED:
             return
         self._blocked &= ~WRITE_PAUSED
@@ -417,17 +433,17 @@ class PostgresConnection(asyncio.Protocol):
             self._continue()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The transport is gone."""
+        """End the session and notify the listener that the transport has closed."""
         self._blocked |= CLOSED
         try:
             self._end_session()
         finally:
             self._lost(self)
 
-    # --- inside ---------------------------------------------------------------------------------------------------
+    # --- internals ------------------------------------------------------------------------------------------------
 
     def _end_session(self) -> None:
-        """Once, when nothing is heard of the client any more; it may still have to read what was sent last."""
+        """End the session, once, when no more input will be processed. Output may still be in transit."""
         if self._session_ended:
             return
         self._session_ended = True
@@ -440,25 +456,25 @@ class PostgresConnection(asyncio.Protocol):
         if self.session is not None:
             self.session.connection_lost()
 
-    def _look_for_client(self) -> None:
-        """While nothing is read, the event loop does not tell that the client has gone."""
+    def _poll_for_disconnect(self) -> None:
+        """Poll for a disconnect, which the event loop does not report while reading is paused."""
         if self._reading_paused and not self._blocked & CLOSED:
             if has_hung_up(self._transport):
-                self._expect_end()
+                self._schedule_abort()
             else:
-                self.loop.call_later(LOOK_SECONDS, self._look_for_client)
+                self.loop.call_later(DISCONNECT_POLL_SECONDS, self._poll_for_disconnect)
 
-    def _expect_end(self) -> None:
-        """The client has gone: what it has left behind may take a moment and no more."""
-        if self._gone_seconds:
-            self.loop.call_later(self._gone_seconds, self._transport.abort)
+    def _schedule_abort(self) -> None:
+        """Schedule an abort that limits the time spent on a disconnected client's remaining messages."""
+        if self._disconnect_grace_seconds:
+            self.loop.call_later(self._disconnect_grace_seconds, self._transport.abort)
 
     def _decrypt(self, data: bytes) -> bytes:
         channel = cast(Channel, self._channel)
         try:
             data = channel.receive(data)
         except ssl.SSLError as error:
-            logger.info("TLS of process %s broke: %s", self.startup.process_id, error)
+            logger.info("TLS error on the connection of process %s: %s", self.startup.process_id, error)
             self._transport.abort()
             return b""
         outgoing = channel.outgoing()
@@ -466,7 +482,7 @@ class PostgresConnection(asyncio.Protocol):
             self._transport.write(outgoing)
         if channel.closed_by_peer:
             self._ended = True
-            self.loop.call_soon(self._continue)  # closes, once what came along has been handled
+            self.loop.call_soon(self._continue)  # closes after the remaining input has been handled
         return data
 
     def _join(self) -> None:
@@ -478,7 +494,7 @@ class PostgresConnection(asyncio.Protocol):
             self._chunks.clear()
 
     def _continue(self) -> None:
-        """Go on after something that held us has ended."""
+        """Resume dispatching and reading if nothing blocks the connection any longer."""
         if not self._blocked & STOPS:
             if self._buffered >= self._needed:
                 self._join()
@@ -490,16 +506,16 @@ class PostgresConnection(asyncio.Protocol):
                     self._reading_paused = False
                     self._transport.resume_reading()
         if self._output:
-            self._turn.add(self)
+            self._write_batcher.add(self)
 
     def _dispatch(self) -> None:
-        """Handle the whole messages in the buffer until something holds us."""
+        """Handle the complete messages in the buffer until the connection becomes blocked."""
         session = cast(Session, self.session)
         data = self._buffer
         position = self._position
         size = len(data)
         output = self._output
-        turns = TURN_MESSAGES_MAX
+        messages_left = MESSAGES_PER_YIELD
         self._needed = HEADER_BYTES
         self._dispatching = True
         try:
@@ -511,25 +527,25 @@ class PostgresConnection(asyncio.Protocol):
                     self._check_frame(kind, length)
                     self._needed = 1 + length
                     break
-                if (self._reads.waits or self._granted) and self._must_ask(kind, data[start:end]):
+                if (self._reads.waits or self._granted) and self._wait_for_barrier(kind, data[start:end]):
                     self._needed = 1 + length
                     break
                 position = end
-                turns -= 1
-                if not turns:
-                    self._yield_turn()
+                messages_left -= 1
+                if not messages_left:
+                    self._yield_to_others()
                 if self._mode:
                     self._dispatch_special(kind, data[start:end])
                     continue
                 try:
-                    if self._refusal is not None:
+                    if self._barrier_error is not None:
                         self._command = QUERY if kind == _Q else EXTENDED
-                        self._refuse()
+                        self._raise_barrier_error()
                     if kind == _Q:
                         self._command = QUERY
                         terminator = end - 1
                         if data.find(0, start, end) != terminator:
-                            messages.parse_string(data[start:end])  # raises what is wrong with it
+                            messages.parse_string(data[start:end])  # raises the appropriate protocol error
                         try:
                             sql = data[start:terminator].decode()
                         except UnicodeDecodeError as error:
@@ -543,10 +559,10 @@ class PostgresConnection(asyncio.Protocol):
                         if (tail == 22 and data.endswith(_DESCRIBE_EXECUTE_SYNC)) or (
                             tail == 15 and data.endswith(_EXECUTE_SYNC)
                         ):
-                            # The whole segment is here: one call instead of four. Its end is a Sync's.
+                            # The whole batch has arrived: one call replaces four, and it completes like a Sync.
                             self._command = SYNC
                             position = size
-                            reply = session.run_segment(data[start:end], tail == 22, permitted=True)
+                            reply = session.run_extended_batch(data[start:end], tail == 22, permitted=True)
                             if reply is not None:
                                 self._granted = False
                                 if reply:
@@ -554,7 +570,7 @@ class PostgresConnection(asyncio.Protocol):
                                 if not self._blocked and not self._mode:
                                     output.append(_READY[session.transaction_status])
                                     continue
-                                self._settle()
+                                self._complete_if_done()
                                 continue
                             position = end
                         self._command = EXTENDED
@@ -587,11 +603,11 @@ class PostgresConnection(asyncio.Protocol):
                         self._dispatch_rare(kind, data[start:end])
                 except Exception as error:
                     self._fail(error)
-                self._settle()
+                self._complete_if_done()
         finally:
             self._dispatching = False
             if self._granted and not self._blocked & STOPS:
-                self._granted = False  # a client that sends more may know more by then
+                self._granted = False  # later messages may depend on newer commits and need a new barrier
             if self._blocked & CLOSED:
                 self._buffered = 0
             elif position == size:
@@ -602,46 +618,49 @@ class PostgresConnection(asyncio.Protocol):
                 self._position = position
                 self._buffered = size - position
 
-    def _must_ask(self, kind: int, body: bytes) -> bool:
-        """Whether the message has to wait until the local view is recent enough for a strong read; then it is asked for."""
+    def _wait_for_barrier(self, kind: int, body: bytes) -> bool:
+        """Request a read barrier if the message needs one, and return whether the message must wait.
+
+        The barrier completes when the local storage view is recent enough for a strong read.
+        """
         if self._granted:
-            # A Bind is granted for its Execute, a Parse for those that had come along with it when it asked.
-            if kind in (_Q, _E, _S) or (kind == _P and self._asked_in != self.batches):
+            # A Bind's barrier also covers its Execute. A Parse's barrier covers Parses received before the request.
+            if kind in (_Q, _E, _S) or (kind == _P and self._barrier_batch != self.batches):
                 self._granted = False
             return False
         if kind not in _READING or self._mode != self._usual_mode:
             return False
-        readable = self._recoder is None or body.isascii()  # what cannot be read yet asks in any case
+        readable = self._recoder is None or body.isascii()  # a message that is not decoded yet always waits
         if readable and not cast(Session, self.session).wants_snapshot(kind, body):
             return False
-        self._asked_in = self.batches
-        self._blocked |= ASKING
-        self._reads.barrier(self._answered)
+        self._barrier_batch = self.batches
+        self._blocked |= AWAITING_BARRIER
+        self._reads.barrier(self._on_barrier)
         return True
 
-    def _answered(self, error: SqlError | None) -> None:
+    def _on_barrier(self, error: SqlError | None) -> None:
         if self._blocked & CLOSED:
             return
-        self._blocked &= ~ASKING
+        self._blocked &= ~AWAITING_BARRIER
         self._granted = True
-        self._refusal = error
+        self._barrier_error = error
         self._continue()
 
-    def _refuse(self) -> None:
-        refusal, self._refusal = self._refusal, None
+    def _raise_barrier_error(self) -> None:
+        refusal, self._barrier_error = self._barrier_error, None
         if refusal is not None:
             raise refusal
 
-    def _yield_turn(self) -> None:
+    def _yield_to_others(self) -> None:
         self._blocked |= YIELDED
-        self.loop.call_soon(self._take_turn)
+        self.loop.call_soon(self._resume_after_yield)
 
-    def _take_turn(self) -> None:
+    def _resume_after_yield(self) -> None:
         self._blocked &= ~YIELDED
         self._continue()
 
     def _dispatch_rare(self, kind: int, body: bytes) -> None:
-        """The messages that are not on any hot path, in normal mode."""
+        """Handle a message that is not on a hot path, in normal mode."""
         session = cast(Session, self.session)
         if kind == _C:
             self._command = EXTENDED
@@ -653,21 +672,19 @@ class PostgresConnection(asyncio.Protocol):
         elif kind == _H:
             self._command = EXTENDED
             messages.parse_empty(body)
-            session.flush()  # every batch ends with a write, so that nothing else has to be sent
+            session.flush()  # no explicit write is needed, because every batch ends with one
         elif kind == _X:
             self._close()
         elif kind in (_d, _c, _f):
-            self._command = (
-                NO_COMMAND  # late messages of a COPY that failed: accepted and ignored, as the protocol has it
-            )
+            self._command = NO_COMMAND  # the protocol requires ignoring the remaining messages of a failed COPY
         elif kind == _F:
-            self._command = QUERY  # like a query it fails at once and is followed by ReadyForQuery
+            self._command = QUERY  # like a failed query, it is followed by ReadyForQuery
             raise messages.function_call_refusal()
         else:
             self._refuse_kind(kind)
 
     def _dispatch_special(self, kind: int, body: bytes) -> None:
-        """One message while skipping or copying in."""
+        """Handle one message in translating, skipping or copy-in mode."""
         if kind not in _BYTES_MAX:
             self._refuse_kind(kind)
             return
@@ -678,7 +695,7 @@ class PostgresConnection(asyncio.Protocol):
         try:
             if self._mode == TRANSLATING:
                 self._command = QUERY if kind == _Q else SYNC if kind == _S else EXTENDED
-                self._refuse()
+                self._raise_barrier_error()
                 if not handle_translated(session, cast(Recoder, self._recoder), kind, body):
                     self._dispatch_rare(kind, body)
             elif self._mode == SKIPPING:
@@ -700,15 +717,15 @@ class PostgresConnection(asyncio.Protocol):
                 raise messages.protocol_violation(f"unexpected message type 0x{kind:02X} during COPY from stdin")
         except Exception as error:
             self._fail(error)
-        self._settle()
+        self._complete_if_done()
 
-    def _settle(self) -> None:
-        """A session method came back, or a suspended message was resumed: is the message done?"""
+    def _complete_if_done(self) -> None:
+        """Complete the current message unless it is suspended, COPY is in progress, or the connection is closed."""
         if not (self._blocked & (SUSPENDED | CLOSED) or self._mode == COPYING_IN):
             self._complete()
 
     def _complete(self) -> None:
-        """The message is done: ReadyForQuery where it is due."""
+        """Finish the current message and send ReadyForQuery if its type requires that."""
         command = self._command
         self._command = NO_COMMAND
         if command in (QUERY, SYNC, START) and not self._blocked & CLOSED:
@@ -725,7 +742,7 @@ class PostgresConnection(asyncio.Protocol):
                 self.terminate(messages.admin_shutdown())
 
     def _fail(self, error: Exception) -> None:
-        """Report an error; the only place that does, and the only one that begins to skip up to Sync."""
+        """Report an error to the client. No other method does this, or starts skipping to the next Sync."""
         if not isinstance(error, SqlError):
             error = as_sql_error(error, self.startup.process_id)
         self._mode = self._usual_mode
@@ -742,7 +759,7 @@ class PostgresConnection(asyncio.Protocol):
         cast(Session, self.session).failed(error)
 
     def _check_frame(self, kind: int, length: int) -> None:
-        """Refuse a message that cannot become whole: it is out of step with us, or longer than we hold."""
+        """Terminate the connection if a partial message has an invalid type or length, or exceeds the size limit."""
         bytes_max = _BYTES_MAX.get(kind)
         if bytes_max is None:
             self._refuse_kind(kind)
@@ -762,12 +779,12 @@ class PostgresConnection(asyncio.Protocol):
         self.terminate(messages.protocol_violation(f"invalid frontend message type {kind}", severity="FATAL"))
 
     def _close(self) -> None:
-        """Write what is left and close; cut the connection if the client does not take it."""
+        """Flush the output and close the connection, aborting it if the client does not read the rest in time."""
         if self._blocked & CLOSED:
             return
         self.flush()
         self._blocked |= CLOSED
-        self.loop.call_soon(self._end_session)  # which may be in the middle of a call
+        self.loop.call_soon(self._end_session)  # deferred: a session method may be on the stack
         if self._channel is not None:
             self._transport.write(self._channel.close_notify())
         if self._transport.get_write_buffer_size():

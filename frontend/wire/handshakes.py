@@ -1,7 +1,7 @@
-"""TLS handshakes, one in a turn of the event loop.
+"""Runs TLS handshakes at a rate of one step per event loop iteration.
 
-Each takes up to some milliseconds of processor time, and every client that connects can ask for one. Hundreds that have arrived together would keep
-every session waiting for all of them; so others get their turn after each.
+A handshake takes up to a few milliseconds of CPU time, and any client that connects can request one. Running hundreds
+back to back would stall every session, so the queue yields to the event loop after each step.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from collections.abc import Callable
 
 
 class Handshakes:
-    """The queue of a listener. Its length is bounded by the number of strangers, each of whom waits for one step at a time."""
+    """A listener's queue of handshake steps, with at most one step per unauthenticated connection."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Callable[[], None]] = deque()
 
     def add(self, step: Callable[[], None]) -> None:
-        """Have a step done in its turn."""
+        """Queue a handshake step to run in a later event loop iteration."""
         self._waiting.append(step)
         if len(self._waiting) == 1:
             self._loop.call_soon(self._do_one)

@@ -1,4 +1,4 @@
-"""Errors that are no SqlError, as the client is told of them."""
+"""Conversion of exceptions other than SqlError into errors that can be sent to the client."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ logger = logging.getLogger(__name__)
 
 
 def as_sql_error(error: Exception, process_id: int) -> SqlError:
-    """What the client of a session is told; whatever stops the node is raised again."""
+    """Convert an exception to the SqlError that the client receives. Re-raise one that must stop the node."""
     if isinstance(error, BorealError):
         if not error.deterministic:
-            raise error  # stops the node: it leaves through the event loop's exception handler
+            raise error  # reaches the event loop's exception handler, which stops the node
         return SqlError(error.sqlstate, str(error))
-    if isinstance(error, UnicodeDecodeError):  # of a parameter: names and texts are checked where they are read
+    if isinstance(error, UnicodeDecodeError):  # from a parameter value; names and SQL text are validated when parsed
         return messages.invalid_encoding(error.object, error.start)
     if isinstance(error, MemoryError):
         return SqlError("53200", "out of memory")

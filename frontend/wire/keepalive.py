@@ -1,7 +1,8 @@
-"""Whether the client is still there: what the kernel watches, and what it can be asked.
+"""Detection of disconnected clients, by TCP keepalive and by polling the socket.
 
-A client that ends closes its connection, which the event loop tells at once. One whose machine or network vanishes says nothing: the
-kernel asks by keep-alive, and gives up data that nobody acknowledges. How soon, the session may say, by PostgreSQL's parameters.
+A client that exits closes its connection, which the event loop reports immediately. If the client's machine or network
+fails, nothing arrives. The kernel then detects the failure through keepalive probes or unacknowledged data. A session
+can set these timeouts with PostgreSQL's parameters.
 """
 
 from __future__ import annotations
@@ -11,7 +12,10 @@ import select
 import socket
 
 DEFAULTS = {"tcp_keepalives_idle": 60, "tcp_keepalives_interval": 10, "tcp_keepalives_count": 6, "tcp_user_timeout": 0}
-"""Seconds, but the last: milliseconds, 0 for the system's own. What a parameter of 0 means."""
+"""The values used when a parameter is 0.
+
+The idle time and interval are in seconds. tcp_user_timeout is in milliseconds, where 0 selects the system default.
+"""
 
 _OPTIONS = {
     "tcp_keepalives_idle": "TCP_KEEPIDLE",
@@ -27,7 +31,7 @@ def _tcp_socket(transport: asyncio.BaseTransport) -> socket.socket | None:
 
 
 def watch(transport: asyncio.BaseTransport) -> None:
-    """Keep-alive for a new connection. TCP_NODELAY is the event loop's default."""
+    """Enable TCP keepalive on a new connection. The event loop already sets TCP_NODELAY."""
     connected = _tcp_socket(transport)
     if connected is not None:
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -36,7 +40,7 @@ def watch(transport: asyncio.BaseTransport) -> None:
 
 
 def set_socket_option(transport: asyncio.BaseTransport, parameter: str, amount: int) -> None:
-    """Apply one of PostgreSQL's parameters; nothing on a Unix socket, as there."""
+    """Apply one of PostgreSQL's TCP parameters. As in PostgreSQL, it is ignored on a Unix socket."""
     connected = _tcp_socket(transport)
     option = getattr(socket, _OPTIONS[parameter], None)
     if connected is not None and option is not None:
@@ -44,7 +48,7 @@ def set_socket_option(transport: asyncio.BaseTransport, parameter: str, amount: 
 
 
 def has_hung_up(transport: asyncio.BaseTransport) -> bool:
-    """Whether the client has closed its end, though there may be bytes that it sent before."""
+    """Check whether the client has closed its end of the connection, even if unread data remains."""
     connected: socket.socket | None = transport.get_extra_info("socket")
     if connected is None or connected.fileno() < 0:
         return True

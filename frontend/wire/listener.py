@@ -1,4 +1,4 @@
-"""The PostgreSQL listener: accepts connections, counts them, keeps what they share, and drains them at the end."""
+"""The PostgreSQL listener: accepts and limits connections, holds their shared state, and drains them at shutdown."""
 
 from __future__ import annotations
 
@@ -23,27 +23,30 @@ from frontend.wire.session_contract import SessionFactory, Startup
 from frontend.wire.startup import ClientStart
 from frontend.wire.tls import ServerTls, TlsChannel
 from frontend.wire.write_batching import LoopTurn
-from journal.pending_connections import Strangers
+from journal.pending_connections import PendingConnections
 
 logger = logging.getLogger(__name__)
 
 BACKLOG = 4096
-"""Connections that the kernel keeps until they are accepted, if net.core.somaxconn is not less. A client that comes when there are more has to
-try again a second later."""
+"""Length of the kernel's accept queue, capped by net.core.somaxconn.
+
+A client that finds the queue full has to retry a second later.
+"""
 
 
 class Listener:
-    """All PostgreSQL connections of a node.
+    """The owner of all PostgreSQL connections of a node.
 
     Args:
-        factory: makes the session of an authenticated connection.
-        admission: who may come in, and how; None: everybody on this machine.
-        awaits_roles: asked before a client is authenticated (who it is, what to call): True, and the callback comes later and in bounded
-            time, where this node may lack what others know of the roles; False where there is nothing to wait for.
-        tls: None refuses TLS.
-        registry: cancel keys, with the node's number.
-        limits: bounds.
-        busy_poll_seconds: see turn.LoopTurn; 0 for none.
+        factory: Creates the session of an authenticated connection.
+        admission: The authentication rules. None: the defaults, which trust all clients on this machine.
+        awaits_roles: Called before authentication with the startup data and a callback. It returns True if this node's
+            role data may be stale, and then runs the callback within a bounded time. It returns False if there is
+            nothing to wait for.
+        tls: The TLS configuration. None refuses TLS.
+        registry: The cancel keys of this node.
+        limits: Buffer, timeout and connection limits.
+        busy_poll_seconds: See `frontend.wire.write_batching.LoopTurn`; 0 disables busy polling.
     """
 
     def __init__(
@@ -66,10 +69,10 @@ class Listener:
         self.connections: set[PostgresConnection] = set()
         self.draining = False
         self._busy_poll_seconds = busy_poll_seconds
-        self._turn: LoopTurn | None = None
+        self._write_batcher: LoopTurn | None = None
         self.handshakes = Handshakes()
         self._incomplete = IncompleteMessages(self.limits.incomplete_bytes_max)
-        self.strangers = Strangers(
+        self.pending_connections = PendingConnections(
             self.limits.authenticating_count_max,
             self.limits.authenticating_address_count_max,
             self.limits.authentication_seconds_max,
@@ -79,8 +82,12 @@ class Listener:
         self._all_left = asyncio.Event()
 
     async def start(self, host: str, port: int, *, shared: bool = False, passed: socket.socket | None = None) -> int:
-        """Listen on TCP; returns the port (for port 0, the one that was chosen). `shared`: with other processes of this host, over which
-        the kernel spreads the clients. `passed`: on this socket instead, which somebody else keeps when this listener ends."""
+        """Listen on TCP and return the port, which the kernel chooses if `port` is 0.
+
+        Args:
+            shared: Share the port with other processes on this host (SO_REUSEPORT); the kernel distributes the clients.
+            passed: An existing socket to listen on instead, which its owner keeps open after this listener stops.
+        """
         self._shares_port = shared or passed is not None
         loop = asyncio.get_running_loop()
         if passed is not None:
@@ -93,18 +100,18 @@ class Listener:
         return int(server.sockets[0].getsockname()[1])
 
     async def start_unix(self, path: str) -> None:
-        """Listen on a Unix socket; libpq expects the path <directory>/.s.PGSQL.<port>."""
+        """Listen on a Unix socket. libpq expects the path <directory>/.s.PGSQL.<port>."""
         loop = asyncio.get_running_loop()
         server = await loop.create_unix_server(lambda: ClientStart(self), path, backlog=BACKLOG)
-        Path(path).chmod(0o777)  # as PostgreSQL's: the access rules say who may come in, and the directory who may ask
+        Path(path).chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
         self._servers.append(server)
 
     async def drain(self, seconds_max: float) -> int:
-        """Refuse new connections (57P03); end each one (57P01) when it has no open transaction, and all after
-        `seconds_max`; then stop listening, at once where others listen on the same port.
+        """Shut down gracefully and return the number of connections that had to be interrupted.
 
-        Returns:
-            How many had to be interrupted.
+        New connections are rejected with 57P03. Each existing connection is closed with 57P01 as soon as it has no open
+        transaction, or after `seconds_max` at the latest. Listening stops afterward, or immediately if other processes
+        listen on the same port.
         """
         self.draining = True
         if self._shares_port:
@@ -128,19 +135,19 @@ class Listener:
         return interrupted
 
     def stop_listening(self) -> None:
-        """Accept no more connections."""
+        """Stop accepting connections."""
         for server in self._servers:
             server.close()
 
-    # --- what connections use -------------------------------------------------------------------------------------
+    # --- called by connections ------------------------------------------------------------------------------------
 
     def admit(
         self, transport: asyncio.Transport, channel: TlsChannel | None, startup: Startup, already_received: bytes
     ) -> None:
-        """Give an authenticated client its connection and session."""
+        """Create the connection and session of an authenticated client, or reject it with 53300 if full."""
         process_id, secret = self.registry.allocate()
-        if self._turn is None:
-            self._turn = LoopTurn(asyncio.get_running_loop(), self._busy_poll_seconds)
+        if self._write_batcher is None:
+            self._write_batcher = LoopTurn(asyncio.get_running_loop(), self._busy_poll_seconds)
         connection = PostgresConnection(
             transport,
             replace(startup, process_id=process_id),
@@ -149,12 +156,12 @@ class Listener:
             self.limits,
             channel,
             self._lost,
-            self._turn,
+            self._write_batcher,
             self._incomplete,
         )
         self.connections.add(connection)
         watch(transport)
-        refusal = self._no_room(startup.user)
+        refusal = self._connection_limit_error(startup.user)
         if refusal:
             transport.set_protocol(connection)
             connection.terminate(SqlError("53300", refusal, severity="FATAL"))
@@ -162,8 +169,8 @@ class Listener:
         connection.send(messages.AUTHENTICATION_OK)
         connection.start(self.factory, already_received)
 
-    def _no_room(self, user: str) -> str:
-        """Why the connection that has just been added is one too many, in PostgreSQL's words; "" if it is not."""
+    def _connection_limit_error(self, user: str) -> str:
+        """Return PostgreSQL's error message if the newly added connection exceeds a limit, otherwise ""."""
         free = self.limits.connection_count_max - len(self.connections)
         if free < 0:
             return "sorry, too many clients already"
@@ -172,13 +179,16 @@ class Listener:
         return ""
 
     def flush(self) -> None:
-        """Write the replies that are ready now, not in the next turn of the loop. HOT: after every commit."""
-        if self._turn is not None:
-            self._turn.flush()
+        """Write pending replies now instead of in the next event loop iteration.
+
+        Hot path: runs after every commit.
+        """
+        if self._write_batcher is not None:
+            self._write_batcher.flush()
 
     def _lost(self, connection: PostgresConnection) -> None:
         self.connections.discard(connection)
-        if self._turn is not None:
-            self._turn.forget(connection)
+        if self._write_batcher is not None:
+            self._write_batcher.forget(connection)
         if not self.connections:
             self._all_left.set()

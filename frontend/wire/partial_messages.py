@@ -1,7 +1,8 @@
-"""Long messages of which a part has arrived: all clients together hold a bounded amount of memory with them.
+"""A limit on the total memory that partially received long messages occupy across all clients.
 
-A message is kept until it is whole, and may be long (`WireLimits.message_bytes_max`). Beyond the bound the client that has sent nothing for the
-longest time gets 53200 and has to go, so that many who begin long messages and never end them keep nobody from sending one.
+A message is buffered until it is complete, and may be as long as `WireLimits.message_bytes_max`. When the total exceeds
+the limit, the client that has been silent longest is disconnected with 53200. Clients that start long messages and
+never finish them thus cannot prevent others from sending one.
 """
 
 from __future__ import annotations
@@ -11,26 +12,29 @@ from typing import Protocol
 from frontend.errors import SqlError
 
 LONG_BYTES = 1 << 20
-"""Shorter ones do not count."""
+"""Partial messages up to this size are not counted."""
 
 
 class Sender(Protocol):
-    """Whose message it is."""
+    """A connection that is receiving a long message."""
 
     def terminate(self, error: SqlError) -> None:
-        """See session_contract.Connection."""
+        """Close the connection with `error` as FATAL."""
 
 
 class IncompleteMessages:
-    """What the connections of a listener hold. `bytes_max`: all of them together, or one message."""
+    """Memory accounting for the partial messages of a listener's connections.
+
+    `bytes_max` limits their total size, but a single message may exceed it.
+    """
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self.bytes = 0
-        self._sizes: dict[Sender, int] = {}  # the last to send is last
+        self._sizes: dict[Sender, int] = {}  # least recently active first
 
     def grow(self, sender: Sender, size: int) -> None:
-        """So much of the sender's message is here by now."""
+        """Record that `size` bytes of the sender's message have arrived, and enforce the limit."""
         self.leave(sender)
         self._sizes[sender] = size
         self.bytes += size
@@ -41,11 +45,11 @@ class IncompleteMessages:
                 SqlError(
                     "53200",
                     "out of memory",
-                    detail="Too many clients have sent parts of long messages, and this one has been silent for the longest time.",
+                    detail="Partially received long messages use too much memory, and this connection has been silent for the longest time.",
                     severity="FATAL",
                 )
             )
 
     def leave(self, sender: Sender) -> None:
-        """The message is whole, or its sender has gone. May be called again."""
+        """Stop counting a message that is complete or whose sender has disconnected. Idempotent."""
         self.bytes -= self._sizes.pop(sender, 0)

@@ -1,42 +1,42 @@
-"""The border between the wire and the session: what a connection calls, and what it offers in return.
+"""The interface between a connection and its session: the methods that each calls on the other.
 
     bytes ──▶ PostgresConnection ──query, parse, bind, execute …──▶ Session
                     ▲                                                  │
                     └──────── send, suspend, resume, begin_copy_in ────┘
 
-The division of labour, which both sides rely on:
+Both sides rely on this division of responsibilities:
 
-- **The connection frames, orders and recovers.** It parses messages, calls one session method for each, in order,
-  never two at a time, and it alone sends `ErrorResponse` and `ReadyForQuery`: exactly one ReadyForQuery after each
-  `query` and each `sync`, with the session's `transaction_status` of that moment; and after an error in the extended
-  protocol it discards messages up to Sync. Nobody else does either of these.
-- **The session answers.** Everything else is sent by the session, through `connection.send`: ParameterStatus,
-  ParseComplete, BindComplete, CloseComplete, RowDescription, ParameterDescription, NoData, DataRow, CommandComplete,
-  EmptyQueryResponse, PortalSuspended, NoticeResponse, CopyInResponse, CopyOutResponse, CopyData, CopyDone.
+- **The connection handles framing, ordering and error recovery.** It parses messages and calls one session method for
+  each, in order and one at a time. Only the connection sends `ErrorResponse` and `ReadyForQuery`. It sends exactly one
+  ReadyForQuery after each `query` and each `sync`, with the session's current `transaction_status`. After an error in
+  the extended query protocol, it discards messages up to Sync.
+- **The session sends all other replies** through `connection.send`: ParameterStatus, ParseComplete, BindComplete,
+  CloseComplete, RowDescription, ParameterDescription, NoData, DataRow, CommandComplete, EmptyQueryResponse,
+  PortalSuspended, NoticeResponse, CopyInResponse, CopyOutResponse, CopyData and CopyDone.
 
-How a method ends, one of three ways:
+A session method ends in one of three ways:
 
-1. **It returns.** The message is done. This is the hot path: no task, no future, no allocation.
-2. **It raises SqlError.** The connection sends ErrorResponse and calls `failed(error)`, where the session aborts its
-   transaction (or marks it failed) so that `transaction_status` is right for what follows. Severity FATAL also ends the
-   connection. An error that is not an SqlError is logged with its traceback and reported as XX000.
-3. **It calls `connection.suspend()` and returns.** The message is not done: no further message is dispatched (they stay
-   buffered, in order, and reading pauses when they are many) until somebody calls `connection.resume()`, or
-   `connection.resume(error)`, which is exactly a raise of that error at that point. Replies are sent before the resume.
-   A commit suspends, and the verdict's callback sends CommandComplete and resumes; a long query suspends and schedules
-   its slices with `loop.call_soon`, calling `connection.flush()` after each. A resume before the method has returned is
-   allowed. While suspended, `cancel()` may be called.
+1. **It returns.** The message is complete. This is the hot path, with no task, future or allocation.
+2. **It raises SqlError.** The connection sends ErrorResponse and calls `failed(error)`, in which the session aborts its
+   transaction or marks it as failed, so that `transaction_status` is correct afterward. Severity FATAL also closes the
+   connection. Any other exception is logged with its traceback and reported as XX000.
+3. **It calls `connection.suspend()` and returns.** The message is not complete. Further messages stay buffered in order
+   (reading pauses if there are many) until the session calls `connection.resume()`, or `connection.resume(error)`,
+   which is equivalent to raising the error at that point. The session sends its replies before it resumes. For example,
+   a commit suspends, and the verdict callback sends CommandComplete and resumes. A long query suspends, schedules its
+   time slices with `loop.call_soon`, and calls `connection.flush()` after each. Resuming before the method has returned
+   is allowed. While a message is suspended, the connection may call `cancel()`.
 
-COPY FROM STDIN: inside `query` or `execute` the session sends CopyInResponse, calls `connection.begin_copy_in()` and
-returns. The message is then not done; `copy_data` follows any number of times, and one of `copy_done` and `copy_fail`,
-unless the session fails first. Each of these may suspend, like any method. When `copy_done` is done, so is the original
-message (`copy_done` of a simple query goes on with the statements that follow the COPY, and may begin another one).
-COPY TO STDOUT needs no mode: it is sending, in slices.
+COPY FROM STDIN: within `query` or `execute`, the session sends CopyInResponse, calls `connection.begin_copy_in()` and
+returns, which leaves the message incomplete. Any number of `copy_data` calls follow, and then either `copy_done` or
+`copy_fail`, unless the session fails first. Each of these may suspend like any other method. The original message
+completes when `copy_done` does. In a simple query, `copy_done` continues with the statements after the COPY, and may
+start another COPY. COPY TO STDOUT needs no special mode: the session just sends output in time slices.
 
-Back-pressure: `send` collects; the connection writes once per batch of received messages, at `flush`, at `resume`, and
-when more than 64 KiB have collected. When the client does not read, the connection dispatches nothing further and calls
-`pause_writing`; a session that produces in slices stops scheduling them (or looks at `connection.write_paused`)
-until `resume_writing`.
+Backpressure: `send` only buffers. The connection writes once per batch of received messages, on `flush`, on `resume`,
+and when more than 64 KiB are buffered. If the client stops reading, the connection stops dispatching and calls
+`pause_writing`. A session that produces output in time slices then stops scheduling them (or checks
+`connection.write_paused`) until `resume_writing`.
 """
 
 from __future__ import annotations
@@ -50,26 +50,26 @@ from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import StrongReads
 
 TransactionStatus = Literal["I", "T", "E"]
-"""Idle, in a transaction, in a failed transaction; what ReadyForQuery reports."""
+"""The status in ReadyForQuery: idle, in a transaction block, or in a failed transaction block."""
 
 
 @dataclass(frozen=True)
 class Startup:
-    """What the client said and what authentication established, before the session exists.
+    """The client's startup parameters and the result of authentication, from which a session is created.
 
     Args:
-        user: authenticated role name.
-        database: database name; the user's name when the client gave none.
-        settings: other start-up parameters in order, including those of `options=-c x=y`; names as the client wrote
-            them. `options` itself and protocol extensions (`_pq_.*`) are not among them.
-        replication: "" for a normal session, "database" or "true" for a replication connection.
-        process_id: number for pg_backend_pid() and BackendKeyData; carries the node.
-        client_address: numeric address, or None on a Unix socket.
+        user: The authenticated role name.
+        database: The database name, which defaults to the user name.
+        settings: The other startup parameters in order, including those in `options=-c x=y`, with names as the client
+            wrote them. `options` itself and protocol extensions (`_pq_.*`) are excluded.
+        replication: "" for a normal session; "database" or "true" for a replication connection.
+        process_id: The id for pg_backend_pid() and BackendKeyData, which includes the node id.
+        client_address: The numeric IP address, or None on a Unix socket.
         client_port: -1 on a Unix socket.
-        tls_version: "TLSv1.3" and so on, or None without TLS; tls_cipher and tls_cipher_bits likewise.
-        client_certificate: the client's, in DER, which TLS has verified; None where it has none.
-        authentication: the method that let the client in, see `frontend.wire.auth.hba.Method`.
-        is_revoked: tells whether the client's password or token has been changed or revoked since.
+        tls_version: For example "TLSv1.3". Like tls_cipher and tls_cipher_bits, it is None without TLS.
+        client_certificate: The verified, DER-encoded client certificate, or None if there is none.
+        authentication: The method that authenticated the client; see `frontend.wire.auth.hba.Method`.
+        is_revoked: Returns whether the client's password or token has been changed or revoked since login.
     """
 
     user: str
@@ -88,82 +88,94 @@ class Startup:
 
 
 class Connection(Protocol):
-    """What the session may ask of its connection. `PostgresConnection` is the implementation."""
+    """The connection as its session sees it. `PostgresConnection` implements this interface."""
 
     startup: Startup
     loop: asyncio.AbstractEventLoop
     write_paused: bool
-    """The client is not reading; produce no more until `Session.resume_writing`."""
+    """True while the client is not reading. The session should produce no output until `Session.resume_writing`."""
     session: Session | None
-    """Whom it gives the messages to."""
+    """The session that receives this connection's messages."""
     batches: int
-    """Counts batches of received bytes. Equal at two moments: nothing arrived between them."""
+    """Number of reads from the socket so far. If it is unchanged, no input has arrived in between."""
 
     def send(self, data: bytes) -> None:
-        """Append one or more whole protocol messages to the output."""
+        """Append one or more complete protocol messages to the output buffer."""
 
     def flush(self) -> None:
-        """Write what has been sent so far. Only needed between the slices of a suspended message."""
+        """Write the buffered output. This is needed only between the time slices of a suspended message."""
 
     def redirect(self, transport: asyncio.Transport) -> None:
-        """This process is a copy of the node: what is sent from now on goes to `transport`. What was sent before is the node's to write."""
+        """Send all further output to `transport`; called in a forked worker.
+
+        Output that is already buffered is discarded, because the parent process writes it.
+        """
 
     def suspend(self) -> None:
-        """The message being handled is not done when the method returns."""
+        """Mark the current message as still in progress after the session method returns."""
 
     def resume(self, error: SqlError | None = None) -> None:
-        """The suspended message is done, well or with `error`. Ignored when the connection is already lost."""
+        """Complete the suspended message, with `error` if it failed. Ignored if the connection is closed."""
 
     def answer(self, reply: bytes) -> None:
-        """`send`, then `resume`: what a COMMIT comes to. HOT."""
+        """Send `reply` and resume. Hot path: this is how a COMMIT completes."""
 
     def report(self) -> None:
-        """There is something to tell between two messages: `Session.report` is called before the next ReadyForQuery."""
+        """Request a call of `Session.report` before the next ReadyForQuery, to send asynchronous messages."""
 
     def tune(self, parameter: str, amount: int) -> None:
-        """client_connection_check_interval (ms), tcp_user_timeout (ms) or one of tcp_keepalives_* has this value from now on."""
+        """Set client_connection_check_interval (ms), tcp_user_timeout (ms) or a tcp_keepalives_* parameter."""
 
     def translate(self, encoding: str) -> None:
-        """From now on the client sends and reads text in this character set, as client_encoding names it."""
+        """Use `encoding`, a value of client_encoding, for all further text to and from the client."""
 
     def begin_copy_in(self) -> None:
-        """CopyData follows from the client (also for the receiving half of CopyBoth)."""
+        """Expect CopyData messages from the client, for COPY FROM or the receiving half of CopyBoth."""
 
     def cancel(self) -> None:
-        """Stop what is running now, if something is: a CancelRequest, pg_cancel_backend. At any moment."""
+        """Cancel the running statement, if any, for a CancelRequest or pg_cancel_backend.
+
+        May be called at any time.
+        """
 
     def terminate(self, error: SqlError) -> None:
-        """End the connection now, with `error` as FATAL: time-outs, pg_terminate_backend, shutdown. At any moment."""
+        """Close the connection with `error` as FATAL, for a timeout, pg_terminate_backend or shutdown.
+
+        May be called at any time.
+        """
 
     @property
     def idle(self) -> bool:
-        """Nothing is being handled and nothing is buffered: the server waits for the client.
+        """Check whether the server is waiting for the client, with no message in progress or buffered.
 
-        For idle_in_transaction_session_timeout and idle_session_timeout: at the end of `query` or `sync` in which the
-        setting applies, note `batches` and set a timer (`loop.call_later`); when it fires, `batches` is unchanged and
-        `idle` holds, `terminate` with 25P03 or 57P05.
+        To implement idle_in_transaction_session_timeout and idle_session_timeout, record `batches` and start a timer
+        (`loop.call_later`) at the end of `query` or `sync`. If `batches` is unchanged and `idle` is True when the timer
+        fires, call `terminate` with 25P03 or 57P05.
         """
 
 
 class Session(Protocol):
-    """One client's session. Every method is called from the event loop and must not block it for long."""
+    """One client's session. Every method is called on the event loop and must not block it for long."""
 
     @property
     def transaction_status(self) -> TransactionStatus: ...
 
     reads: StrongReads
-    """What the connection asks before a message that `wants_snapshot`, where that needs asking."""
+    """Provides the read barrier that the connection awaits, if required, before a message that `wants_snapshot`."""
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
-        """Whether handling this message (Query, Parse, Describe, Bind or Execute, by its type byte) reads what other transactions
-        write, without a snapshot that is fixed by now. Parse and Describe of a statement read the catalog; Bind is called on behalf of
-        the Execute that follows. Called only where strong reads have to wait."""
+        """Check whether handling a message would read shared data without an already fixed snapshot.
+
+        `kind` is the type byte of a Query, Parse, Describe, Bind or Execute message. Parse and Describe of a statement
+        read the catalog. For Bind, the result applies to the Execute that follows. The connection calls this only when
+        strong reads need a read barrier.
+        """
 
     def query(self, sql: str) -> None:
-        """Simple query: any number of statements. Replies, but never ReadyForQuery."""
+        """Run a simple query of any number of statements and send the replies, except ReadyForQuery."""
 
     def parse(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:
-        """Parse: prepare `name` ("" is the unnamed statement); type OID 0 means unspecified. Sends ParseComplete."""
+        """Prepare a statement and send ParseComplete. "" is the unnamed statement; type OID 0 is unspecified."""
 
     def bind(
         self,
@@ -173,83 +185,101 @@ class Session(Protocol):
         parameters: list[bytes | None],
         result_formats: Sequence[int],
     ) -> None:
-        """Bind. Formats are 0 (text) or 1 (binary) as received: none, one for all, or one each; the number of
-        parameter formats has been checked against the parameters. Other codes than 0 and 1 are the session's to refuse
-        (22023 `unsupported format code: n`). Sends BindComplete."""
+        """Create a portal and send BindComplete.
 
-    def run_segment(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
-        """Bind (its body as received), [Describe of the unnamed portal,] Execute of it without a row limit, and Sync at once:
-        exactly what `bind`, `describe_portal` (where `described`), `execute` and `sync` would do together.
+        Format codes (0 for text, 1 for binary) are passed as received: none, one for all values, or one per value. The
+        connection has checked the number of parameter formats. The session must reject any other code with 22023
+        `unsupported format code: n`.
+        """
 
-        Returns the reply, b"" where it has been sent or comes later (this may suspend), or None, having done nothing, where the session
-        wants the messages one by one. That includes what wants a snapshot while `reads.waits`, unless it is `permitted`: then the
-        connection has asked. An error ends the segment, as it would have up to the Sync that has already been taken.
+    def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
+        """Run a whole extended-query batch: Bind, optional Describe, Execute without a row limit, and Sync.
+
+        The effect is that of calling `bind`, `describe_portal` on the unnamed portal (if `described`), `execute` and
+        `sync`. An error ends the batch; its Sync has already been consumed.
+
+        Args:
+            body: The body of the Bind message, as received.
+            permitted: Whether the connection has already taken care of the read barrier.
+
+        Returns:
+            The reply; b"" if it has been sent or will be sent later (the method may suspend); or None if nothing was
+                done and the session needs the messages one by one. The result is None in particular for a statement
+                that needs a snapshot while `reads.waits` is True, unless `permitted`.
         """
 
     def take_prefix(self) -> bytes:
-        """Called when an error is reported: replies of a `run_segment` that were kept back to go out in one piece with
-        what the error has come instead of; usually b""."""
+        """Return the replies that `run_extended_batch` held back, which must precede an error; usually b"".
+
+        They are held back so that the whole reply can be sent as a unit. The connection calls this when it reports an
+        error.
+        """
 
     def describe_statement(self, name: str) -> None:
-        """Sends ParameterDescription, then RowDescription (formats 0) or NoData."""
+        """Send ParameterDescription, followed by RowDescription (with format codes 0) or NoData."""
 
     def describe_portal(self, name: str) -> None:
-        """Sends RowDescription or NoData."""
+        """Send RowDescription or NoData."""
 
     def execute(self, portal: str, row_count_max: int) -> None:
-        """Sends DataRows, then CommandComplete, EmptyQueryResponse or PortalSuspended. 0 means all rows."""
+        """Send DataRows, then CommandComplete, EmptyQueryResponse or PortalSuspended. A limit of 0 means all rows."""
 
     def close_statement(self, name: str) -> None:
-        """Sends CloseComplete; closing what does not exist is no error."""
+        """Close a prepared statement and send CloseComplete. An unknown name is not an error."""
 
     def close_portal(self, name: str) -> None:
-        """Sends CloseComplete; closing what does not exist is no error."""
+        """Close a portal and send CloseComplete. An unknown name is not an error."""
 
     def flush(self) -> None:
-        """The client waits for all that can be answered now."""
+        """Handle a Flush message: send every reply that can be produced now."""
 
     def report(self) -> None:
-        """Sends ParameterStatus for what has changed since the client was last told, and what it listens to; see `Connection.report`."""
+        """Send ParameterStatus for changed settings, and pending notifications; see `Connection.report`."""
 
     def sync(self) -> None:
-        """Ends the implicit transaction of this segment (commit, or roll back when it failed)."""
+        """End the implicit transaction of the extended-query batch: commit it, or roll it back if it failed."""
 
     def copy_data(self, data: bytes) -> None:
-        """The next piece of COPY input; pieces need not be lines."""
+        """Process a chunk of COPY input. Chunk boundaries need not match line boundaries."""
 
     def copy_done(self) -> None:
-        """The input is complete: finish the COPY, CommandComplete, and go on with what followed it."""
+        """Finish the COPY, send CommandComplete, and continue with any statements that follow it."""
 
     def copy_fail(self, message: str) -> None:
-        """The client gave up: raise 57014 `COPY from stdin failed: {message}`."""
+        """Handle the client's abort of a COPY by raising 57014 `COPY from stdin failed: {message}`."""
 
     def failed(self, error: SqlError) -> None:
-        """An error was reported to the client: fail or roll back the transaction, drop a COPY in progress.
+        """Handle an error that was sent to the client: fail or roll back the transaction and abandon any COPY.
 
-        Called once per ErrorResponse, whether the session or the connection raised it; not for FATAL ones, after which
-        only `connection_lost` follows. Must not raise or suspend.
+        Called once per ErrorResponse, whether the session or the connection raised the error. It is not called for
+        FATAL errors, which are followed only by `connection_lost`. Must not raise or suspend.
         """
 
     def cancel(self) -> None:
-        """A CancelRequest for this session; only called while a message is suspended or a COPY is in progress. The
-        session ends the work soon with `resume(SqlError("57014", …))`, or, if it waits for COPY input, the connection
-        raises 57014 itself (then `failed` follows). A commit that has been proposed goes on."""
+        """Handle a CancelRequest. Called only while a message is suspended or a COPY is in progress.
+
+        The session should stop the work promptly and call `resume(SqlError("57014", …))`. If it is waiting for COPY
+        input, the connection raises 57014 itself and then calls `failed`. A commit that has already been proposed is
+        not canceled.
+        """
 
     def pause_writing(self) -> None:
-        """The client does not read its replies; stop producing until `resume_writing`."""
+        """Stop producing output until `resume_writing`, because the client is not reading its replies."""
 
     def resume_writing(self) -> None:
-        """The client reads again."""
+        """Resume producing output, because the client is reading again."""
 
     def connection_lost(self) -> None:
-        """Called exactly once, last, when the client has gone or is sent away: end what runs, roll back, release everything. A later
-        `resume` is ignored."""
+        """Stop any running work, roll back, and release all resources after the connection has closed.
+
+        This is the last call and happens exactly once. A later `resume` is ignored.
+        """
 
 
 SessionFactory = Callable[[Connection], Session]
-"""Makes the session of an authenticated connection, from `connection.startup`.
+"""A function that creates the session of an authenticated connection from `connection.startup`.
 
-Sends the ParameterStatus messages through `connection.send`; the connection adds BackendKeyData and ReadyForQuery.
-May raise SqlError (unknown role or database, wrong setting), which the client gets as FATAL. May `suspend` the
-connection: the first ReadyForQuery then waits for `resume`.
+It sends the ParameterStatus messages through `connection.send`; the connection adds BackendKeyData and ReadyForQuery.
+It may raise SqlError (unknown role or database, invalid setting), which the client receives as FATAL. It may also
+`suspend` the connection, which delays the first ReadyForQuery until `resume`.
 """

@@ -1,14 +1,15 @@
-"""From accept to an authenticated session: TLS, cancel requests, the start-up packet, the password.
+"""Connection startup, from accept to an authenticated session: TLS, cancel requests, startup packet, authentication.
 
     packet ──SSLRequest──▶ "S", TLS handshake ─▶ packet        first byte 0x16 ─▶ TLS handshake (direct) ─▶ packet
        │ ├─GSSENCRequest─▶ "N" ─▶ packet
        │ └─CancelRequest─▶ registry, close
        ▼
-    StartupMessage ─▶ access rule ─▶ roles known ─▶ trust | peer | cert | SASL exchange | password, token ─▶ PostgresConnection takes the transport over
+    StartupMessage ─▶ access rule ─▶ roles up to date ─▶ authentication ─▶ PostgresConnection takes over
+                                                         (trust | peer | cert | SASL exchange | password, token)
 
-Everything a stranger can make us do happens here, so everything is bounded: the packet's length, the messages of the
-exchange, the time, and how many such connections there are (`journal.pending_connections`). A first packet that makes no sense gets no
-answer, like in PostgreSQL; after that, errors are FATAL ErrorResponses.
+All work that an unauthenticated client can trigger happens here, so all of it is limited: the packet length, the
+authentication messages, the time, and the number of such connections (`journal.pending_connections`). As in PostgreSQL, an
+invalid first packet gets no response. Later errors are sent as FATAL ErrorResponses.
 """
 
 from __future__ import annotations
@@ -34,12 +35,12 @@ from frontend.wire.codec.limits import WireLimits
 from frontend.wire.handshakes import Handshakes
 from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ALPN, FIRST_BYTE, ServerTls, TlsChannel
-from journal.pending_connections import Strangers, network_of
+from journal.pending_connections import PendingConnections, network_of
 
 logger = logging.getLogger(__name__)
 
 NAME_BYTES_MAX = 63
-"""Longer names of users and databases are cut, as PostgreSQL cuts identifiers."""
+"""Longer user and database names are truncated, as PostgreSQL truncates identifiers."""
 
 _LENGTH = Struct("!I").unpack_from
 _CANCEL = Struct("!II").unpack_from
@@ -47,34 +48,34 @@ _TRUE = ("on", "true", "yes", "1", "t", "y")
 _FALSE = ("off", "false", "no", "0", "f", "n")
 
 
-class Door(Protocol):
-    """What a client that has not come in yet meets: the parts of `Listener` that decide about it."""
+class Endpoint(Protocol):
+    """The part of `Listener` that an unauthenticated connection uses."""
 
     admission: Admission
     awaits_roles: Callable[[Startup, Callable[[], None]], bool]
     tls: ServerTls | None
     registry: CancelRegistry
     limits: WireLimits
-    strangers: Strangers
+    pending_connections: PendingConnections
     handshakes: Handshakes
     draining: bool
 
     def admit(
         self, transport: asyncio.Transport, channel: TlsChannel | None, startup: Startup, already_received: bytes
     ) -> None:
-        """Give an authenticated client its connection and session."""
+        """Create the connection and session of an authenticated client."""
 
 
 class ClientStart(asyncio.Protocol):
-    """The protocol of a connection until its client is authenticated."""
+    """The asyncio protocol that handles a connection until its client is authenticated."""
 
-    def __init__(self, listener: Door) -> None:
+    def __init__(self, listener: Endpoint) -> None:
         self._listener = listener
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._channel: TlsChannel | None = None
         self._direct = False
-        # Each request is answered once; after one, the other may be tried, and after TLS neither.
+        # Each encryption request is answered once. After a refusal the other may be tried; after TLS, neither.
         self._ssl_answered = False
         self._gss_answered = False
         self._buffer = b""
@@ -91,12 +92,12 @@ class ClientStart(asyncio.Protocol):
     # --- the transport's callbacks --------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """A client connected."""
+        """Register the new connection as unauthenticated."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
-        self._listener.strangers.enter(self._transport, self._address()[0])
+        self._listener.pending_connections.enter(self._transport, self._address()[0])
 
     def data_received(self, data: bytes) -> None:
-        """Bytes before authentication."""
+        """Process input, deferring TLS handshake data to the listener's handshake queue."""
         if self._done:
             return
         if data[0] == FIRST_BYTE if self._channel is None else not self._channel.established:
@@ -126,18 +127,18 @@ class ClientStart(asyncio.Protocol):
             self._refuse(error)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """The client left, or was sent away."""
+        """Cancel the timeout and any pending credential check, and unregister the connection."""
         self._done = True
         self._deadline.cancel()
         if self._proof is not None:
             self._proof.cancel()
         if self._transport is not None:
-            self._listener.strangers.leave(self._transport)
+            self._listener.pending_connections.leave(self._transport)
 
     def _nothing_answered(self) -> bool:
         return self._startup is None and not (self._ssl_answered or self._gss_answered)
 
-    # --- inside ---------------------------------------------------------------------------------------------------
+    # --- internals ------------------------------------------------------------------------------------------------
 
     def _write(self, data: bytes) -> None:
         assert self._transport is not None
@@ -176,7 +177,7 @@ class ClientStart(asyncio.Protocol):
             self._refuse(SqlError("57014", "canceling authentication due to timeout", severity="FATAL"))
 
     def _advance(self) -> None:
-        """Take as many whole messages from the buffer as there are."""
+        """Process the complete messages in the buffer."""
         while not (self._done or self._waits):
             if self._startup is None:
                 packet = self._take_packet()
@@ -192,9 +193,9 @@ class ClientStart(asyncio.Protocol):
                 self._password_message(body)
 
     def _advanced(self) -> None:
-        """The client has said something whole."""
+        """Record that the connection has made progress, so that it does not count as silent."""
         assert self._transport is not None
-        self._listener.strangers.advance(self._transport)
+        self._listener.pending_connections.advance(self._transport)
 
     def _take_packet(self) -> bytes | None:
         if self._channel is not None and not self._channel.established:
@@ -203,7 +204,7 @@ class ClientStart(asyncio.Protocol):
             return None
         (length,) = _LENGTH(self._buffer)
         if length < 8 or length - 4 > messages.STARTUP_BYTES_MAX:
-            logger.info("a connection began with a packet of impossible length %d", length)
+            logger.info("invalid startup packet length %d", length)
             self._close()
             return None
         if len(self._buffer) < length:
@@ -305,8 +306,11 @@ class ClientStart(asyncio.Protocol):
         self._refuse_early_bytes(request)
 
     def _refuse_early_bytes(self, request: str) -> None:
-        """Plaintext behind a request for encryption may be an attacker's, slipped in before the handshake
-        (CVE-2021-23214). Clients wait for the answer."""
+        """Raise FATAL 08P01 if plaintext follows an encryption request.
+
+        Clients wait for the response, so such data may have been injected by an attacker before the handshake
+        (CVE-2021-23214).
+        """
         if self._buffer:
             raise SqlError(
                 "08P01",
@@ -319,7 +323,7 @@ class ClientStart(asyncio.Protocol):
     def _startup_message(self, code: int, packet: bytes) -> None:
         if (
             self._listener.draining
-        ):  # here and not at accept: libpq shows errors only after its SSL request was answered
+        ):  # checked here, not at accept: libpq shows errors only after its SSL request has been answered
             raise SqlError("57P03", "the database system is shutting down", severity="FATAL")
         major, minor = code >> 16, code & 0xFFFF
         if major != 3:
@@ -332,10 +336,10 @@ class ClientStart(asyncio.Protocol):
         extensions = [name for name in parameters if name.startswith("_pq_.")]
         if minor > 0 or extensions:
             self._write(messages.negotiate_protocol_version(extensions))
-        user = _cut(parameters.pop("user", ""))
+        user = _truncate_name(parameters.pop("user", ""))
         if not user:
             raise SqlError("28000", "no PostgreSQL user name specified in startup packet", severity="FATAL")
-        database = _cut(parameters.pop("database", "")) or user
+        database = _truncate_name(parameters.pop("database", "")) or user
         replication = _replication(parameters.pop("replication", ""))
         settings = dict(messages.parse_options(parameters.pop("options", "")))
         settings.update((name, value) for name, value in parameters.items() if name not in extensions)
@@ -362,13 +366,13 @@ class ClientStart(asyncio.Protocol):
             self._begin_authentication(self._startup, self._rule)
 
     def _wait(self) -> None:
-        """Take nothing from the client until `_go_on`."""
+        """Stop reading from the client until `_resume` is called."""
         assert self._transport is not None
         self._waits = True
         self._transport.pause_reading()
 
-    def _go_on(self, step: Callable[[], None]) -> None:
-        """What the client waited for is there: take the step, and what it has sent meanwhile."""
+    def _resume(self, step: Callable[[], None]) -> None:
+        """End a wait: run `step`, then process the input that is already buffered."""
         if self._done:
             return
         assert self._transport is not None
@@ -382,8 +386,11 @@ class ClientStart(asyncio.Protocol):
             self._refuse(error)
 
     def _roles_known(self) -> None:
-        """This node knows the roles that others know, as far as it can: also who is a member of the role that a rule names."""
-        self._go_on(self._choose_again)
+        """Continue once this node's role data is as current as it can get.
+
+        The rule is selected again, because it may depend on role membership.
+        """
+        self._resume(self._choose_again)
 
     def _choose_again(self) -> None:
         assert self._startup is not None
@@ -441,30 +448,33 @@ class ClientStart(asyncio.Protocol):
         elif not self._sasl_begun:
             self._sasl_first(body)
         else:
-            turn = self._listener.admission.guesses.turn(self._place(), user)
-            if turn is None:
+            delay = self._listener.admission.throttle.begin_attempt(self._origin(), user)
+            if delay is None:
                 self._sasl_final(body)
             else:
                 self._wait()
-                self._proof = turn
-                turn.add_done_callback(lambda _: self._go_on(partial(self._sasl_final, body)))
+                self._proof = delay
+                delay.add_done_callback(lambda _: self._resume(partial(self._sasl_final, body)))
 
     async def _prove(self, secret: str) -> None:
-        """The client has sent its password or token."""
+        """Verify the cleartext password or token, then admit or reject the client."""
         assert self._rule is not None
         assert self._caller is not None
         try:
-            is_revoked = await self._listener.admission.prove(self._rule, self._caller, self._place(), secret)
+            is_revoked = await self._listener.admission.prove(self._rule, self._caller, self._origin(), secret)
         except SqlError as error:
             if not self._done:
                 self._refuse(error)
         else:
             assert self._startup is not None
             self._startup = replace(self._startup, is_revoked=is_revoked)
-            self._go_on(self._authenticated)
+            self._resume(self._authenticated)
 
-    def _place(self) -> str:
-        """Where the client is, for `guesses`. Users of this machine do not slow each other down."""
+    def _origin(self) -> str:
+        """Return the client's origin for login throttling: its network, or its uid on a Unix socket.
+
+        Using the uid keeps local users from throttling each other.
+        """
         address = self._address()[0]
         return network_of(address) if address is not None else f"user {user_of(self._socket())}"
 
@@ -476,21 +486,21 @@ class ClientStart(asyncio.Protocol):
     def _sasl_final(self, body: bytes) -> None:
         assert self._exchange is not None
         final = self._exchange.final(body)
-        self._listener.admission.guesses.right(self._place(), self._exchange.user)
+        self._listener.admission.throttle.record_success(self._origin(), self._exchange.user)
         self._write(messages.authentication_sasl_final(final))
         self._authenticated()
 
     def _authenticated(self) -> None:
-        """Hand the transport over to a PostgresConnection."""
+        """Hand the transport over to a `PostgresConnection`."""
         assert self._startup is not None
         assert self._transport is not None
         self._done = True
         self._deadline.cancel()
-        self._listener.strangers.leave(self._transport)
+        self._listener.pending_connections.leave(self._transport)
         self._listener.admit(self._transport, self._channel, self._startup, self._buffer)
 
 
-def _cut(name: str) -> str:
+def _truncate_name(name: str) -> str:
     return name.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
 
 

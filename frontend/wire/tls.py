@@ -1,12 +1,13 @@
-"""TLS as a filter of bytes, inside the connection.
+"""TLS as an in-memory byte filter inside the connection.
 
-`TlsChannel` sits between transport and connection: ciphertext in, plaintext out, and back. It is used instead of
-asyncio's `start_tls` because the protocol switches to TLS in the middle of a connection, and with direct TLS the client's
-first record has already been read when we learn that it is TLS; feeding a filter is one call, while replacing the transport
-needs a task and gives the record no way in. It also keeps one write per batch.
+`TlsChannel` sits between the transport and the connection and converts between ciphertext and plaintext. It is used
+instead of asyncio's `start_tls` because the protocol switches to TLS in the middle of a connection, and with direct TLS
+the client's first record has already been read by the time it is recognized. Feeding that record to a filter takes one
+call, whereas replacing the transport needs a task and offers no way to pass the record in. The filter also preserves
+one write per batch.
 
-The channel binding is `tls-server-end-point` (RFC 5929): a hash of the server's certificate, the only kind that PostgreSQL
-clients use.
+The channel binding type is `tls-server-end-point` (RFC 5929), a hash of the server certificate. PostgreSQL clients use
+no other type.
 """
 
 from __future__ import annotations
@@ -20,18 +21,19 @@ from cryptography.hazmat.primitives import hashes
 
 ALPN = "postgresql"
 FIRST_BYTE = 0x16
-"""A TLS handshake record. No start-up packet begins so: its length would be above the limit."""
+"""The first byte of a TLS handshake record. A startup packet that began with it would exceed the length limit."""
 
 _READ_BYTES = 256 * 1024
 
 
 @dataclass(frozen=True)
 class ServerTls:
-    """What a listener needs to serve TLS.
+    """The TLS configuration of a listener.
 
     Args:
-        context: server-side context.
-        end_point: `tls-server-end-point` data, or None when the certificate's signature has no hash to use (Ed25519).
+        context: The server-side SSL context.
+        end_point: The `tls-server-end-point` data, or None if the certificate's signature algorithm has no hash
+            (Ed25519).
     """
 
     context: ssl.SSLContext
@@ -41,13 +43,14 @@ class ServerTls:
 def load_server_tls(
     certificate_file: Path | str, key_file: Path | str, client_ca_file: Path | str | None = None
 ) -> ServerTls:
-    """TLS 1.2 or later with this certificate chain (PEM, leaf first) and private key.
+    """Load a certificate chain (PEM, leaf first) and private key for serving TLS 1.2 or later.
 
     Args:
-        client_ca_file: authorities for certificates of clients. A client may do without one; a wrong one ends the handshake.
+        client_ca_file: The CAs that sign client certificates. A client certificate is optional, but an invalid one
+            fails the handshake.
 
     Raises:
-        OSError, ssl.SSLError, ValueError: a file is missing, not PEM, or key and certificate do not match.
+        OSError, ssl.SSLError, ValueError: A file is missing or not PEM, or the key does not match the certificate.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -61,7 +64,11 @@ def load_server_tls(
 
 
 def end_point_binding(certificate: x509.Certificate) -> bytes | None:
-    """RFC 5929 §4: the certificate's hash by the hash of its signature, SHA-256 in place of MD5 and SHA-1."""
+    """Return the `tls-server-end-point` data of a certificate (RFC 5929, section 4).
+
+    This is the certificate's hash under the hash algorithm of its signature, with SHA-256 replacing MD5 and SHA-1.
+    Return None if the signature has no hash algorithm.
+    """
     algorithm = certificate.signature_hash_algorithm
     if algorithm is None:
         return None
@@ -71,9 +78,10 @@ def end_point_binding(certificate: x509.Certificate) -> bytes | None:
 
 
 class TlsChannel:
-    """Server side of one TLS connection over bytes that somebody else moves.
+    """The server side of one TLS connection. The caller performs all I/O.
 
-    Methods raise `ssl.SSLError` when the peer breaks TLS; the connection is then to be closed, after `outgoing` (an alert).
+    Methods raise `ssl.SSLError` on a TLS protocol error. The caller should then send `outgoing` (an alert) and close
+    the connection.
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:
@@ -86,33 +94,33 @@ class TlsChannel:
 
     @property
     def version(self) -> str | None:
-        """Such as TLSv1.3."""
+        """Return the negotiated protocol version, such as TLSv1.3."""
         return self._object.version()
 
     @property
     def cipher(self) -> str | None:
-        """Such as TLS_AES_256_GCM_SHA384."""
+        """Return the negotiated cipher, such as TLS_AES_256_GCM_SHA384."""
         cipher = self._object.cipher()
         return cipher[0] if cipher else None
 
     @property
     def cipher_bits(self) -> int | None:
-        """How long the cipher's keys are."""
+        """Return the key length of the cipher in bits."""
         cipher = self._object.cipher()
         return cipher[2] if cipher else None
 
     @property
     def certificate(self) -> bytes | None:
-        """The client's, in DER, verified; None where it has none, or was not asked."""
+        """Return the verified, DER-encoded client certificate, or None if none was sent or requested."""
         return self._object.getpeercert(binary_form=True)
 
     @property
     def alpn(self) -> str | None:
-        """The application protocol that was agreed on."""
+        """Return the application protocol negotiated through ALPN, or None."""
         return self._object.selected_alpn_protocol()
 
     def receive(self, data: bytes) -> bytes:
-        """Take ciphertext; return the plaintext that is complete. Afterwards `outgoing` may have bytes to send."""
+        """Consume ciphertext and return the available plaintext. Afterward, `outgoing` may have bytes to send."""
         self._incoming.write(data)
         if not self.established:
             try:
@@ -136,21 +144,21 @@ class TlsChannel:
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def encrypt(self, data: bytes) -> bytes:
-        """Ciphertext for `data`, behind whatever TLS itself had to send."""
+        """Return the ciphertext for `data`, preceded by any pending TLS protocol output."""
         view = memoryview(data)
         while view:
             view = view[self._object.write(view) :]
         return self._outgoing.read()
 
     def outgoing(self) -> bytes:
-        """What TLS itself wants to send: handshake, alerts, key updates."""
+        """Return pending TLS protocol output: handshake messages, alerts and key updates."""
         return self._outgoing.read()
 
     def close_notify(self) -> bytes:
-        """The goodbye to send before closing."""
+        """Return the close_notify alert to send before closing the connection."""
         if self.established:
             try:
                 self._object.unwrap()
             except ssl.SSLError:
-                pass  # Want-read: we do not wait for the peer's goodbye. Anything else: there is nobody to say it to.
+                pass  # want-read: the peer's close_notify is not awaited; other errors: the peer is gone
         return self._outgoing.read()

@@ -1,21 +1,25 @@
-"""What the connections of one event loop share in each of its turns: replies go out together, and the loop stays awake a moment.
+"""Write batching and busy polling, shared by the connections of one event loop.
 
-**Replies.** Writing to a socket wakes the client that waits for it, and waking a process on another core costs more than handling
-its message (an interrupt between processors, on a virtual machine through the hypervisor). A client that drives several
-connections is awake after the first write. So a connection does not write when its message is done: it queues here, and
-`REPLIES_MAX` are written at a time, and the rest when the messages that have arrived together are done. With pgbench (8 clients,
-simple-update) this is worth half as many transactions again; a single connection pays two microseconds. Four at a time would not do:
-the client that the first write woke then takes the loop's core before the rest is written (1.7 times a transaction, instead of 0.6).
+**Write batching.** Writing to a socket wakes the waiting client, and waking a process on another core costs more than
+handling its message: it takes an inter-processor interrupt, which on a virtual machine goes through the hypervisor. A
+client that drives several connections is already awake after the first write. A connection therefore queues here
+instead of writing when its message is complete. Replies are written `REPLIES_MAX` at a time, and the remainder after
+all messages that arrived together have been handled. With pgbench (8 clients, simple-update) this raises throughput by
+50%, and it adds two microseconds of latency for a single connection. Batches of four are too small: the client woken by
+the first write then takes over the event loop's core before the other replies are written (1.7 times per transaction
+instead of 0.6).
 
-Where one connection alone has replied for `_ALONE_COUNT` turns, there is nothing to gather, and it writes at once (`only`).
+If only one connection has replied in the last `_ALONE_COUNT` iterations, there is nothing to batch, and that connection
+writes immediately (`only`).
 
-**Busy polling.** A client that has just got its answer usually sends its next message within microseconds. Letting the kernel put
-the process to sleep and wake it again costs more than that. So after activity the event loop polls for a moment without sleeping. A program that
-takes its time over each answer gets nothing from that, and would have to share its processor: where nothing has come for `VAIN_MAX` moments, the loop
-sleeps at once for the next `REST_TURNS`.
+**Busy polling.** A client that has just received a reply usually sends its next message within microseconds, which is
+less than it costs the kernel to put the process to sleep and wake it. After activity, the event loop therefore polls
+briefly instead of sleeping. A client that is slow to respond gains nothing from this and would have to share its CPU,
+so after `EMPTY_POLLS_MAX` consecutive polling periods without activity, polling is disabled for the next
+`BACKOFF_ITERATIONS` iterations.
 
-HOT PATH: `add` (or its two lines) or, without a reply, `touch` runs once a message, `_turn` once a turn of the loop. Guarded by
-loadtest/compare.py.
+Hot path: `add` (or its inlined equivalent) runs once per message, or `touch` if there is no reply, and `_tick` runs
+once per event loop iteration. loadtest/compare.py guards their performance.
 """
 
 from __future__ import annotations
@@ -26,36 +30,36 @@ from typing import Protocol
 
 _ALONE_COUNT = 8
 
-VAIN_MAX = 8
-REST_TURNS = 400
+EMPTY_POLLS_MAX = 8
+BACKOFF_ITERATIONS = 400
 
 REPLIES_MAX = 16
-"""Replies that are written together; then the clients can go on while the loop works on the other messages."""
+"""Number of replies written together, so that clients can proceed while the loop handles the remaining messages."""
 
 
 class Flushable(Protocol):
     """A connection with output to write."""
 
     def flush(self) -> None:
-        """Write it."""
+        """Write the buffered output."""
 
 
 class LoopTurn:
-    """See the module's text.
+    """The write batcher and busy poller of one event loop.
 
     Args:
-        loop: the event loop.
-        poll_seconds: how long it stays awake after activity; 0 lets it sleep at once.
+        loop: The event loop.
+        poll_seconds: How long to busy-poll after activity; 0 disables polling.
 
     Attributes:
-        ready: connections with replies to write. `add` puts them here; code that does so itself calls `added`, if this was not `scheduled`
-            or there are `REPLIES_MAX` now.
-        scheduled: the next turn of the loop comes by here.
-        only: the connection that may write its replies itself, and then calls `touch`.
+        ready: Connections with replies to write. A caller that appends directly instead of using `add` must call
+            `added` if `scheduled` is False or the list has reached `REPLIES_MAX`.
+        scheduled: Whether a flush is scheduled for the next event loop iteration.
+        only: The connection that may write its replies immediately and must then call `touch`, or None.
     """
 
     __slots__ = (
-        "_active", "_alone_count", "_is_polling", "_last", "_loop", "_poll_seconds", "_poll_until", "_rest_turns", "_vain_count", "only", "ready",
+        "_active", "_alone_count", "_is_polling", "_last", "_loop", "_poll_seconds", "_poll_until", "_backoff_iterations", "_empty_polls", "only", "ready",
         "scheduled",
     )  # fmt: skip
 
@@ -64,7 +68,7 @@ class LoopTurn:
         self._poll_seconds = poll_seconds
         self._poll_until = 0.0
         self._is_polling = False
-        self._vain_count = self._rest_turns = 0
+        self._empty_polls = self._backoff_iterations = 0
         self.ready: list[Flushable] = []
         self._active = False
         self.scheduled = False
@@ -73,40 +77,40 @@ class LoopTurn:
         self._alone_count = 0
 
     def touch(self) -> None:
-        """There is activity."""
+        """Record activity, which starts or extends busy polling."""
         self._active = True
         if not self.scheduled:
             self.scheduled = True
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._tick)
 
     def add(self, connection: Flushable) -> None:
-        """There is activity; have the connection flushed in this turn of the loop or at the beginning of the next."""
+        """Record activity and flush the connection in this event loop iteration or at the start of the next."""
         self.ready.append(connection)
         self.added()
 
     def added(self) -> None:
-        """Something is `ready`."""
+        """Handle an append to `ready`: flush a full batch now, or else schedule a flush."""
         if len(self.ready) >= REPLIES_MAX:
             self._flush()
         elif not self.scheduled:
             self.scheduled = True
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._tick)
 
     def flush(self) -> None:
-        """Write what is ready, if somebody knows that nothing will come to it for now."""
+        """Write the pending replies now, for a caller that expects no further replies soon."""
         if self.ready:
             self._flush()
 
     def forget(self, connection: Flushable) -> None:
-        """A connection has ended."""
+        """Stop treating a closed connection as the only active one."""
         if connection is self._last:
             self._last = self.only = None
 
-    def _turn(self) -> None:
+    def _tick(self) -> None:
         if self.ready:
             self._flush()
-        if self._rest_turns:
-            self._rest_turns -= 1
+        if self._backoff_iterations:
+            self._backoff_iterations -= 1
             self._active = False
         elif self._poll_seconds:
             now = perf_counter()
@@ -114,15 +118,15 @@ class LoopTurn:
                 self._active = False
                 self._poll_until = now + self._poll_seconds
                 if self._is_polling:
-                    self._vain_count = 0
+                    self._empty_polls = 0
             if now < self._poll_until:
                 self._is_polling = True
-                self._loop.call_soon(self._turn)
+                self._loop.call_soon(self._tick)
                 return
             self._is_polling = False
-            self._vain_count += 1
-            if self._vain_count >= VAIN_MAX:
-                self._vain_count, self._rest_turns = 0, REST_TURNS
+            self._empty_polls += 1
+            if self._empty_polls >= EMPTY_POLLS_MAX:
+                self._empty_polls, self._backoff_iterations = 0, BACKOFF_ITERATIONS
         self.scheduled = False
 
     def _flush(self) -> None:

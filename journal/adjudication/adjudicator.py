@@ -1,36 +1,39 @@
-"""First committer wins: the pure function that turns proposals into events or conflicts.
+"""Deterministic first-committer-wins conflict check that turns each proposal into an event or a conflict.
 
-    judge(proposal, timestamp) ──▶ Verdict        on every replica, in log order, from nothing but the log
+    judge(proposal, timestamp) ──▶ Verdict        on every replica, in log order, using only the log
 
-For each key the state knows the commit timestamps of its last *exclusive* change (insert, delete, key update, FOR
-UPDATE), its last *write* (exclusive or non-key update) and its last *share* (FOR KEY SHARE). A proposal with snapshot s
-conflicts if a key it touches has a timestamp > s of a strength that excludes its own (architecture §3). With strengths
-share = 1, non-key update = 2, exclusive = 3, two touches exclude each other exactly if their strengths add up to 4 or
-more; that is the whole conflict table.
+For each key, the adjudicator stores the commit timestamps of the last *exclusive* change (insert, delete, key update,
+FOR UPDATE), the last *write* (exclusive or non-key update) and the last *share* lock (FOR KEY SHARE). A proposal with
+snapshot s conflicts if one of its keys was accessed after s with an incompatible strength (architecture §3). With the
+strengths share = 1, non-key update = 2 and exclusive = 3, two accesses conflict exactly when their strengths add up to
+4 or more.
 
-**Window.** Events older than the window (5 minutes of log time) are forgotten, and a proposal is refused if an event
-after its snapshot is among them; so what was forgotten can never matter. (A snapshot does not age by itself: if nothing
-was committed since, it is as good as new, however long ago that was.) Forgetting is therefore pure housekeeping: it may happen late
-(a few events per commit, so that no commit pays for many) or early (bound on the number of keys), because whatever is
-missing is *recalled*: `known_since` is the timestamp after which the state is complete, and a proposal with an older
-snapshot first loads the difference from the event log. That also makes a restart instantaneous: the state starts empty
-with `known_since` at the last event, and is filled only if an old snapshot really comes. For the same reason every
-check compares with the snapshot, and only with it: nothing older than the snapshot can sway a verdict.
+**Conflict window.** Events older than the window (5 minutes of log time) are pruned. A proposal is rejected if an event
+after its snapshot has left the window, so pruned events never affect a verdict. (A snapshot does not expire with time
+alone: it stays valid as long as nothing else commits.) Pruning therefore only frees memory. It may run late (a few
+events per commit, to spread the cost) or early (to bound the number of keys), because missing state can be reloaded:
+the state is complete after the timestamp `known_since`, and a proposal with an older snapshot first loads the missing
+events from the event log. This also makes a restart immediate. The state starts empty, with `known_since` at the last
+event, and is filled only if a proposal with an older snapshot arrives. For the same reason, every check compares only
+with the snapshot, so that nothing older than the snapshot can change a verdict.
 
-**Long transactions** would lose to the window alone. So the node at which they run asks its own adjudicator before they are proposed (`renewed`): where nothing has
-changed that concerns them, they get the snapshot of now. Until then it forgets nothing that they need (`kept_since`), as long as `keys_max` allows.
+**Long transactions** would fail merely because of the window. The node that runs one therefore validates it against the
+local adjudicator before proposing it (`renew_snapshot`), and advances its snapshot to the newest event if there is no
+conflict. Until then, the adjudicator retains the events that the transaction needs (`kept_since`), as far as `keys_max`
+allows.
 
-**Bulk.** Above `bulk_keys_max` keys a transaction is judged by relation: it conflicts with any touch of its relations
-after its snapshot, and a transaction that touches these relations with an older snapshot conflicts with it. Relations are 4-byte
-prefixes of keys and live in the same tables as keys, which are always longer. Of the system's relations it names the keys instead (`Fragment.relations`):
-two that each make a table and fill it would both have touched the catalog.
+**Bulk transactions.** A transaction with more than `bulk_keys_max` keys is checked per relation. It conflicts with
+accesses to its relations after its snapshot, and transactions with older snapshots that access those relations conflict
+with it. A relation is the 4-byte prefix of a key and is stored in the same dictionaries as the keys, which are always
+longer. For system relations, a bulk transaction lists individual keys instead (`Fragment.relations`). Otherwise, two
+transactions that each create and fill a table would conflict on the catalog.
 
-**SERIALIZABLE** adds the keys and ranges read: any later write to them is a conflict (backward validation).
+**SERIALIZABLE** adds the keys and ranges that were read: any later write to them is a conflict (backward validation).
 
-**Duplicates.** A transaction id that has committed already gets its first verdict again, so that an entry which was
+**Duplicates.** A transaction id that has already committed gets its original verdict again, so an entry that was
 ordered twice takes effect once.
 
-Hot: about 4 µs for a proposal of three writes, of which two are checked (tests/journal/bench_commit.py).
+Hot path: about 4 µs for a proposal with three writes, two of them checked (tests/journal/bench_commit.py).
 """
 
 from __future__ import annotations
@@ -67,70 +70,70 @@ _PRUNE_PER_COMMIT = 4
 _TIMESTAMP_BITS = 64
 _TIMESTAMP_MASK = (1 << _TIMESTAMP_BITS) - 1
 _NEVER = 1 << 64
-"""After every timestamp."""
+"""A value greater than every timestamp."""
 _FEW_KEYS = 64
-"""More of them are noted together, which takes longer to begin and a quarter of the time for each."""
+"""Larger key sets are processed in bulk, which has a higher setup cost but takes a quarter of the time per key."""
 
 _RENEWAL_STEP_KEYS = 30_000
 
 KEYS_MAX_DEFAULT = 3_000_000
 
 History = Callable[[int, int], Iterable[Event]]
-"""history(after_ts, through_ts): the events with after_ts < commit_ts <= through_ts, in order."""
+"""history(after_ts, through_ts) yields the events with after_ts < commit_ts <= through_ts, in order."""
 
 
 class Staged(Protocol):
-    """The fragments of a large transaction, as the replica keeps them."""
+    """The fragments of a large transaction that this replica has staged."""
 
     @property
     def fragments_count(self) -> int:
-        """Fragments received."""
+        """Return the number of fragments received."""
         ...
 
     @property
     def keys_count(self) -> int:
-        """Checked keys in them."""
+        """Return the number of keys in the fragments that are checked for conflicts."""
         ...
 
     @property
     def relations(self) -> dict[bytes, int]:
-        """Relation prefix → strongest LockStrength asked of any key in it."""
+        """Return a map from relation prefix to the strongest LockStrength requested on any key of that relation."""
         ...
 
     @property
     def keys(self) -> TouchedKeys | None:
-        """All that the fragments touch, if it has been kept."""
+        """Return all keys that the fragments write or lock, or None if the keys are not kept in memory."""
         ...
 
     def writes(self) -> Iterator[Touches]:
-        """What the writes touch, a fragment at a time."""
+        """Yield the keys and kinds of the writes, one fragment at a time."""
         ...
 
     def locks(self) -> Iterator[list[Lock]]:
-        """The locks, a fragment at a time."""
+        """Yield the row locks, one fragment at a time."""
         ...
 
 
 class _Touched(msgspec.Struct, gc=False):
-    """What one event did to keys: the material of range checks, of bulk checks and of forgetting."""
+    """The keys that one event wrote or locked. Used for range checks, bulk checks and pruning."""
 
     commit_ts: int
     txid: int
     keys: tuple[bytes, ...]
     kinds: tuple[int, ...]
     is_checked: bool = True
-    """False: no key among them can be in a conflict of keys. An index that is made has nothing else."""
+    """False if none of the keys is checked for key conflicts, as in an index build."""
     is_noted: bool = True
-    """False: a `_Large` has the keys, and the tables have not."""
+    """False if the keys are stored in a `_Large` instead of the per-key dictionaries."""
 
     @property
     def is_in_tables(self) -> bool:
-        """Whether the tables may have any of the keys."""
+        """Check whether the per-key dictionaries may contain any of these keys."""
         return self.is_checked and self.is_noted
 
 
 class _Large(NamedTuple):
-    """An event whose keys are not in the tables: to put them there would keep every COMMIT waiting."""
+    """An event whose keys are not in the per-key dictionaries, because inserting them would delay every COMMIT."""
 
     commit_ts: int
     txid: int
@@ -138,13 +141,13 @@ class _Large(NamedTuple):
 
 
 class _Recent:
-    """A queue of touches in log order.
+    """A queue of `_Touched` records in log order.
 
-    A deque of hundreds of thousands of elements costs 40 ms in every full garbage collection. A dictionary from ints to
-    objects without garbage collection is not looked at.
+    A deque with hundreds of thousands of elements adds 40 ms to every full garbage collection. The collector skips a
+    dictionary that maps ints to untracked objects.
 
     Attributes:
-        oldest_ts: commit timestamp of the first of them, `_NEVER` where there are none.
+        oldest_ts: Commit timestamp of the first record, or `_NEVER` if the queue is empty.
     """
 
     __slots__ = ("_first", "_items", "_next", "oldest_ts")
@@ -180,7 +183,10 @@ class _Recent:
         return touched
 
     def after(self, commit_ts: int, keys_count: int) -> list[_Touched]:
-        """What touched at least so many keys next, in log order; never a part of an event only. Empty: nothing came after."""
+        """Return the next records after `commit_ts`, in log order, until they cover `keys_count` keys.
+
+        An event is never split. The list is empty if nothing committed after `commit_ts`.
+        """
         low, high = self._first, self._next
         while low < high:
             middle = (low + high) // 2
@@ -198,7 +204,7 @@ class _Recent:
         return found
 
     def put_before(self, older: _Recent) -> None:
-        """Put all of `older` before what is here."""
+        """Prepend all records of `older` to this queue."""
         for touched in reversed(older):
             self._first -= 1
             self._items[self._first] = touched
@@ -206,10 +212,11 @@ class _Recent:
 
 
 def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, list[Lock]]:
-    """(number of checked keys, strongest lock per relation prefix) of one fragment."""
+    """Return (number of checked keys, strongest lock per relation prefix) for one fragment."""
     strongest: dict[bytes, int] = {}
     keys_count = 0
-    # Few relations are written in few ways, so that nothing is done for each write in Python but to cut its key; entries of indexes are not even looked at.
+    # A fragment has few distinct relations and write kinds, so the only Python work per write is slicing its key.
+    # Fragments that contain only unchecked index entries skip even that.
     kinds = {kind for _, _, kind in writes}
     strengths = {STRENGTH[kind] for kind in kinds}
     if len(strengths) == 1 and strengths != {NONE}:
@@ -232,19 +239,20 @@ def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, l
 
 
 class Adjudicator:
-    """The state machine's decision.
+    """The conflict-checking state of the Raft state machine, which decides whether each proposal commits.
 
     Args:
-        position, commit_ts: of the last event that is in the event log already.
-        window_us: how old, in log time, a snapshot may be.
-        bulk_keys_max: above so many keys a transaction is judged by relation.
-        keys_max: above so many tracked keys the oldest are forgotten early; they can be recalled.
-        history: recalls events; without it the state must be complete (`restore`).
-        removed_through: commit timestamp (µs) of the last event that `history` has no more. It left the window before it was removed.
+        position, commit_ts: Position and commit timestamp of the last event already in the event log.
+        window_us: Maximum age of a snapshot, in log time.
+        bulk_keys_max: A transaction with more keys than this is checked per relation.
+        keys_max: Above this many tracked keys, the oldest are pruned early. They can be reloaded.
+        history: Callback that reloads events. Without it, the state must be complete (see `restore`).
+        removed_through: Callback that returns the commit timestamp (µs) of the last event that `history` no longer has.
+            That event left the window before it was removed.
 
     Attributes:
-        known_since: the keys that events have touched after this commit timestamp (µs) are known here.
-        kept_since: what was committed after this is not forgotten, though it leaves the window: a transaction here has this snapshot.
+        known_since: The state covers all keys accessed by events after this commit timestamp (µs).
+        kept_since: Snapshot of a local transaction. Later events are retained even after they leave the window.
     """
 
     def __init__(
@@ -272,23 +280,23 @@ class Adjudicator:
         self._share: dict[bytes, int] = {}
         self._catalog: dict[int, int] = {}
         self._catalog_order: deque[tuple[int, int]] = deque()
-        self._catalog_since = 0  # changes of the schema after this are known, if `known_since` is not later
+        self._catalog_since = 0  # schema changes are known after both this timestamp and `known_since`
         self._recent = _Recent()
         self._keys_count = 0
-        # txid → position and commit timestamp in one int: tuples would have the garbage collector look at them all.
+        # Maps txid to position and commit timestamp, packed into one int. The garbage collector would scan tuples.
         self._committed: dict[int, int] = {}
         self._txid_of: dict[int, int] = {}
         self._large: deque[_Large] = deque()
-        self._rare_ts = 0  # of the last event that the tables do not tell all about
+        self._rare_ts = 0  # timestamp of the last event that the per-key dictionaries do not fully cover
 
     def judge(self, proposal: Proposal, timestamp: int, staged: Staged | None = None) -> Verdict:
-        """Decide one proposal and, if it commits, remember what it touched.
+        """Decide whether a proposal commits and, if it does, record the keys that it wrote or locked.
 
         Args:
-            proposal: the next one in log order.
-            timestamp: the block's; the commit timestamp is this or, where that would not increase, one more than the
-                last.
-            staged: its fragments, if `proposal.fragments` is not 0.
+            proposal: The next proposal in log order.
+            timestamp: Timestamp of the proposal's batch. It becomes the commit timestamp unless it is not greater than
+                the previous one, in which case the previous one plus 1 is used.
+            staged: The proposal's fragments, if `proposal.fragments` is not 0.
         """
         snapshot = proposal.snapshot
         commit_ts = timestamp if timestamp > self.commit_ts else self.commit_ts + 1
@@ -308,7 +316,9 @@ class Adjudicator:
             if conflict is not None:
                 return conflict
         if proposal.fragments and (staged is None or staged.fragments_count != proposal.fragments):
-            return Verdict(Outcome.MALFORMED, reason="fragments are missing; the transaction was given up or timed out")
+            return Verdict(
+                Outcome.MALFORMED, reason="fragments are missing; the transaction was abandoned or timed out"
+            )
         position = self.position + 1
         try:
             self._remember(proposal, position, commit_ts, staged, bulk)
@@ -327,12 +337,14 @@ class Adjudicator:
         ranges: Sequence[tuple[bytes, bytes]],
         dependencies: Mapping[int, int],
     ) -> Verdict | None:
-        """What would stop a transaction now that has got so far; None: nothing. Only what is known here is asked, and nothing remembered.
+        """Return the verdict that would abort an open transaction if it committed now, or None.
+
+        The check uses only this node's state and does not record the transaction.
 
         Args:
-            txid: 0 where it has no id yet.
-            writes: key → (post-image, kind).
-            dependencies: as in `Proposal`.
+            txid: The transaction id, or 0 if none has been assigned yet.
+            writes: Map from key to (post-image, kind).
+            dependencies: Map from catalog object id to version, as described in `Proposal`.
         """
         if snapshot >= self.commit_ts:
             return None
@@ -345,13 +357,16 @@ class Adjudicator:
             return conflict
         rare = snapshot < self._rare_ts
         if rare or len(writes) + len(locks) <= _FEW_KEYS or not self._is_untouched(writes, locks, snapshot):
-            # The check looks at keys and kinds only.
+            # The check uses only keys and kinds.
             touches = [(key, b"", kind) for key, (_, kind) in writes.items()]
             conflict = self._conflict_by_key(touches, locks.items(), snapshot, rare)
         return self._conflict_by_read((), ranges, snapshot) if conflict is None and ranges else conflict
 
     def _is_untouched(self, writes: Mapping[bytes, object], locks: Mapping[bytes, object], snapshot: int) -> bool:
-        """Whether nobody has touched any of these keys since; False also where it is quicker to look the keys up."""
+        """Check whether no transaction has written or locked any of these keys since `snapshot`.
+
+        Also return False when looking up the keys individually would be faster than this scan.
+        """
         left = len(writes) + len(locks)
         for touched in self._since(snapshot):
             left -= len(touched.keys)
@@ -362,14 +377,16 @@ class Adjudicator:
     def _knows_all_since(self, snapshot: int) -> bool:
         return snapshot >= self.known_since and snapshot >= self._catalog_since
 
-    def renewed(self, proposal: Proposal, staged: Staged | None) -> Generator[None, None, int]:
-        """The newest snapshot at which a proposal would be judged as at its own: that of now, unless it has lost, or less is known here than since its own.
+    def renew_snapshot(self, proposal: Proposal, staged: Staged | None) -> Generator[None, None, int]:
+        """Compute the newest snapshot at which a proposal would get the same verdict as at its own.
 
-        It yields after each 10 ms of work or so. What COMMIT has to look at is only what comes afterwards, on every member.
+        The generator returns the newest commit timestamp. It returns the proposal's own snapshot if the proposal
+        already conflicts or if the state does not reach back that far. It yields after about every 10 ms of work. At
+        COMMIT, each member then has to check only the events after the returned snapshot.
         """
         snapshot = reached = proposal.snapshot
         if proposal.reads:
-            return snapshot  # SERIALIZABLE: all keys read would have to be looked up at each step
+            return snapshot  # SERIALIZABLE: every step would have to look up all keys read
         if snapshot < self.known_since:
             self._recall(snapshot)
         is_bulk = self.is_bulk(proposal, staged)
@@ -378,12 +395,14 @@ class Adjudicator:
             touched = self._recent.after(reached, _RENEWAL_STEP_KEYS)
             if not touched:
                 break
-            conflict = self._meets_relations(relations, touched) or self._meets_ranges(proposal.ranges, touched)
+            conflict = self._find_relation_conflict(relations, touched) or self._find_range_conflict(
+                proposal.ranges, touched
+            )
             if conflict is not None:
                 return snapshot
             reached = touched[-1].commit_ts
             yield
-        # From here on nothing comes in between.
+        # There is no yield below, so no other commit can interleave.
         if not self._knows_all_since(snapshot):
             return snapshot
         conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot)
@@ -392,13 +411,13 @@ class Adjudicator:
         return max(snapshot, self.commit_ts) if conflict is None else snapshot
 
     def is_bulk(self, proposal: Proposal, staged: Staged | None) -> bool:
-        """Whether the proposal is judged by relations."""
+        """Check whether the proposal has so many keys that it is checked per relation."""
         if staged is None:
             return len(proposal.writes) + len(proposal.locks) > self.bulk_keys_max
         return staged.keys_count + len(proposal.writes) + len(proposal.locks) > self.bulk_keys_max
 
     def bulk_relations(self, proposal: Proposal, staged: Staged | None) -> list[Lock]:
-        """The relations and strengths that a bulk transaction is judged by, in key order."""
+        """Return the (relation prefix, LockStrength) pairs that a bulk transaction is checked by, in key order."""
         relations: dict[bytes, int] = dict(staged.relations) if staged is not None else {}
         for prefix, kind in relations_of(proposal.writes, proposal.locks)[1]:
             if prefix not in relations or STRENGTH[kind] > STRENGTH[relations[prefix]]:
@@ -406,16 +425,22 @@ class Adjudicator:
         return sorted(relations.items())
 
     def committed(self, txid: int) -> tuple[int, int] | None:
-        """(position, commit_ts) of a transaction that the state knows to have committed after `known_since`."""
+        """Return (position, commit_ts) if the transaction committed after `known_since`, otherwise None."""
         known = self._committed.get(txid)
         return None if known is None else (known >> _TIMESTAMP_BITS, known & _TIMESTAMP_MASK)
 
     def given_up(self, txid: int) -> bool:
-        """Whether the state knows an event that has given the transaction up (`journal.proposals.transaction_status`)."""
+        """Check whether a known event has marked the transaction as aborted.
+
+        See `journal.proposals.transaction_status`.
+        """
         return txid in self._catalog
 
     def restore(self, events: Iterable[Event]) -> None:
-        """Take over events in order, without judging: the whole window, or those after the ones known already."""
+        """Load committed events into the state, in order, without checking them for conflicts.
+
+        `events` is either the whole window or the events that follow those already known.
+        """
         for event in events:
             self._remember_event(event)
             if not event.more:
@@ -423,9 +448,13 @@ class Adjudicator:
                 self.commit_ts = event.commit_ts
 
     def _is_too_old(self, snapshot: int, horizon: int) -> bool:
-        """Whether some event after the snapshot is at or before the horizon. Rare, and may look into the event log."""
+        """Check whether any event after `snapshot` committed at or before `horizon`.
+
+        This is rarely called and may read the event log.
+        """
         if snapshot < self.known_since:
-            # Where events were removed, the last of them is one, at every member the same answer, whatever it has removed.
+            # If events after the snapshot were removed, the last of them is outside the window. Every member therefore
+            # gives the same answer, regardless of how much it has removed.
             if self._history is None or snapshot < self._removed_through():
                 return True
             return next(iter(self._history(snapshot, horizon)), None) is not None
@@ -456,7 +485,7 @@ class Adjudicator:
         if (
             conflict is None
             and staged is not None
-            and (staged.keys is None or self._meets(staged, staged.keys, snapshot))
+            and (staged.keys is None or self._has_staged_conflict(staged, staged.keys, snapshot))
         ):
             conflict = self._conflict_by_staged(staged, snapshot, rare)
         return conflict
@@ -483,7 +512,7 @@ class Adjudicator:
                 or (strength == EXCLUSIVE and share and share.get(key, 0) > snapshot)
                 or (rare and self._newest_rare(key, strength, snapshot))
             ):
-                return self._lost(key, strength, snapshot)
+                return self._conflict_verdict(key, strength, snapshot)
         for key, kind in locks:
             strength = strengths[kind]
             last = self._exclusive if strength == SHARE else write
@@ -492,11 +521,11 @@ class Adjudicator:
                 or (strength == EXCLUSIVE and share and share.get(key, 0) > snapshot)
                 or (rare and self._newest_rare(key, strength, snapshot))
             ):
-                return self._lost(key, strength, snapshot)
+                return self._conflict_verdict(key, strength, snapshot)
         return None
 
-    def _meets(self, staged: Staged, keys: TouchedKeys, snapshot: int) -> bool:
-        """Whether a large transaction has lost; to whom, and for which key, takes longer to find."""
+    def _has_staged_conflict(self, staged: Staged, keys: TouchedKeys, snapshot: int) -> bool:
+        """Check whether a large transaction has a conflict, without the slower search for the key and winner."""
         return (
             any(
                 self._newest_excluding(prefix[:RELATION_BYTES], STRENGTH[kind]) > snapshot
@@ -518,7 +547,7 @@ class Adjudicator:
     def _conflict_by_staged(self, staged: Staged, snapshot: int, rare: bool) -> Verdict | None:
         for touches in staged.writes():
             if strengths_of(touches.kinds) - {NONE}:
-                # The check looks at keys and kinds only.
+                # The check uses only keys and kinds.
                 writes = zip(touches.keys, touches.keys, touches.kinds, strict=True)
                 conflict = self._conflict_by_key(writes, (), snapshot, rare)
                 if conflict is not None:
@@ -530,8 +559,10 @@ class Adjudicator:
         return None
 
     def _newest_rare(self, key: bytes, strength: int, snapshot: int) -> int:
-        """Timestamp of the last event after the snapshot that excludes a touch of this key, among those that the tables do not name keys
-        of; 0 where there is none."""
+        """Return the timestamp of the last bulk or large event after `snapshot` that conflicts on `key`.
+
+        The keys of such events are not in the per-key dictionaries. Return 0 if there is no such event.
+        """
         newest = self._newest_excluding(key[:RELATION_BYTES], strength)
         for large in self._large:
             if large.commit_ts > snapshot and large.keys.strength(key) + strength >= CONFLICT_SUM:
@@ -539,14 +570,15 @@ class Adjudicator:
         return newest if newest > snapshot else 0
 
     def _newest_excluding(self, key: bytes, strength: int) -> int:
-        """Timestamp of the last touch of `key` that excludes a touch of `strength`."""
+        """Return the timestamp of the last access to `key` that conflicts with `strength`, or 0."""
         if strength == SHARE:
             return self._exclusive.get(key, 0)
         newest = self._write.get(key, 0)
         return max(newest, self._share.get(key, 0)) if strength == EXCLUSIVE else newest
 
-    def _lost(self, key: bytes, strength: int, snapshot: int) -> Verdict:
-        # Whatever the tables have: a member that was started again has more in them, and must name the same winner.
+    def _conflict_verdict(self, key: bytes, strength: int, snapshot: int) -> Verdict:
+        # Check both sources even if the dictionaries have a match: a restarted member has more keys in them and must
+        # report the same winner.
         newest = max(self._newest_excluding(key, strength), self._newest_rare(key, strength, snapshot))
         return Verdict(Outcome.CONFLICT, key=key, winner=self._txid_of.get(newest, 0))
 
@@ -557,16 +589,19 @@ class Adjudicator:
             yield touched
 
     def _conflict_by_relation(self, proposal: Proposal, snapshot: int, staged: Staged | None) -> Verdict | None:
-        conflict = self._meets_relations(dict(self.bulk_relations(proposal, staged)), self._since(snapshot))
+        conflict = self._find_relation_conflict(dict(self.bulk_relations(proposal, staged)), self._since(snapshot))
         reads, ranges = proposal.reads, proposal.ranges
         return self._conflict_by_read(reads, ranges, snapshot) if conflict is None and (reads or ranges) else conflict
 
-    def _meets_relations(self, relations: Mapping[bytes, int], events: Iterable[_Touched]) -> Verdict | None:
-        """The first touch of a relation that excludes a bulk transaction's; `relations` as in `bulk_relations`."""
+    def _find_relation_conflict(self, relations: Mapping[bytes, int], events: Iterable[_Touched]) -> Verdict | None:
+        """Return a CONFLICT verdict for the first access in `events` that conflicts with a bulk transaction.
+
+        Return None if there is no conflict. `relations` holds the pairs returned by `bulk_relations`.
+        """
         strengths = STRENGTH
         asked = {prefix: strengths[kind] for prefix, kind in relations.items()}
         named = {key: strength for key, strength in asked.items() if len(key) > RELATION_BYTES}
-        for key, strength in [*named.items()]:  # another bulk transaction may be known by that relation only
+        for key, strength in [*named.items()]:  # another bulk transaction may list only the key's relation
             named[key[:RELATION_BYTES]] = max(strength, named.get(key[:RELATION_BYTES], NONE))
         for touched in events if asked else ():
             if not touched.is_checked:
@@ -584,22 +619,22 @@ class Adjudicator:
         rare = snapshot < self._rare_ts
         for key in reads:
             if write.get(key, 0) > snapshot or (rare and self._newest_rare(key, UPDATE, snapshot)):
-                return self._lost(key, UPDATE, snapshot)
-        return self._meets_ranges(ranges, self._since(snapshot))
+                return self._conflict_verdict(key, UPDATE, snapshot)
+        return self._find_range_conflict(ranges, self._since(snapshot))
 
-    def _meets_ranges(self, ranges: Sequence[tuple[bytes, bytes]], events: Iterable[_Touched]) -> Verdict | None:
+    def _find_range_conflict(self, ranges: Sequence[tuple[bytes, bytes]], events: Iterable[_Touched]) -> Verdict | None:
         for touched in events if ranges else ():
             for key, kind in zip(touched.keys, touched.kinds, strict=True):
                 if kind in (WriteKind.UNCHECKED, LockStrength.KEY_SHARE, WriteKind.PIECE):
                     continue
                 for low, high in ranges:
-                    # A bulk event is known by its relations only: it may have written into any range of them.
+                    # Only the relations of a bulk event are known, so it may have written to any range in them.
                     inside = low[:RELATION_BYTES] <= key < high if len(key) == RELATION_BYTES else low <= key < high
                     if inside:
                         return Verdict(Outcome.CONFLICT, key=key, winner=touched.txid)
         return None
 
-    # ---- memory -----------------------------------------------------------------------------------------------------
+    # ---- recording and pruning --------------------------------------------------------------------------------------
 
     def _remember(
         self, proposal: Proposal, position: int, commit_ts: int, staged: Staged | None, is_bulk: bool
@@ -612,7 +647,7 @@ class Adjudicator:
         elif staged is None:
             self._touch(_touched(commit_ts, txid, proposal.writes, proposal.locks))
         else:
-            # All are made before the first is noted: an unknown kind must leave nothing behind.
+            # Build all records before storing the first, so that an unknown kind leaves the state unchanged.
             is_noted = staged.keys is None
             touched = [_touched(commit_ts, txid, proposal.writes, proposal.locks)]
             touched.extend(
@@ -676,18 +711,19 @@ class Adjudicator:
                     self._exclusive.update(noted)
 
     def _forget(self, horizon: int) -> None:
-        """Drop a few of the touches that have left the window, and more if there are too many keys."""
+        """Prune a few records that have left the window, and more if the state exceeds `keys_max`."""
         horizon = min(horizon, self.kept_since)
         recent = self._recent
         for _ in range(_PRUNE_PER_COMMIT):
             oldest_ts = recent.oldest_ts
             if oldest_ts > horizon:
                 break
-            # A large event goes in pieces. What is left of it does no harm: no question goes further back than this.
+            # A large event is pruned over several calls. Its remaining records are harmless, because no check looks
+            # back further than `known_since`.
             self.known_since = max(self.known_since, oldest_ts)
             self._drop(recent.pop_oldest())
         if self._keys_count > self.keys_max and self._history is not None:
-            # Events are forgotten whole, because `known_since` is a timestamp; the newest one is never forgotten.
+            # Prune whole events, because `known_since` is a timestamp. The newest event is always kept.
             newest = recent.newest.commit_ts
             while self._keys_count > self.keys_max and recent.oldest_ts < newest:
                 self._forget_event(recent.oldest_ts)
@@ -722,10 +758,12 @@ class Adjudicator:
         self._txid_of.pop(commit_ts, None)
 
     def _recall(self, snapshot: int) -> None:
-        """Load events of the window underneath what is known, so that everything after `snapshot` is known.
+        """Load older events of the window from the event log, so that the state is complete after `snapshot`.
 
-        No more than that, or a second: to judge a proposal nothing else is needed (what committed under its id did so after its
-        snapshot), and after a restart the window may hold a million events, at 17 µs each."""
+        Load only back to the snapshot, or one second of log time if that is more. A verdict needs nothing older (an
+        earlier commit with the same id is also after the snapshot), and after a restart the window may hold a million
+        events at 17 µs each.
+        """
         after = max(self.commit_ts - self.window_us, min(snapshot, self.known_since - _RECALL_US_MIN), 0)
         if self._history is None or after >= self.known_since:
             return

@@ -1,4 +1,4 @@
-"""What transactions do to keys, as far as it decides who may commit."""
+"""The keys that transactions write or lock ("touch"), and the strengths that decide whether two accesses conflict."""
 
 from __future__ import annotations
 
@@ -29,30 +29,31 @@ _STRENGTHS: dict[int, int] = {
 }
 
 STRENGTH = tuple(_STRENGTHS[kind] for kind in range(len(_STRENGTHS)))
-"""Strength by the number of a WriteKind or LockStrength, which share 0 … 13 without gaps."""
+"""Strength, indexed by WriteKind or LockStrength value. Together, the two enums use 0 … 13 without gaps."""
 
 CONFLICT_SUM = 4
-"""Two touches of a key exclude each other if their strengths add up to this."""
+"""Two accesses to a key conflict if their strengths add up to at least this value."""
 
 _IS_OF_STRENGTH = tuple([strength == each for each in STRENGTH] for strength in (NONE, SHARE, UPDATE, EXCLUSIVE))
 
 
 class Touches(msgspec.Struct, gc=False, frozen=True):
-    """Keys, with a WriteKind or LockStrength for each.
+    """Keys, each with a WriteKind or LockStrength.
 
-    There may be millions; the garbage collector does not look at them."""
+    There can be millions of keys, so instances are not tracked by the garbage collector.
+    """
 
     keys: tuple[bytes, ...]
     kinds: tuple[int, ...]
 
     @classmethod
     def of(cls, writes: Sequence[Write]) -> Touches:
-        """What these writes touch."""
+        """Extract the keys and kinds from `writes`."""
         return cls(tuple([key for key, _, _ in writes]), tuple([kind for _, _, kind in writes]))
 
 
 def strengths_of(kinds: Collection[int]) -> set[int]:
-    """The strengths among these kinds. Raises IndexError for an unknown kind."""
+    """Return the distinct strengths of these kinds. Raises IndexError for an unknown kind."""
     different = set(kinds)
     if different and not 0 <= min(different) <= max(different) < len(STRENGTH):
         raise IndexError(f"unknown kind of write or lock: {min(different)} … {max(different)}")
@@ -60,7 +61,11 @@ def strengths_of(kinds: Collection[int]) -> set[int]:
 
 
 def by_strength(keys: Sequence[bytes], kinds: Sequence[int]) -> Iterable[tuple[int, Iterable[bytes]]]:
-    """The keys that can be in a conflict, by strength, without a look at each in Python. Raises IndexError for an unknown kind."""
+    """Yield (strength, keys) groups of the keys that can conflict, without a Python-level loop over keys.
+
+    Raises:
+        IndexError: A kind is unknown.
+    """
     strengths = strengths_of(kinds)
     for strength in strengths - {NONE}:
         yield (
@@ -70,10 +75,10 @@ def by_strength(keys: Sequence[bytes], kinds: Sequence[int]) -> Iterable[tuple[i
 
 
 class TouchedKeys:
-    """What a large transaction touches, ready to be asked for.
+    """The keys that a large transaction writes or locks, stored as sets for fast lookup.
 
     Attributes:
-        share, update, exclusive: the keys touched with this strength.
+        share, update, exclusive: The keys accessed with each strength.
     """
 
     __slots__ = ("exclusive", "share", "update")
@@ -84,18 +89,18 @@ class TouchedKeys:
         self.exclusive: set[bytes] = set()
 
     def add(self, keys: Sequence[bytes], kinds: Sequence[int]) -> None:
-        """Add touches. Raises IndexError for an unknown kind, and has added nothing."""
+        """Add keys with their kinds. Raises IndexError for an unknown kind, in which case nothing is added."""
         for strength, chosen in by_strength(keys, kinds):
             (self.share if strength == SHARE else self.update if strength == UPDATE else self.exclusive).update(chosen)
 
     def strength(self, key: bytes) -> int:
-        """The strongest touch of the key."""
+        """Return the highest strength with which `key` is accessed, or NONE."""
         if key in self.exclusive:
             return EXCLUSIVE
         return UPDATE if key in self.update else SHARE if key in self.share else NONE
 
     def excludes(self, other: TouchedKeys) -> bool:
-        """Whether the two touch a key in ways that exclude each other."""
+        """Check whether the two sets have a common key with conflicting strengths."""
         mine, theirs = self, other
         return not (
             mine.exclusive.isdisjoint(theirs.exclusive)

@@ -1,13 +1,16 @@
-"""Rows of large transactions, handed to a view before the transaction commits.
+"""Early apply: writes the rows of a large transaction to a storage view before the transaction commits.
 
-    fragment applied ──▶ queue ──a few rows a turn──▶ view.stage            proposal commits ──▶ view.publish, then view.move, a few rows a turn
+    fragment applied ──▶ queue ──a few rows per step──▶ view.stage
+    proposal commits ──▶ view.publish, then view.move, a few rows per step
 
-Between a large event's verdict and its end nothing else is applied, so every COMMIT waits for what is done there. Writing the rows takes
-most of it. A view that can keep them apart (`EarlyView`) gets them as soon as their fragments are ordered, in pieces between which
-other work of the loop goes on, and has next to nothing left to do when the event comes.
+Nothing else is applied between a large event's verdict and its last part, so every COMMIT waits for the work done in
+that interval. Most of that work is writing the rows. A storage view that can hold uncommitted rows separately
+(`EarlyView`) receives them as soon as their fragments are ordered, in small steps between which the event loop runs
+other work. Almost nothing is then left to do when the event arrives.
 
-Nothing depends on it: a transaction whose fragments did not all come this way, because the node was started among them, is published
-with all its writes. The pieces are counted, not timed, so that a simulation does the same thing again.
+This is only an optimization. If some fragments of a transaction did not pass through here, because the node started
+partway through it, its event is published with all its writes. Steps are sized by row count rather than by time, so
+that simulations are reproducible.
 """
 
 from __future__ import annotations
@@ -19,46 +22,46 @@ from typing import Protocol
 from journal.event import Event, Write, decode_writes
 
 ROWS_PER_STEP = 500
-"""Staged at once: one to two milliseconds."""
+"""Rows staged per step, which takes one to two milliseconds."""
 
 QUEUE_MAX = 2
-"""How many fragments may wait here before senders have to wait."""
+"""Number of queued fragments at which senders have to wait."""
 
 
 UNMOVED_MAX = 4
-"""The same for events that leave work to the view after they are published."""
+"""Number of published events with rows left to move at which senders have to wait."""
 
 PAUSE_SECONDS = 0.05
-"""How long a view that is behind is left alone with what nobody waits for."""
+"""Delay of background work while the storage view is behind."""
 
 
 class EarlyView(Protocol):
-    """A view that takes rows before they are committed."""
+    """A storage view that accepts rows before their transaction commits."""
 
     @property
     def is_behind(self) -> bool:
-        """Whether it has to catch up with what it was given, so that large transactions should wait before they send more."""
+        """Check whether the storage view has a write backlog, so that large transactions should pause sending."""
         ...
 
     def stage(self, txid: int, writes: list[Write]) -> None:
-        """Take further rows of a transaction that may commit; no reader sees them yet."""
+        """Stage more rows of an uncommitted transaction. They are not yet visible to readers."""
         ...
 
     def unstage(self, txid: int) -> None:
-        """The transaction does not commit, or its event comes with all its writes."""
+        """Discard a transaction's staged rows, because it aborted or its event will carry all its writes."""
         ...
 
     def publish(self, event: Event) -> None:
-        """The transaction's event, of which all writes but those in `event` have been staged."""
+        """Apply the transaction's event. All writes other than those in `event` have already been staged."""
         ...
 
     def move(self) -> int:
-        """Do a piece of the work that is left after `publish`; of how many events some is left."""
+        """Do one step of the work left after `publish`, and return the number of events with work remaining."""
         ...
 
 
 class _Transaction:
-    """What has become of one transaction's fragments."""
+    """Progress of one transaction's fragments."""
 
     __slots__ = ("come", "has_rows", "is_dropped", "staged", "txid")
 
@@ -66,19 +69,19 @@ class _Transaction:
         self.txid = txid
         self.come = 0
         self.staged = 0
-        self.has_rows = False  # in the view
+        self.has_rows = False  # whether the storage view holds any of its rows
         self.is_dropped = False
 
 
 class Ahead:
-    """The queue before one view.
+    """The queue of fragments waiting to be staged in one storage view.
 
     Args:
-        load: the packed writes of the fragment in this Raft entry.
-        soon: calls a function in one of the loop's next turns, unless the journal has stopped by then.
-        at_leisure: the same, when others do not need the loop.
-        later: the same after some seconds.
-        on_room: called when there may be room for more.
+        load: Returns the packed writes of the fragment at a Raft index.
+        soon: Schedules a callback for an upcoming event loop iteration, unless the journal has stopped by then.
+        in_background: Like `soon`, but runs the callback as paced background work.
+        later: Like `soon`, but after a delay in seconds.
+        on_room: Called when the queue may accept more fragments.
     """
 
     def __init__(
@@ -86,46 +89,47 @@ class Ahead:
         view: EarlyView,
         load: Callable[[int], bytes],
         soon: Callable[[Callable[[], None]], object],
-        at_leisure: Callable[[Callable[[], None]], object],
+        in_background: Callable[[Callable[[], None]], object],
         later: Callable[[float, Callable[[], None]], object],
         on_room: Callable[[], None],
     ) -> None:
         self._view = view
         self._load = load
         self._soon = soon
-        self._at_leisure = at_leisure
+        self._in_background = in_background
         self._later = later
         self._on_room = on_room
-        self._queue: deque[tuple[_Transaction, int, list[Write] | None]] = deque()  # with the Raft index
+        self._queue: deque[tuple[_Transaction, int, list[Write] | None]] = deque()  # int: the Raft index
         self._transactions: dict[int, _Transaction] = {}
-        self._rows: list[Write] | None = None  # of the first fragment in the queue; staged up to `_place`
+        self._rows: list[Write] | None = None  # rows of the first queued fragment, staged up to `_place`
         self._place = 0
-        self._unmoved = 0  # events published
+        self._unmoved = 0  # published events with rows left to move
         self._moves_next = False
-        self._comes_soon = self._comes_at_leisure = False
+        self._is_scheduled_soon = self._is_scheduled_in_background = False
 
     @property
     def is_full(self) -> bool:
-        """Whether more fragments should not be sent now."""
+        """Check whether senders should hold back further fragments."""
         return len(self._queue) >= QUEUE_MAX or self._unmoved >= UNMOVED_MAX or self._view.is_behind
 
     def add(self, txid: int, number: int, index: int, writes: list[Write] | None = None) -> None:
-        """The next fragment of a transaction is in the Raft entry `index`.
+        """Queue the next fragment of a transaction, which is stored in the Raft entry `index`.
 
         Args:
-            writes: what is in it, if it has been decoded. It is read again later where many wait here.
+            writes: The fragment's writes, if already decoded. If the queue is long, they are dropped and read again
+                later.
         """
         transaction = self._transactions.get(txid)
         if transaction is None:
             if number:
-                return  # the first ones came before there was a view
+                return  # the first fragments arrived before the storage view subscribed
             transaction = self._transactions[txid] = _Transaction(txid)
         transaction.come += 1
         self._queue.append((transaction, index, writes if len(self._queue) < QUEUE_MAX else None))
         self._schedule()
 
     def drop(self, txid: int) -> None:
-        """Nothing more is expected of the transaction: it does not commit, or its event has been published."""
+        """Stop tracking a transaction that has aborted or whose event has been published."""
         transaction = self._transactions.pop(txid, None)
         if transaction is not None:
             transaction.is_dropped = True
@@ -133,58 +137,58 @@ class Ahead:
                 self._view.unstage(txid)
 
     def clear(self) -> None:
-        """Drop all."""
+        """Drop all transactions."""
         for txid in list(self._transactions):
             self.drop(txid)
 
     def has(self, txid: int, fragments_count: int) -> bool:
-        """Whether all fragments of the transaction went this way; the last ones may still be in the queue."""
+        """Check whether all fragments of the transaction were added. The last ones may still be queued."""
         transaction = self._transactions.get(txid)
         return transaction is not None and transaction.come == fragments_count
 
     def is_staged(self, txid: int, fragments_count: int) -> bool:
-        """Whether the view has the rows of so many fragments."""
+        """Check whether the storage view has staged the rows of all `fragments_count` fragments."""
         transaction = self._transactions.get(txid)
         return transaction is not None and transaction.staged == fragments_count
 
     def publish(self, event: Event) -> None:
-        """The end of an event whose rows are staged."""
+        """Publish the last part of an event whose other rows are already staged."""
         del self._transactions[event.txid]
         self._view.publish(event)
         self._unmoved += 1
         self._schedule()
 
     def _schedule(self) -> None:
-        # A client waits for what is in the queue, and senders do where too much is unmoved.
+        # Do not pace the work if a client is waiting for queued fragments or if senders are blocked by unmoved events.
         if self._queue or self._unmoved >= UNMOVED_MAX:
-            if not self._comes_soon:
-                self._comes_soon = True
+            if not self._is_scheduled_soon:
+                self._is_scheduled_soon = True
                 self._soon(self._step_soon)
-        elif not (self._comes_soon or self._comes_at_leisure):
-            self._comes_at_leisure = True
-            self._at_leisure(self._step_at_leisure)
+        elif not (self._is_scheduled_soon or self._is_scheduled_in_background):
+            self._is_scheduled_in_background = True
+            self._in_background(self._step_in_background)
 
     def _step_soon(self) -> None:
         if self._has_to_pause(self._step_soon):
             return
-        self._comes_soon = False
+        self._is_scheduled_soon = False
         self._step()
 
-    def _step_at_leisure(self) -> None:
-        if self._has_to_pause(self._step_at_leisure):
+    def _step_in_background(self) -> None:
+        if self._has_to_pause(self._step_in_background):
             return
-        self._comes_at_leisure = False
+        self._is_scheduled_in_background = False
         self._step()
 
     def _has_to_pause(self, step: Callable[[], None]) -> bool:
-        """Rows that only have to get into their place wait for a view that is behind: the step comes later then."""
+        """Reschedule `step` and return True if only moves remain and the storage view is behind."""
         if self._queue or not self._view.is_behind:
             return False
         self._later(PAUSE_SECONDS, step)
         return True
 
     def _step(self) -> None:
-        """A millisecond or two of work, staging and moving by turns."""
+        """Do one or two milliseconds of work, alternating between staging and moving rows."""
         if self._unmoved and (self._moves_next or not self._queue):
             before, self._unmoved = self._unmoved, self._view.move()
             self._moves_next = False

@@ -1,14 +1,15 @@
-"""Large transactions between their first fragment and their verdict.
+"""Tracks large transactions from their first fragment until their verdict.
 
-The fragments are in the Raft log already, durable and replicated, so staging keeps no second copy: it remembers which
-log entry holds which fragment, and what the adjudicator needs to know about all of them together (number of keys,
-strongest touch per relation). The Raft log is not compacted past the oldest fragment that is still staged.
+The fragments are already durable and replicated in the Raft log, so staging does not copy them. It records which log
+entry holds each fragment, and the totals that the adjudicator needs (number of keys, strongest lock per relation). The
+Raft log is not compacted past the oldest staged fragment.
 
-The keys are kept, too, as long as the transaction may be judged by them: every COMMIT behind a verdict waits for it, so the work is done
-when the fragment comes. Beyond `TOUCHES_BYTES_MAX` they are decoded when they are needed.
+As long as a transaction may still be checked per key, its keys are also decoded when each fragment arrives. Decoding
+them during the verdict would delay every later COMMIT. Above `TOUCHES_BYTES_MAX`, keys are decoded on demand instead.
 
-Everything here is a function of the log: fragments join in log order, and leave when their proposal is decided, when
-their gateway gives up (`Block.abandoned`), or when nothing was heard of them for the length of the window.
+This state is a deterministic function of the log. Fragments are added in log order. They are removed when their
+proposal is decided, when their gateway abandons the transaction (`Block.abandoned`), or when no new fragment has
+arrived for the length of the conflict window.
 """
 
 from __future__ import annotations
@@ -21,17 +22,17 @@ from journal.event import RELATION_BYTES, Fragment, Lock, Write, decode_writes
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 
 FragmentLoader = Callable[[int], Fragment]
-"""Reads the fragment in the Raft entry of this index."""
+"""Callback that reads the fragment at a Raft index."""
 
 TOUCHES_BYTES_MAX = 128 << 20
-"""Encoded fragments whose keys are in memory. A key takes as much again as it has bytes."""
+"""Limit on the encoded size of fragments whose keys are kept in memory. Each key has an overhead of its own size."""
 
 
 class StagedTransaction:
-    """What is known of one large transaction so far.
+    """The fragments of one large transaction received so far.
 
     Attributes:
-        keys: all that it touches, if it has been kept.
+        keys: All keys that the transaction writes or locks, or None if they are not kept in memory.
     """
 
     __slots__ = (
@@ -65,14 +66,14 @@ class StagedTransaction:
 
     @property
     def fragments_count(self) -> int:
-        """Fragments received."""
+        """Return the number of fragments received."""
         return len(self.indices)
 
     def add(self, index: int, fragment: Fragment, writes: list[Write] | None = None) -> bool:
-        """Take the fragment found in Raft entry `index`; False if it is not the next one (a repetition).
+        """Add the fragment in Raft entry `index`. Return False if it is out of sequence (a duplicate).
 
         Args:
-            writes: the fragment's, if their keys are to be kept.
+            writes: The fragment's decoded writes if their keys should be kept in memory, otherwise None.
         """
         if fragment.number != len(self.indices):
             return False
@@ -103,27 +104,27 @@ class StagedTransaction:
             self.keys.add(touches.keys, touches.kinds)
             if locks:
                 self.keys.add(*zip(*locks, strict=True))
-        except IndexError:  # an unknown kind: the adjudicator says so when the proposal comes
+        except IndexError:  # unknown kind: the adjudicator reports it when the proposal arrives
             self.keys = None
 
     def fragments(self) -> Iterator[Fragment]:
-        """All of them, read one at a time."""
+        """Yield all fragments, reading them from the Raft log one at a time."""
         for index in self.indices:
             yield self._load(index)
 
     def forget_keys(self) -> None:
-        """The transaction will be judged by relations."""
+        """Release the in-memory keys, because the transaction will be checked per relation."""
         self._touches = [None] * len(self.indices)
         self._locks = [None] * len(self.indices)
         self.keys = None
 
     def writes(self) -> Iterator[Touches]:
-        """What the writes touch, a fragment at a time."""
+        """Yield the keys and kinds of the writes, one fragment at a time."""
         for index, touches in zip(self.indices, self._touches, strict=True):
             yield Touches.of(decode_writes(self._load(index).packed)) if touches is None else touches
 
     def locks(self) -> Iterator[list[Lock]]:
-        """The locks, a fragment at a time."""
+        """Yield the row locks, one fragment at a time."""
         if self._with_locks:
             for index, locks in zip(self.indices, self._locks, strict=True):
                 yield self._load(index).locks if locks is None else locks
@@ -133,10 +134,10 @@ class Staging:
     """All transactions whose fragments are waiting for their proposal.
 
     Args:
-        keys_max: with more checked keys a transaction is judged by relations.
+        keys_max: A transaction with more checked keys than this is checked per relation.
 
     Attributes:
-        ahead: takes the fragments to a view that wants them before their transaction commits.
+        ahead: Forwards fragments to a storage view that stages them before their transaction commits.
     """
 
     __slots__ = ("_keys_max", "_load", "_transactions", "ahead", "bytes_count")
@@ -152,7 +153,7 @@ class Staging:
         return len(self._transactions)
 
     def add(self, index: int, fragment: Fragment) -> None:
-        """Take one fragment in log order."""
+        """Add a fragment. Fragments must be added in log order."""
         staged = self._transactions.get(fragment.txid)
         if staged is None:
             staged = StagedTransaction(fragment.txid, fragment.snapshot, self._load)
@@ -167,11 +168,11 @@ class Staging:
                 self.ahead.add(fragment.txid, fragment.number, index, writes)
 
     def get(self, txid: int) -> StagedTransaction | None:
-        """The transaction's fragments so far."""
+        """Return the staged transaction, or None if it has no staged fragments."""
         return self._transactions.get(txid)
 
     def drop(self, txid: int) -> None:
-        """Forget the transaction: it is decided or given up."""
+        """Remove a transaction that has been decided or abandoned."""
         staged = self._transactions.pop(txid, None)
         if staged is not None:
             self.bytes_count -= staged.bytes_count
@@ -184,5 +185,5 @@ class Staging:
             self.drop(txid)
 
     def oldest_index(self) -> int | None:
-        """The lowest Raft index that is still needed."""
+        """Return the lowest Raft index that holds a staged fragment, or None if nothing is staged."""
         return min((staged.indices[0] for staged in self._transactions.values() if staged.indices), default=None)

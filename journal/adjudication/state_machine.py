@@ -1,13 +1,14 @@
-"""The state machine: committed Raft entries in, events and verdicts out.
+"""The Raft state machine, which turns committed Raft entries into events and verdicts.
 
-    entry ─▶ adjudicate ─▶ subscribers (views, streams) ─▶ verdicts to the replica, which answers ┄▶ event log, behind
+    entry ─▶ adjudicate ─▶ subscribers (storage views, streams) ─▶ verdicts to the replica ┄▶ event log (write-behind)
 
-Everything here is a function of the log: what is applied, in which order, is all that decides, on every replica alike.
-Nothing here raises for anything that a proposal may say; what does raise stops the node.
+The result depends only on the entries and their order, so it is the same on every replica. No content of a proposal can
+cause an exception. Any exception that does occur stops the node.
 
-A large transaction is concluded by its proposal and then published in parts: `conclude` returns an iterator that appends
-and publishes one part a step, so that the replica can let other work go on in between. The frontier moves with the last. A view that
-has the rows already (`journal.adjudication.early_apply`) is given the last part only.
+A large transaction is concluded by its proposal and then published in parts. `conclude` returns an iterator that
+appends and publishes one part per step, so that the replica can run other work between steps. The frontier advances
+with the last part. A storage view that has already staged the rows (`journal.adjudication.early_apply`) receives only the
+last part.
 """
 
 from __future__ import annotations
@@ -27,22 +28,22 @@ Subscriber = Callable[[list[Event]], None]
 
 
 class Frontier(NamedTuple):
-    """The last event that the subscribers have been given."""
+    """Position and commit timestamp of the last event delivered to the subscribers."""
 
     position: int
     commit_ts: int
 
 
 class StateMachine:
-    """Applies entries in order.
+    """Applies committed Raft entries in order.
 
     Args:
-        events: where committed events go.
-        adjudicator: at the event log's position.
-        load: reads a fragment from the Raft log.
+        events: The event log that committed events are appended to.
+        adjudicator: An adjudicator whose state is at the event log's last position.
+        load: Reads a fragment from the Raft log.
 
     Attributes:
-        is_publishing: a large event has begun and not ended.
+        is_publishing: True between the first and the last part of a large event.
     """
 
     def __init__(self, events: EventLog, adjudicator: Adjudicator, load: FragmentLoader) -> None:
@@ -52,23 +53,23 @@ class StateMachine:
         self.frontier = Frontier(events.position, events.commit_ts)
         self._events = events
         self._subscribers: list[Subscriber] = []
-        self._early: Subscriber | None = None  # the one that `staging.ahead` leads to
+        self._early: Subscriber | None = None  # the subscriber whose storage view `staging.ahead` feeds
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
         self.is_publishing = False
 
     def apply(self, index: int, timestamp: int, proposals: list[Proposal]) -> list[Verdict]:
-        """Judge a block's proposals and publish the events of those that commit."""
+        """Adjudicate a batch of proposals, publish the resulting events, and return one verdict per proposal."""
         adjudicator = self.adjudicator
         judge, bulk_keys_max = adjudicator.judge, adjudicator.bulk_keys_max
         events: list[Event] = []
         verdicts: list[Verdict] = []
         for proposal in proposals:
             before = adjudicator.position
-            # A fragmented proposal is alone in its block; one that is not finds no fragments and is refused.
+            # A fragmented proposal must be alone in its batch. One that arrives here gets no fragments and is rejected.
             verdict = judge(proposal, timestamp)
             verdicts.append(verdict)
             if adjudicator.position != before:
-                bulk = len(proposal.writes) + len(proposal.locks) > bulk_keys_max  # HOT: `is_bulk` without its call
+                bulk = len(proposal.writes) + len(proposal.locks) > bulk_keys_max  # Hot path: `is_bulk`, inlined
                 events.append(
                     Event(
                         verdict.position,
@@ -92,7 +93,7 @@ class StateMachine:
         return verdicts
 
     def stage(self, index: int, fragment: Fragment) -> None:
-        """Take a fragment."""
+        """Stage the fragment in Raft entry `index` until its proposal arrives."""
         self.staging.add(index, fragment)
 
     def abandon(self, txids: Iterable[int]) -> None:
@@ -101,12 +102,16 @@ class StateMachine:
             self.staging.drop(txid)
 
     def expire(self) -> None:
-        """Drop the fragments of transactions that nothing was heard of for the length of the window."""
+        """Drop the fragments of transactions that have sent no fragment for the length of the conflict window."""
         self.staging.expire(self.adjudicator.commit_ts - self.adjudicator.window_us)
 
     def conclude(self, index: int, timestamp: int, proposal: Proposal) -> tuple[Verdict, Iterator[bool] | None]:
-        """Judge a large transaction. If it commits, the iterator publishes some milliseconds' work a step, and must be exhausted before
-        anything else is applied. It gives False while it waits for the view."""
+        """Adjudicate a large transaction and return (verdict, iterator that publishes its event).
+
+        The iterator is None if there is no new event to publish. Otherwise, each step does a few milliseconds of work,
+        and the caller must exhaust the iterator before applying anything else. It yields False while it is waiting for
+        the storage view.
+        """
         staged = self.staging.get(proposal.txid)
         before = self.adjudicator.position
         verdict = self.adjudicator.judge(proposal, timestamp, staged)
@@ -128,10 +133,10 @@ class StateMachine:
                 for subscriber in others:
                     subscriber([event])
                 yield True
-            # The log is written behind, like that of small events.
+            # The event log is written later, as for small events.
             self._events.append_parts_later(index, parts)
             last = self._end_of(proposal, staged, verdict)
-            last.catalog_changes = proposal.catalog_changes  # which the log has with the first part
+            last.catalog_changes = proposal.catalog_changes  # the event log stores them in the first part
             self.is_publishing = False
             ahead.publish(last)
             self._advance(last)
@@ -146,7 +151,7 @@ class StateMachine:
         self.staging.drop(proposal.txid)
 
     def _parts_of(self, proposal: Proposal, staged: StagedTransaction, verdict: Verdict) -> Iterator[Part]:
-        """The event's parts as the log has them."""
+        """Yield the parts of the event as the event log stores them."""
         adjudicator = self.adjudicator
         bulk = adjudicator.is_bulk(proposal, staged)
         relations = adjudicator.bulk_relations(proposal, staged) if bulk else []
@@ -183,27 +188,33 @@ class StateMachine:
         )
 
     def _ahead_of(self, proposal: Proposal) -> Ahead | None:
-        """The way to the view that gets this transaction's rows before, if there is one."""
+        """Return the early-apply queue if it received all fragments of this transaction, otherwise None."""
         ahead = self.staging.ahead
         return ahead if ahead is not None and ahead.has(proposal.txid, proposal.fragments) else None
 
-    def take_over(self, events: list[Event]) -> None:
-        """Publish events that a peer's feed has brought and the event log holds. Nothing is applied meanwhile."""
+    def publish_from_feed(self, events: list[Event]) -> None:
+        """Publish events that were received from a peer's feed and are already in the event log.
+
+        No Raft entries may be applied concurrently.
+        """
         self.is_publishing = events[-1].more
         self._publish(events)
 
     def continue_with(self, adjudicator: Adjudicator) -> None:
-        """From the event log's end on, where a feed has led: nothing is staged there."""
+        """Resume at the end of the event log after catch-up, with a new adjudicator and nothing staged."""
         self.adjudicator = adjudicator
         ahead = self.staging.ahead
         if ahead is not None:
             ahead.clear()
         self.staging = Staging(self._load, adjudicator.bulk_keys_max, ahead)
 
-    # ---- followers --------------------------------------------------------------------------------------------------
+    # ---- subscribers ------------------------------------------------------------------------------------------------
 
     def subscribe(self, subscriber: Subscriber, after: int | None, ahead: Ahead | None = None) -> None:
-        """See `journal.runtime.applier.Applier.subscribe`. `ahead` leads to the same view."""
+        """Register a subscriber, as described in `journal.runtime.applier.Applier.subscribe`.
+
+        `ahead`, if given, must feed the same storage view as `subscriber`.
+        """
         if self.is_publishing:
             raise BorealError("a large event is being published; subscribe before or after it")
         if after is not None:
@@ -215,7 +226,7 @@ class StateMachine:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether a caller waits for a position."""
+        """Check whether any caller is waiting for a position."""
         return bool(self._waiters)
 
     async def reached(self, position: int) -> None:
@@ -226,7 +237,7 @@ class StateMachine:
             await future
 
     def stop(self, error: BorealError) -> None:
-        """Nothing will be published any more: those who wait get `error`."""
+        """Fail all callers that are waiting for a position with `error`, because publishing has stopped."""
         waiters, self._waiters = self._waiters, []
         for _, future in waiters:
             if not future.done():
@@ -239,7 +250,7 @@ class StateMachine:
             self._advance(events[-1])
 
     def _advance(self, last: Event) -> None:
-        """The frontier moves to the end of this event."""
+        """Advance the frontier to `last` and wake the callers whose position has been reached."""
         self.frontier = Frontier(last.position, last.commit_ts)
         if self._waiters:
             waiting = []

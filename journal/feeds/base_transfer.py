@@ -1,16 +1,17 @@
-"""The base, for members that need events which nobody has any more.
+"""Transfer of the base snapshot to a member that needs events which no peer retains.
 
-    feed refused: the journal begins later everywhere
-      ─▶ ask for the base ─▶ where the sender's event log begins ─▶ files in pieces, each file with its hash
-      ─▶ all of it durable ─▶ the mark `received` ─▶ BaseReceived: the node starts again
-    next start ─▶ the event log begins there ─▶ the rest comes by a feed, as ever
+    feed refused: every peer has removed the needed events
+      ─▶ request the base snapshot ─▶ start of the sender's event log ─▶ files in chunks, each file with its hash
+      ─▶ everything durable ─▶ marker file `received` ─▶ BaseReceived: the node restarts
+    next start ─▶ the event log starts at that point ─▶ the remaining events arrive through a normal feed
 
-What is in the files only the composition root knows (`storage.base_snapshot`); a witness asks for none. Here they are bytes in a directory, which nobody
-changes while it is lent. What has come is of no use before the mark is there, and is begun anew after a crash. The mark goes last, when everything is
-in its place (`deploy.data.view_consumer`), so that a crash in between repeats that.
+Only the composition root knows the content of the files (`storage.base_snapshot`), and a witness requests none. This module
+treats them as opaque files in a directory that does not change during the transfer. Received files are not used until
+the marker exists, and a crash before then restarts the transfer. The marker is removed last, after everything is
+installed (`deploy.data.view_consumer`), so a crash during installation repeats the installation.
 
-The chain's value at the beginning is the sender's word. Everything behind it is verified, and the view finds out whether the base belongs to
-the same history.
+The receiver trusts the sender's hash chain value for the start of the log. All later events are verified, and the
+storage view checks whether the base snapshot belongs to the same history.
 """
 
 from __future__ import annotations
@@ -28,23 +29,23 @@ from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, RestartWanted
 from journal.log.event_segments import SegmentHeader
 
-PIECE_BYTES = 128 << 10
+CHUNK_BYTES = 128 << 10
 RECEIVED_NAME = "received"
 RECEIVED_FILES_NAME = "base.received"
 _CHECKSUM_BYTES = 4
 
 
 class BaseWanted(enum.IntEnum):
-    """What a member asks for."""
+    """The part of the base snapshot that a member requests."""
 
     NOTHING = 0
     BEGINNING = 1
-    """Of a witness: it has no tables."""
+    """Only the starting point of the event log. A witness requests this, because it has no tables."""
     FILES = 2
 
 
 class BasePiece(msgspec.Struct, array_like=True, tag=4):
-    """The next bytes of a file. `sha256` is of the whole file, and comes with its last bytes."""
+    """The next chunk of a file. `sha256` is the hash of the whole file and is sent with its last chunk."""
 
     name: str
     data: bytes
@@ -52,31 +53,37 @@ class BasePiece(msgspec.Struct, array_like=True, tag=4):
 
 
 class BaseEnd(msgspec.Struct, array_like=True, tag=5):
-    """That was all. `beginning` is the header of the sender's oldest segment."""
+    """The end of the transfer. `beginning` is the header of the sender's oldest segment."""
 
     beginning: SegmentHeader
 
 
 class BaseReceived(RestartWanted):
-    """The base is here. The node has to start again, and begins with it."""
+    """The base snapshot has been received. The node must restart to install it."""
 
 
 class BaseKeeper(Protocol):
-    """Who has a base: the composition root."""
+    """The provider of the base snapshot, implemented by the composition root."""
 
     def lend(self) -> AbstractAsyncContextManager[str]:
-        """Its directory, in which nothing changes meanwhile; nor are events removed from the journal. Raises BorealError if there is none."""
+        """Return a context manager that pins the base snapshot and yields its directory.
+
+        While it is held, the directory does not change and no events are removed from the journal.
+
+        Raises:
+            BorealError: There is no base snapshot.
+        """
         ...
 
 
 def read_base(disk: Disk, directory: str) -> Iterator[BasePiece]:
-    """All files, piece by piece."""
+    """Yield all files of the base snapshot in chunks."""
     for name in disk.names(directory):
         file = disk.open(f"{directory}/{name}")
         try:
             digest, offset, size = hashlib.sha256(), 0, file.size()
             while True:
-                data = file.read(PIECE_BYTES, offset)
+                data = file.read(CHUNK_BYTES, offset)
                 digest.update(data)
                 offset += len(data)
                 if offset >= size:
@@ -90,7 +97,7 @@ def read_base(disk: Disk, directory: str) -> Iterator[BasePiece]:
 
 
 class BaseWriter:
-    """Writes what comes into a directory, which is emptied first."""
+    """Writes the received chunks of a base snapshot to a directory, which it empties first."""
 
     def __init__(self, disk: Disk, directory: str) -> None:
         self._disk = disk
@@ -104,53 +111,53 @@ class BaseWriter:
         self._digest = hashlib.sha256()
 
     def write(self, piece: BasePiece) -> None:
-        """The next one. Raises CorruptData, OSError."""
+        """Write the next chunk, and verify and fsync the file after its last one. Raises CorruptData or OSError."""
         if self._file is None:
             if not piece.name or "/" in piece.name or piece.name.startswith("."):
-                raise CorruptData(f"the base has a file of the name {piece.name!r}")
+                raise CorruptData(f"the base snapshot contains the invalid file name {piece.name!r}")
             self._name, self._size, self._digest = piece.name, 0, hashlib.sha256()
             self._file = self._disk.open(f"{self._directory}/{piece.name}", create=True)
         elif piece.name != self._name:
-            raise CorruptData(f"file {self._name} of the base has no end")
+            raise CorruptData(f"file {self._name} of the base snapshot is incomplete")
         self._file.write(piece.data, self._size)
         self._size += len(piece.data)
         self._digest.update(piece.data)
         if piece.sha256:
             if piece.sha256 != self._digest.digest():
-                raise CorruptData(f"file {self._name} of the base is not what was sent")
-            self._file.synchronize()
+                raise CorruptData(f"file {self._name} of the base snapshot has a checksum mismatch")
+            self._file.fsync()
             self.close()
 
     def close(self) -> None:
-        """Let go of the file that is being written."""
+        """Close the file that is being written."""
         if self._file is not None:
             self._file.close()
             self._file = None
 
     def finish(self) -> None:
-        """Everything is here: make the names durable. Raises CorruptData, OSError."""
+        """Complete the transfer by fsyncing the directory. Raises CorruptData or OSError."""
         if self._file is not None:
-            raise CorruptData(f"file {self._name} of the base has no end")
-        self._disk.synchronize_directory(self._directory)
+            raise CorruptData(f"file {self._name} of the base snapshot is incomplete")
+        self._disk.fsync_directory(self._directory)
 
 
 def write_received(disk: Disk, directory: str, beginning: SegmentHeader) -> None:
-    """Have the next start begin with what was received. Raises OSError."""
+    """Durably write the marker that makes the next start install the base snapshot. Raises OSError."""
     data = msgspec.msgpack.encode(beginning)
     path = f"{directory}/{RECEIVED_NAME}"
     file = disk.open(f"{path}.tmp", create=True)
     try:
         file.truncate(0)
         file.write(zlib.crc32(data).to_bytes(_CHECKSUM_BYTES, "little") + data, 0)
-        file.synchronize()
+        file.fsync()
     finally:
         file.close()
     disk.rename(f"{path}.tmp", path)
-    disk.synchronize_directory(directory)
+    disk.fsync_directory(directory)
 
 
 def read_received(disk: Disk, directory: str) -> SegmentHeader | None:
-    """Where the event log is to begin, if something was received. Raises CorruptData."""
+    """Return the event log's starting point from the marker, or None without a marker. Raises CorruptData."""
     path = f"{directory}/{RECEIVED_NAME}"
     if RECEIVED_NAME not in disk.names(directory):
         return None

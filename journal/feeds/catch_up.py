@@ -1,29 +1,32 @@
-"""Catching up: a member whose next Raft entry is compacted away everywhere gets the missing events from a peer's feed.
+"""Catch-up: a member whose next Raft entry has been compacted everywhere gets the missing events from a peer's feed.
 
-    told by the leader that it lags, or empty and joining
-      ─▶ mark "catching up" (durable) ─▶ records into the event log and to the subscribers ─▶ cut
-      ─▶ event log durable ─▶ snapshot durable ─▶ the Raft log begins after the cut ─▶ unmark ─▶ on by Raft
+    the leader reports that the member lags, or the member is empty and joining
+      ─▶ write the "catching-up" marker (durable) ─▶ records to the event log and the subscribers ─▶ cut
+      ─▶ event log durable ─▶ snapshot durable ─▶ Raft log starts after the cut ─▶ remove the marker ─▶ resume Raft
 
-This is Raft's InstallSnapshot (§7), with the event log for a snapshot. It never goes through the leader's Raft path, and
-asks a follower before the leader. Meanwhile nothing is applied from the Raft log, and the node does not stand for
-election; it may vote, because its own Raft log is untouched until the cut is durable.
+This is Raft's InstallSnapshot (§7), with the event log as the snapshot. The *cut* is the Raft entry up to which the
+feed has delivered all events. The transfer never uses the leader's Raft path, and followers are tried before the
+leader. During catch-up, the node applies nothing from its Raft log and does not stand for election. It may vote,
+because its Raft log is unchanged until the cut is durable.
 
-**At the cut** the paper's rule holds: if the Raft log has the cut's entry with the cut's term, what follows it is kept;
-otherwise the whole log is replaced. What is thrown away then was never committed: everything committed up to the cut is
-in the event log, and an entry beyond it that follows a wrong entry cannot be.
+**At the cut**, the paper's rule applies. If the Raft log has the cut's entry with the cut's term, the entries after it
+are kept. Otherwise, the whole log is replaced. No committed data is lost: everything committed up to the cut is in the
+event log, and a later entry that follows a mismatched entry cannot be committed.
 
-**Joining.** A directory that was empty has forgotten whatever its node may have voted and acknowledged before. Until it has
-caught up, such a node hears neither vote requests nor AppendEntries; and should the configuration at the cut give it a
-vote, it is the old one: a new one is only given to a learner that has acknowledged. A peer that is behind may not know better,
-so others are asked, and the same one again; if all go on saying so, the node stops (it must be removed and added anew). The
-word of a peer without a leader does not count: after a restart it may not have applied the removal again.
+**Joining.** A node with an empty directory has lost any earlier votes and acknowledgments. Until it has caught up, it
+ignores vote requests and AppendEntries. If the configuration at the cut lists it as a voter, that vote belongs to its
+previous data directory, because only a learner that has acknowledged entries is promoted. A lagging peer may have an
+outdated configuration, so the node asks all peers repeatedly. If they all keep listing it as a voter, the node stops
+and must be removed and added again. The answer of a peer without a leader does not count, because after a restart that
+peer may not have reapplied the removal.
 
-**After a crash in between** the mark is found. It says that the event log may be ahead of the Raft log, and the node goes
-on catching up; without it, the same finding would be damage. The mark goes last.
+**After a crash during catch-up**, the node finds the marker and resumes. The marker indicates that the event log may be
+ahead of the Raft log, which would otherwise be treated as corruption. It is removed last.
 
-**Where the others begin later** than this member needs, it gets the base first (`journal.feeds.base_transfer`), stops, and goes on with it.
+**If the peers no longer retain the needed events**, the member first fetches the base snapshot (`journal.feeds.base_transfer`),
+restarts, and continues from it.
 
-The adjudicator starts anew at the event log's end, and recalls what it needs of the last window from there.
+The adjudicator restarts at the end of the event log and reloads the events of the last window from it on demand.
 """
 
 from __future__ import annotations
@@ -55,20 +58,20 @@ logger = logging.getLogger(__name__)
 
 _MARK = "catching-up"
 _STILL_VOTER_MAX = 3
-"""So often each peer may say that a member has a vote which it cannot have."""
+"""Number of times per peer that a joining member may be reported as a voter before it stops."""
 
 
 class Mark(enum.Enum):
-    """What the mark says."""
+    """The content of the catch-up marker file."""
 
     NONE = b""
     BEHIND = b"behind"
     JOINING = b"joining"
-    """The directory was empty: until it has caught up the node must not vote, nor acknowledge anything."""
+    """The directory was empty. Until the node has caught up, it must not vote or acknowledge entries."""
 
 
 def read_mark(disk: Disk, directory: str) -> Mark:
-    """Whether the node stopped while it was catching up. Raises CorruptData."""
+    """Read the catch-up marker, or return `Mark.NONE` if no catch-up was in progress. Raises CorruptData."""
     if _MARK not in disk.names(directory):
         return Mark.NONE
     file = disk.open(f"{directory}/{_MARK}")
@@ -79,79 +82,80 @@ def read_mark(disk: Disk, directory: str) -> Mark:
     try:
         return Mark(content or b"nothing")
     except ValueError as error:
-        raise CorruptData(f"{directory}/{_MARK} says {content[:20]!r}") from error
+        raise CorruptData(f"{directory}/{_MARK} has invalid content {content[:20]!r}") from error
 
 
 def write_mark(disk: Disk, directory: str, mark: Mark) -> None:
-    """Say so; durable when it returns. Raises NodeFatal."""
+    """Write the catch-up marker atomically and durably. Raises NodeFatal."""
     try:
         file = disk.open(f"{directory}/{_MARK}.tmp", create=True)
         try:
             file.truncate(0)
             file.write(mark.value, 0)
-            file.synchronize()
+            file.fsync()
         finally:
             file.close()
         disk.rename(f"{directory}/{_MARK}.tmp", f"{directory}/{_MARK}")
-        disk.synchronize_directory(directory)
+        disk.fsync_directory(directory)
     except OSError as error:
         raise NodeFatal(f"cannot write {directory}/{_MARK}: {error}") from error
 
 
 def remove_mark(disk: Disk, directory: str) -> None:
-    """It is over. Raises NodeFatal."""
+    """Remove the catch-up marker durably. Raises NodeFatal."""
     try:
         disk.remove(f"{directory}/{_MARK}")
-        disk.synchronize_directory(directory)
+        disk.fsync_directory(directory)
     except OSError as error:
         raise NodeFatal(f"cannot remove {directory}/{_MARK}: {error}") from error
 
 
-class Laggard(Protocol):
-    """Who catches up: a replica's `feeds`."""
+class LaggingMember(Protocol):
+    """The member that is catching up, implemented by a replica's `feeds`."""
 
     @property
     def events(self) -> EventLog:
-        """Where the records go."""
+        """Return the event log that received records are appended to."""
         ...
 
     def sources(self) -> list[Peer]:
-        """Whom to ask, the best first."""
+        """Return the peers to request a feed from, in order of preference."""
         ...
 
     async def take_base(self, peer: Peer, stream: AsyncIterator[FeedMessage]) -> None:
-        """Write what comes to the disk. Raises BaseReceived when all is there."""
+        """Write the base snapshot from `stream` to disk. Raises BaseReceived when it is complete."""
         ...
 
     @property
     def base_wanted(self) -> BaseWanted:
-        """What this member needs of a base."""
+        """Return the part of a base snapshot that this member needs."""
         ...
 
     def take_records(self, events: list[Event]) -> None:
-        """Publish what was appended."""
+        """Publish events that have been appended to the event log."""
         ...
 
     async def continue_after(self, cut: Cut) -> None:
-        """Make everything durable and let the Raft log begin after the cut."""
+        """Make the received events durable and let the Raft log resume after the cut."""
         ...
 
 
 class CatchUp:
-    """One member's catching up, for as long as it takes: it tries peers in turn, with a pause between."""
+    """One member's catch-up, which tries the peers round-robin, with a pause between attempts, until it succeeds."""
 
-    def __init__(self, client: FeedClient, member: Laggard, running: Callable[[], bool]) -> None:
+    def __init__(self, client: FeedClient, member: LaggingMember, running: Callable[[], bool]) -> None:
         self._client = client
         self._member = member
         self._running = running
 
     async def run(self) -> None:
-        """Returns when the member can continue by Raft.
+        """Fetch events until the member can continue through Raft replication.
 
         Raises:
-            NodeFatal: the disk fails, or no feed continues what this member has: it has another history."""
+            NodeFatal: The disk failed, or no feed continues this member's event log because its history has diverged.
+        """
         attempt = corrupt = voter = 0
-        lacking = 0  # how often in a row nobody could help, and somebody had removed what is needed
+        lacking = 0  # failed attempts since a peer reported that it has removed the needed events
         while self._running():
             sources = self._member.sources()
             if sources:
@@ -167,11 +171,11 @@ class CatchUp:
                     if corrupt > 2 * len(sources):
                         raise
                 except StillVoter as error:
-                    # A peer that is behind has not heard of the removal yet; or there has been none.
+                    # Either the peer lags and has not seen the removal yet, or the member was never removed.
                     voter += 1
                     if voter >= _STILL_VOTER_MAX * len(sources):
                         raise NodeFatal(str(error)) from error
-                    logger.warning("%s says that %s", peer.name, error)
+                    logger.warning("%s reports that %s", peer.name, error)
                 except (OSError, FeedRefused) as error:
                     logger.warning("catching up from %s failed: %s", peer.name, error)
                     lacking += bool(lacking or (isinstance(error, FeedRefused) and error.begins_later))
@@ -179,9 +183,11 @@ class CatchUp:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _base_from(self, peer: Peer) -> None:
-        """Ends by an exception, BaseReceived if all went well."""
+        """Fetch the base snapshot from `peer`. This always raises, with BaseReceived indicating success."""
         member = self._member
-        logger.info("the base comes from %s: nobody has position %d any more", peer.name, member.events.position + 1)
+        logger.info(
+            "fetching the base snapshot from %s: no peer retains position %d", peer.name, member.events.position + 1
+        )
         stream = self._client.open(peer, member.events.position + 1, until_cut=True, base=member.base_wanted)
         try:
             await member.take_base(peer, stream)
@@ -198,15 +204,15 @@ class CatchUp:
                 if not self._running():
                     return False
                 if isinstance(message, FeedHeader):
-                    # A member that joins does not hear the leader, and so learns only here who it is.
+                    # A joining member ignores the leader's Raft messages, so only this header identifies the leader.
                     if message.leads and spares_leader:
-                        logger.info("%s leads: another member is asked first", peer.name)
+                        logger.info("%s is the leader: trying another member first", peer.name)
                         return False
                     adopt_timelines(events, message)
                     continue
                 if isinstance(message, FeedRecords):
                     self._take(peer, message)
-                    await asyncio.sleep(0)  # a reader whose next frame is there does not wait
+                    await asyncio.sleep(0)  # reading a frame that is already buffered does not yield
                     continue
                 if isinstance(message, FeedCut):
                     await self._end(peer, message)
@@ -216,7 +222,10 @@ class CatchUp:
         return False
 
     def _take(self, peer: Peer, message: FeedRecords) -> None:
-        """Append a message's records, and publish their events together; parts of a large one go by themselves."""
+        """Append a message's records and publish their events as one batch.
+
+        Each part of a large event is published separately.
+        """
         events, member = self._member.events, self._member
         appended: list[Event] = []
         try:
@@ -230,7 +239,7 @@ class CatchUp:
                     member.take_records(appended)
                     appended = []
         finally:
-            # Also before an error: what is in the event log must be with the subscribers.
+            # Even after an error, the subscribers must receive every event that is in the event log.
             if appended:
                 member.take_records(appended)
 
@@ -251,13 +260,13 @@ class CatchUp:
 
 
 class StillVoter(BorealError):
-    """Of a member whose directory was empty: where the feed ends, it has the vote that its predecessor had."""
+    """The configuration at the cut lists a member with an empty directory as a voter, from its previous directory."""
 
     sqlstate = "58000"
 
 
 class NotReady(BorealError):
-    """This member cannot serve: it is catching up itself."""
+    """This member cannot serve the request, because it is catching up itself."""
 
     sqlstate = "57P03"
 

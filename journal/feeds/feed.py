@@ -1,10 +1,11 @@
-"""Follow events from a position: first what the event log holds, then what happens.
+"""A local feed, which yields the events from a given position on: first the stored ones, then new ones as they commit.
 
-A feed reads from the event log also when it has caught up, so it needs no buffer of its own and a slow follower costs
-nobody anything: it is simply further behind. Between events it sleeps until the replica's frontier moves. Events come in
-batches of bounded size; a large event comes in its parts, and its largest values in pieces (`journal.value_chunks`).
+A feed reads from the event log even after it has caught up. It therefore needs no buffer, and a slow consumer only
+falls further behind without affecting others. Between events, the feed waits for the replica's frontier to advance.
+Events are delivered in batches of bounded size. A large event is delivered in parts, and its largest values in chunks
+(`journal.value_chunks`).
 
-The remote half, the same over a connection, belongs to the cluster.
+`journal.feeds.remote_feed` provides the same over a network connection.
 """
 
 from __future__ import annotations
@@ -20,16 +21,16 @@ BATCH_BYTES_MAX = 1 << 20
 
 
 class Source(Protocol):
-    """What a local feed follows: a replica's `feeds`."""
+    """The source of a local feed, implemented by a replica's `feeds`."""
 
     @property
     def events(self) -> EventLog:
-        """The event log."""
+        """Return the event log."""
         ...
 
     @property
     def frontier(self) -> tuple[int, int]:
-        """(position, commit_ts) of the last event published."""
+        """Return (position, commit_ts) of the last published event."""
         ...
 
     async def applied(self, position: int) -> None:
@@ -38,11 +39,11 @@ class Source(Protocol):
 
 
 async def follow(source: Source, position: int) -> AsyncIterator[list[Event]]:
-    """Batches of events from `position` on, without an end.
+    """Yield batches of events from `position` on, indefinitely.
 
     Raises:
-        IndexError: the position is not retained any more.
-        BorealError: the source has stopped.
+        IndexError: The position is no longer retained.
+        BorealError: The source has stopped.
     """
     while True:
         await source.applied(position)

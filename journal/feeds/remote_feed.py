@@ -1,21 +1,22 @@
-"""A feed over a connection: the event log's records, as they are on the sender's disk, checked by the receiver.
+"""A feed over a network connection, which sends event log records for the receiver to verify.
 
-    ask(position, until) ─▶ header: who belongs ─▶ records … ─▶ [cut: continue by Raft after this entry]
+    request(position, until) ─▶ header with the membership ─▶ records … ─▶ [cut: resume Raft after this entry]
 
-Two kinds of consumers. A node without a vote follows without an end (`follow_remote`). A member that lacks what the others
-have compacted asks *until a cut* (`journal.feeds.catch_up`): a Raft index up to which the records hold everything, with its
-term, so that its own log can begin there. The cut lies before the first fragment of every large transaction that is not
-decided yet, because fragments are nowhere but in the Raft log.
+There are two kinds of consumers. A non-voting node follows the feed indefinitely (`follow_remote`). A member that lacks
+entries which its peers have compacted requests records up to a *cut* (`journal.feeds.catch_up`). The cut is a Raft
+index, with its term, up to which the records contain all events, so that the member's Raft log can start there. It
+precedes the first fragment of every undecided large transaction, because fragments exist only in the Raft log.
 
-The records are what the sender's event log holds, so nothing is decoded or encoded to send them. Who receives them
-verifies position, timestamp and hash chain of every event (`EventLog.append_record`), so a feed can be late, but not
-wrong. Any member can serve; TCP's flow control bounds what is under way, a few hundred kilobytes. An idle feed says every
-second that it is alive.
+Records are sent as the event log holds them, without decoding or encoding events. The receiver verifies the position,
+timestamp and hash chain of every event (`EventLog.append_record`), so a feed can lag but cannot deliver wrong data. Any
+member can serve a feed. TCP flow control limits the data in flight to a few hundred kilobytes. An idle feed sends a
+keepalive every second.
 
-**What a feed costs the member that serves it** is bounded, because its loop answers clients and the leader as well: one step sends
-`BATCH_BYTES` (or a single larger record) and takes a millisecond or two where events are small; then the feed rests, so that all feeds together have at most
-`LOOP_SHARE` of the loop's time. For one feed that is about as much as its receiver can verify and apply. Feeds are rather asked of a
-member that does not lead, which the header says.
+**The load on the serving member** is bounded, because its event loop also serves clients and the leader. One step sends
+`BATCH_BYTES` (or a single larger record) and takes one or two milliseconds if the events are small. The feed then
+sleeps, so that all feeds together use at most `LOOP_SHARE` of the event loop's time. For a single feed, that is about
+the rate at which the receiver can verify and apply events. Consumers prefer a member that is not the leader, and the
+header reports whether the sender is.
 """
 
 from __future__ import annotations
@@ -45,9 +46,11 @@ logger = logging.getLogger(__name__)
 BATCH_BYTES = 64 << 10
 LOOP_SHARE = 0.25
 PAUSE_SECONDS_MIN = 0.001
-"""Shorter ones are saved up: a loop's timers are no finer, and a feed of the newest events should not wait for them."""
+"""Shorter pauses are accumulated, because event loop timers are no more precise than this and a feed of the newest
+events should not wait for them.
+"""
 PAUSE_SECONDS_MAX = 0.1
-"""A step that was itself held up, perhaps by the machine, does not make the feed rest for longer than this."""
+"""Upper limit on a pause, in case the preceding step was itself delayed, for example by the host."""
 FEEDS_MAX = 64
 ALIVE_SECONDS = 1.0
 SILENCE_SECONDS_MAX = 5.0
@@ -56,13 +59,13 @@ _CUT_SECONDS_MAX = 1.0
 
 
 class FeedRequest(msgspec.Struct, array_like=True):
-    """The first frame after the hello.
+    """The first frame that a consumer sends after the hello.
 
     Attributes:
-        position: the first one wanted.
-        until_cut: end with a cut; otherwise never.
-        parts_known: parts of the event at `position` that need not be sent again.
-        base: instead of events.
+        position: The first position to send.
+        until_cut: If True, the feed ends with a cut. Otherwise, it continues indefinitely.
+        parts_known: Number of parts of the event at `position` that the consumer already has.
+        base: The part of the base snapshot to send instead of events, if any.
     """
 
     position: int
@@ -72,8 +75,13 @@ class FeedRequest(msgspec.Struct, array_like=True):
 
 
 class FeedHeader(msgspec.Struct, array_like=True, tag=1):
-    """The answer. `refused` is empty if records follow; `leads`: the sender leads, and is better left alone; `begins_later`: it is refused because
-    the events were removed there."""
+    """The response to a `FeedRequest`.
+
+    Attributes:
+        refused: The reason for rejecting the request, or empty if data follows.
+        leads: Whether the sender is the leader, in which case another member is preferable.
+        begins_later: Whether the sender has removed the events at the requested position.
+    """
 
     refused: str
     configuration: Configuration
@@ -83,14 +91,14 @@ class FeedHeader(msgspec.Struct, array_like=True, tag=1):
 
 
 class FeedRecords(msgspec.Struct, array_like=True, tag=2):
-    """Records (kind, Raft index, payload) of the event log, perhaps none; and how far the sender's closed time is."""
+    """Zero or more event log records as (kind, Raft index, payload), and the sender's closed timestamp."""
 
     records: list[tuple[int, int, bytes]]
     closed_us: int
 
 
 class FeedCut(msgspec.Struct, array_like=True, tag=3):
-    """Everything up to this Raft entry has been sent. `is_newest` as in Cut."""
+    """The last message of a catch-up feed: all events up to this Raft entry were sent. See `Cut` for `is_newest`."""
 
     raft_index: int
     raft_term: int
@@ -100,7 +108,9 @@ class FeedCut(msgspec.Struct, array_like=True, tag=3):
 
 
 class FeedRefused(BorealError):
-    """The peer cannot serve this feed: the position is not retained (`begins_later`), or ahead of what it has."""
+    """The peer cannot serve this feed, because the position is not retained (`begins_later`) or is ahead of the
+    peer.
+    """
 
     sqlstate = "57P03"
 
@@ -110,8 +120,11 @@ class FeedRefused(BorealError):
 
 
 class Cut(NamedTuple):
-    """Where a member may continue by Raft: the entry, its term, and the configuration as of it. `is_newest`: as far as its sender's leader
-    has told, there is no newer configuration; False also while there is no leader."""
+    """The point at which a member can resume Raft replication: an entry, its term, and the configuration there.
+
+    `is_newest` is True if, according to the sender's leader, there is no newer configuration. It is False while there
+    is no leader.
+    """
 
     raft_index: int
     raft_term: int
@@ -120,31 +133,31 @@ class Cut(NamedTuple):
 
 
 class FeedSource(Protocol):
-    """Who serves feeds: a replica's `feeds`."""
+    """The replica state that a feed server needs, implemented by a replica's `feeds`."""
 
     @property
     def events(self) -> EventLog:
-        """The event log."""
+        """Return the event log."""
         ...
 
     @property
     def frontier(self) -> tuple[int, int]:
-        """(position, commit_ts) of the last event published."""
+        """Return (position, commit_ts) of the last published event."""
         ...
 
     @property
     def closed_us(self) -> int:
-        """Closed time."""
+        """Return the closed timestamp in µs, up to which no further event can appear."""
         ...
 
     @property
     def configuration(self) -> Configuration:
-        """Who belongs."""
+        """Return the cluster membership."""
         ...
 
     @property
     def is_leader(self) -> bool:
-        """Whether proposals are ordered here."""
+        """Check whether this replica is the leader."""
         ...
 
     async def applied(self, position: int) -> None:
@@ -153,16 +166,16 @@ class FeedSource(Protocol):
 
     @property
     def disk(self) -> Disk:
-        """Where the base is."""
+        """Return the disk that holds the base snapshot."""
         ...
 
     @property
     def base(self) -> BaseKeeper | None:
-        """Who has a base."""
+        """Return the provider of the base snapshot, or None if this member has none."""
         ...
 
     def cut(self) -> Cut:
-        """Where a member that has all of the event log's records up to it may continue."""
+        """Return the point at which a member can resume Raft once it has all event log records up to that point."""
         ...
 
 
@@ -172,8 +185,8 @@ _decode_request = msgspec.msgpack.Decoder(FeedRequest).decode
 _decode_message = msgspec.msgpack.Decoder(FeedMessage).decode
 
 
-class _Outlet:
-    """One connection's records, within its share of the loop's time."""
+class _FeedWriter:
+    """Sends one feed's messages, throttled to the feed's share of the event loop's time."""
 
     def __init__(
         self, writer: asyncio.StreamWriter, source: FeedSource, clock: WallClock, share: Callable[[], float]
@@ -185,11 +198,11 @@ class _Outlet:
         self._worked = 0.0
 
     async def send(self, records: list[tuple[int, int, bytes]], began: float) -> None:
-        """Send what was gathered since `began` (monotonic seconds), and let others have the loop."""
+        """Send the records collected since `began` (monotonic seconds), then yield to the event loop."""
         await self.send_message(FeedRecords(records, self._source.closed_us), began)
 
     async def send_message(self, message: FeedRecords | BasePiece, began: float) -> None:
-        """The same with anything."""
+        """Send a message, then sleep long enough to keep the feed within its share of the event loop's time."""
         write_frame(self.writer, _encode(message))
         self._worked += self._clock.monotonic() - began
         await self.writer.drain()
@@ -202,7 +215,7 @@ class _Outlet:
 
 
 class FeedServer:
-    """Serves the feeds of one replica, a bounded number at a time."""
+    """Serves the feeds of one replica, at most `FEEDS_MAX` at a time."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, source: FeedSource, clock: WallClock) -> None:
         self._loop = loop
@@ -211,7 +224,12 @@ class FeedServer:
         self._count = 0
 
     async def serve(self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One connection, until it ends. Raises OSError when it breaks, ValueError when the peer talks nonsense."""
+        """Serve one feed connection until it ends.
+
+        Raises:
+            OSError: The connection failed.
+            ValueError: The peer sent an invalid request.
+        """
         request = _decode_request(await read_frame(reader))
         refused = self._refusal(request)
         source = self._source
@@ -223,7 +241,7 @@ class FeedServer:
             await writer.drain()
             return
         self._count += 1
-        out = _Outlet(writer, self._source, self._clock, lambda: LOOP_SHARE / self._count)
+        out = _FeedWriter(writer, self._source, self._clock, lambda: LOOP_SHARE / self._count)
         try:
             if request.base is not BaseWanted.NOTHING:
                 await self._send_base(out, request.base)
@@ -231,7 +249,7 @@ class FeedServer:
                 await self._until_cut(out, request.position, request.parts_known)
             else:
                 await self._for_ever(out, request.position, request.parts_known)
-        except (BorealError, IndexError) as error:  # events that it was to get next may have been removed
+        except (BorealError, IndexError) as error:  # the next events to send may have been removed
             logger.info("the feed for %s ends: %s", name, error)
         finally:
             self._count -= 1
@@ -239,16 +257,20 @@ class FeedServer:
     def _refusal(self, request: FeedRequest) -> str:
         first, last = self._source.events.first_position, self._source.frontier[0]
         if self._count >= FEEDS_MAX:
-            return f"{FEEDS_MAX} feeds are served already"
+            return f"this member is already serving the maximum of {FEEDS_MAX} feeds"
         if request.base is not BaseWanted.NOTHING:
-            return "there is no base here" if request.base is BaseWanted.FILES and self._source.base is None else ""
+            return (
+                "this member has no base snapshot"
+                if request.base is BaseWanted.FILES and self._source.base is None
+                else ""
+            )
         if request.position < first:
             return f"position {request.position} is not retained; the oldest is {first}"
         if request.position > last + 1 and request.until_cut:
             return f"position {request.position} is ahead of this member's, which is {last}"
         return ""
 
-    async def _send_base(self, out: _Outlet, wanted: BaseWanted) -> None:
+    async def _send_base(self, out: _FeedWriter, wanted: BaseWanted) -> None:
         source = self._source
         if wanted is BaseWanted.FILES and source.base is not None:
             async with source.base.lend() as directory:
@@ -261,7 +283,7 @@ class FeedServer:
             write_frame(out.writer, _encode(BaseEnd(source.events.beginning)))
         await out.writer.drain()
 
-    async def _until_cut(self, out: _Outlet, position: int, skip: int) -> None:
+    async def _until_cut(self, out: _FeedWriter, position: int, skip: int) -> None:
         while True:
             cut = self._source.cut()
             began = self._loop.time()
@@ -269,12 +291,12 @@ class FeedServer:
             skip = 0
             if self._loop.time() - began < _CUT_SECONDS_MAX:
                 break
-            # This took so much time that the Raft logs may have been compacted past the cut by now: go on to a newer one.
+            # Sending took so long that the Raft logs may have been compacted past this cut, so continue to a newer one.
         message = FeedCut(cut.raft_index, cut.raft_term, position - 1, cut.configuration, cut.is_newest)
         write_frame(out.writer, _encode(message))
         await out.writer.drain()
 
-    async def _for_ever(self, out: _Outlet, position: int, skip: int) -> None:
+    async def _for_ever(self, out: _FeedWriter, position: int, skip: int) -> None:
         while not out.writer.is_closing():
             try:
                 async with asyncio.timeout(ALIVE_SECONDS):
@@ -285,8 +307,8 @@ class FeedServer:
             position = await self._send(out, position, None, skip)
             skip = 0
 
-    async def _send(self, out: _Outlet, position: int, index_max: int | None, skip: int) -> int:
-        """Send what there is from `position` on, but for its first `skip` parts, and return the position after it."""
+    async def _send(self, out: _FeedWriter, position: int, index_max: int | None, skip: int) -> int:
+        """Send the available records from `position` on, except the first `skip` parts. Return the next position."""
         place: Place | None = None
         while position <= self._source.frontier[0]:
             began = self._clock.monotonic()
@@ -309,7 +331,7 @@ class FeedServer:
 
 
 def _records_until(source: FeedSource, position: int, after: Place | None, index_max: int | None) -> Iterator[Found]:
-    """Complete events' records."""
+    """Yield the records of published events from `position` on, up to Raft index `index_max` if given."""
     end = source.frontier[0]
     for found in source.events.records(position, after, read_bytes=BATCH_BYTES):
         if found.last > end or (index_max is not None and found.record.index > index_max):
@@ -318,11 +340,11 @@ def _records_until(source: FeedSource, position: int, after: Place | None, index
 
 
 class FeedClient:
-    """One connection to a peer's feed.
+    """Opens feed connections to peers.
 
     Args:
-        name: this node's.
-        tls: client context, or None.
+        name: This node's name.
+        tls: The client TLS context, or None for an unencrypted connection.
     """
 
     def __init__(self, environment: Environment, cluster: str, name: str, tls: ssl.SSLContext | None = None) -> None:
@@ -340,12 +362,12 @@ class FeedClient:
         until_cut: bool,
         base: BaseWanted = BaseWanted.NOTHING,
     ) -> AsyncIterator[FeedMessage]:
-        """The header, then records, then perhaps a cut; or the base.
+        """Request a feed and yield its header, then either records and an optional cut, or the base snapshot.
 
         Raises:
-            OSError: the connection broke, or was silent for too long.
-            FeedRefused: the peer will not.
-            CorruptData: the peer talks nonsense.
+            OSError: The connection failed or was idle for too long.
+            FeedRefused: The peer rejected the request.
+            CorruptData: The peer sent a message that cannot be decoded.
         """
         reader, writer = await dial(self._environment, self._cluster, self._name, peer, "feed", self._tls)
         try:
@@ -375,15 +397,17 @@ async def follow_remote(
     *,
     on_closed: Callable[[int], None] = lambda closed_us: None,
 ) -> AsyncIterator[list[Event]]:
-    """Batches of events from `position` on, without an end, from whichever peer serves: for nodes without a vote.
+    """Yield batches of events from `position` on, indefinitely, from any peer that serves the feed.
+
+    This is for non-voting nodes.
 
     Args:
-        hash_before: the chain's value at the position before.
-        on_closed: called with the sender's closed time when everything up to it has been yielded.
+        hash_before: The hash chain value at the previous position.
+        on_closed: Called with the sender's closed timestamp once all events up to it have been yielded.
 
     Raises:
-        CorruptData: what a peer sent does not continue the chain.
-        FeedRefused: no peer retains the position.
+        CorruptData: A peer sent events that do not continue the hash chain.
+        FeedRefused: No peer retains the position.
     """
     ring = list(peers)
     refused = part = 0
@@ -401,7 +425,7 @@ async def follow_remote(
                     for own, body in bodies_of(peer.name, Record(0, kind, 0, index, 0, payload)):
                         event = decode_event(body, hash_before, own)
                         if event.position < position:
-                            continue  # the record began before what was asked for
+                            continue  # the record starts before the requested position
                         if chain_hash(hash_before, body) != own:
                             raise CorruptData(f"the feed of {peer.name} breaks the hash chain at position {position}")
                         if event.position != position:

@@ -1,8 +1,9 @@
-"""Which transactions have committed, for questions about many of them: the event log's ids, read once.
+"""A cache of committed transaction ids from the event log, for answering many status lookups.
 
-After a failover every client whose COMMIT got no answer asks for its transaction (`journal.proposals.transaction_status`), and of what committed before
-this node's adjudicator began to listen only the event log tells. Reading some minutes of it takes up to a second. So the first
-question reads, the others wait for that and look the rest up. What was read is forgotten when no question has come for a while.
+After a failover, every client whose COMMIT got no response looks up its transaction's status
+(`journal.proposals.transaction_status`). Only the event log knows what committed before this node's adjudicator
+started, and scanning a few minutes of it takes up to a second. So the first lookup scans the log, and the others wait
+for it and then use the cache. The cache is cleared after a period without lookups.
 """
 
 from __future__ import annotations
@@ -16,19 +17,17 @@ Read = Callable[[int, int], Iterator[tuple[int, int]]]
 """See `journal.log.event_log.EventLog.transaction_ids`."""
 
 IDS_MAX = 4_000_000
-"""32 MB. Beyond, what was read first is read again for the next question."""
+"""Cache limit (32 MB). Above it, the cache is cleared and the next lookup reads the log again."""
 FORGOTTEN_SECONDS = 60.0
 _SLICE_IDS = 1000
 
 
 class CommittedIds:
-    """The ids of all events with after < commit_ts <= through, of a span that moves and grows with what is asked."""
+    """The ids of all events in a range after < commit_ts <= through, which moves and grows to cover lookups."""
 
     def __init__(self, read: Read) -> None:
         self._read = read
-        self._slices: list[
-            array[int]
-        ] = []  # each in order: a quarter of a set's memory, and read as fast as one could ask
+        self._slices: list[array[int]] = []  # each is sorted: a quarter of a set's memory, and fast enough to search
         self._count = 0
         self._after = 0
         self._through = 0
@@ -36,7 +35,13 @@ class CommittedIds:
         self._forgetting: asyncio.TimerHandle | None = None
 
     async def contain(self, txid: int, after: int, through: int) -> bool:
-        """Whether an event of the transaction has after < commit_ts <= through, or one of the events known anyway. Raises CorruptData."""
+        """Check whether the transaction committed with after < commit_ts <= through.
+
+        Also return True if the id is already cached from outside that range.
+
+        Raises:
+            CorruptData: The event log is damaged.
+        """
         async with self._reading:
             self._forget_later()
             if self._knows(txid):
@@ -44,7 +49,7 @@ class CommittedIds:
             if self._through < after or self._count > IDS_MAX:
                 self._begin(after)
             before = after
-            while before < self._after:  # of a transaction that is older than those asked for so far
+            while before < self._after:  # the transaction is older than those looked up so far
                 before = await self._add_slice(before, self._after)
             self._after = min(self._after, after)
             found = self._knows(txid)
@@ -56,7 +61,7 @@ class CommittedIds:
             return found
 
     def _begin(self, after: int) -> None:
-        """Forget everything, and begin a span there."""
+        """Clear the cache and start an empty range at `after`."""
         self._slices.clear()
         self._count = 0
         self._after = self._through = after
@@ -65,7 +70,7 @@ class CommittedIds:
         return any(ids[0] <= txid <= ids[-1] and ids[bisect_left(ids, txid)] == txid for ids in self._slices)
 
     async def _add_slice(self, after: int, through: int) -> int:
-        """Read on, and give way to others; returns up to when everything is known now."""
+        """Read the next slice of ids, yield to the event loop, and return the timestamp covered so far."""
         last = after
         ids: list[int] = []
         for commit_ts, txid in self._read(after, through):

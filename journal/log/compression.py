@@ -1,9 +1,10 @@
-"""Compressed records: the large ones of the event log, by Zstandard.
+"""Zstandard compression of large event log records.
 
-A record's kind says whether its payload is compressed, each record for itself. So files of all kinds are read by the same code, and an earlier build, which does not
-know the kind, refuses the file by name. Positions, LSNs and the hash chain are those of what was compressed.
+A flag in each record's kind marks its payload as compressed. The same code therefore reads compressed and uncompressed
+files, and a build without compression support rejects the file with an unknown-kind error. Positions, LSNs and the hash
+chain are based on the uncompressed data.
 
-The library is loaded with the first record that needs it.
+The library is imported when the first record needs it.
 """
 
 from __future__ import annotations
@@ -13,10 +14,10 @@ from functools import cache
 from types import ModuleType
 
 COMPRESSED = 0x80
-"""Added to a record's kind."""
+"""Flag in a record's kind that marks its payload as compressed."""
 
 PAYLOAD_BYTES_MIN = 4096
-"""Smaller payloads stay as they are: a COMMIT of a few rows would pay for it, and gain little."""
+"""Smaller payloads are not compressed, because that would slow down small commits and save little space."""
 
 _LEVEL = 1
 
@@ -31,7 +32,7 @@ def _zstd() -> ModuleType:
 
 
 def compress(kind: int, payload: bytes) -> tuple[int, bytes]:
-    """A record's kind and payload as they are stored. About 5 ms a MiB."""
+    """Return the (kind, payload) to store, compressed if worthwhile. Takes about 5 ms per MiB."""
     if len(payload) < PAYLOAD_BYTES_MIN:
         return kind, payload
     smaller: bytes = _zstd().compress(payload, _LEVEL)
@@ -39,7 +40,7 @@ def compress(kind: int, payload: bytes) -> tuple[int, bytes]:
 
 
 def decompress(stored: bytes | memoryview) -> bytes | None:
-    """The payload; None where it was not compressed by `compress`."""
+    """Return the decompressed payload, or None if `stored` is not valid Zstandard data."""
     zstd = _zstd()
     try:
         payload: bytes = zstd.decompress(stored)

@@ -1,29 +1,32 @@
-"""The event log: every committed transaction in order, in files that prove themselves.
+"""The event log: every committed transaction in order, in checksummed and hash-chained files.
 
-    apply ──append──▶ segment (page cache) ──▶ readers, at any retained position, while it grows
-                          └── synchronized in the background, and always before the Raft log is compacted
+    apply ──append──▶ segment (page cache) ──▶ readers, at any retained position, concurrently with appends
+                          └── fsynced in the background, and always before the Raft log is compacted
 
-The Raft log is the durable truth for what was committed recently, so appending here costs no fsync: after a crash the
-log is cut back to its last whole record and the missing events are judged again from the Raft log, with the same result.
-One record holds the events of one Raft entry, and its index is that entry's: a record is all or nothing, and the last
-record says where to go on. A large transaction takes several records, one a part; parts without their end are cut.
+Recent commits are durable in the Raft log, so an append needs no fsync. After a crash, the event log is truncated to
+its last complete record, and the missing events are adjudicated again from the Raft log, with the same result. One
+record holds the events of one Raft entry and carries that entry's index. A record is atomic, and the last one
+determines where to resume. A large transaction uses one record per part. If its last part is missing, its other parts
+are truncated.
 
-Every event carries SHA-256 over the one before and its own body (`journal.event.chain_hash`). A record's CRC finds
-damage early and cheaply, on every read; the chain proves that nothing was replaced, left out or reordered, and is
-checked by `verify`. Positions are contiguous.
+Every event carries a SHA-256 hash over the previous hash and its own body (`journal.event.chain_hash`). A record's CRC
+detects damage cheaply on every read. The hash chain, which `verify` checks, proves that no event was replaced, omitted
+or reordered. Positions are contiguous.
 
-**LSNs.** PostgreSQL's clients tell places in the log by numbers of bytes. An event's LSN is `FIRST_LSN` and the size of all events before it,
-as they are encoded here. The chain covers these bytes, so they are the same at every member, for ever; how they fall into records and
-segments does not count. The difference of two LSNs is what a consumer has to read. An event is longer than it has writes, so that each
-of its changes has an LSN of its own. After a restore every LSN that this class takes or returns includes the
-timeline's offset (`journal.log.timelines`); those in files do not.
+**LSNs.** PostgreSQL clients identify log locations by byte offset. An event's LSN is `FIRST_LSN` plus the encoded size
+of all earlier events. The hash chain covers these bytes, so an LSN is the same on every member, never changes, and does
+not depend on how events are grouped into records and segments. The difference between two LSNs is the number of bytes
+that a consumer has to read. An event has more bytes than writes, so each of its changes can have its own LSN. After a
+restore, every LSN that this class takes or returns includes the timeline's offset (`journal.log.timelines`). The LSNs
+stored in files do not.
 
-Finding a position: a segment's first position is in its header and in memory; within a segment a sparse index (one
-entry per 64 KiB) leads to a short scan. The index of a finished segment lies in a file beside it and is read on demand;
-if it is missing or damaged it is made again from the segment. One that is whole is right: a segment that is opened to be appended to
-has none.
+**Lookup by position.** Each segment's first position is in its header and in memory. Within a segment, a sparse index
+(one entry per 64 KiB) gives the start of a short scan. The index of a finished segment is stored in a separate file and
+loaded on demand. If it is missing or damaged, it is rebuilt from the segment. An intact index file is always correct,
+because a segment that is opened for appending has none.
 
-Costs: about 3 µs for a small event (encode 1.2, hash 0.6, its share of record and write), 1 ms a MiB for large ones.
+Cost: about 3 µs for a small event (1.2 to encode, 0.6 to hash, plus its share of the record and the write), and 1 ms
+per MiB for large ones.
 """
 
 from __future__ import annotations
@@ -47,17 +50,17 @@ from journal.event import (
     decode_event,
     decode_event_head,
     encode_event_body,
-    ends_with_piece,
+    ends_with_chunk,
 )
 from journal.log.committed_ids import CommittedIds
 from journal.log.compression import compress
 from journal.log.event_records import (
     EVENT_PREFIX_BYTES,
+    KIND_CHUNK,
     KIND_EVENTS,
     KIND_HEADER,
     KIND_LAST_PART,
     KIND_PART,
-    KIND_PIECE,
     OPEN_KINDS,
     bodies_of,
     count_events,
@@ -74,15 +77,15 @@ SEGMENT_BYTES_DEFAULT = 64 << 20
 _SPARE_NAME = "events-spare.tmp"
 
 FIRST_LSN = 1 << 24
-"""Of position 1; PostgreSQL's clients take 0 for "nowhere"."""
+"""The LSN of position 1. It is not 0, because PostgreSQL clients treat 0 as an invalid LSN."""
 
 
 Part = tuple[Event, bytes]
-"""One part of a large event, without its writes; and they, encoded."""
+"""(one part of a large event without its writes, the encoded writes)"""
 
 
 class Place(NamedTuple):
-    """Between two records: the segment's number, an offset in it, and the LSN there. It stays true as long as the log is open."""
+    """A record boundary: segment number, offset in the segment, and LSN. It stays valid while the log is open."""
 
     sequence: int
     offset: int
@@ -90,7 +93,7 @@ class Place(NamedTuple):
 
 
 class Found(NamedTuple):
-    """A record, the last position in it, whether that event is complete with it, and the place behind it."""
+    """A record, its last position, whether the record completes that event, and the boundary after the record."""
 
     record: Record
     last: int
@@ -99,7 +102,7 @@ class Found(NamedTuple):
 
 
 class Located(NamedTuple):
-    """An event, or a part of one, with the LSNs of its first byte and of the one behind it."""
+    """An event or event part, with the LSN of its first byte and the LSN just past its last byte."""
 
     event: Event
     lsn: int
@@ -107,23 +110,23 @@ class Located(NamedTuple):
 
 
 class EventLog:
-    """The event log in a directory.
+    """The event log stored in a directory.
 
     Args:
-        compressed: whether large records are written compressed from now on; read they are in any case.
+        compressed: Whether to compress large records when writing. Compressed records can always be read.
 
     Attributes:
-        position, commit_ts, hash: of the last complete event.
-        raft_index: the last Raft entry whose events are all here. (Entries without events leave no trace, so a restart
-            may judge some of them again, to no effect.)
-        timelines: the restores that led to this log.
-        committed_ids: for questions about many transactions.
-        large_behind: how many large events `write_behind` would write.
-        on_append: called when events were appended, with them, so that a change stream need not read them from the disk. Large ones, and those
-            that a feed has brought, it has to read: then the list is empty.
+        position, commit_ts, hash: The values of the last complete event.
+        raft_index: The last Raft entry whose events are all in this log. Entries without events are not recorded, so a
+            restart may adjudicate some of them again, which has no effect.
+        timelines: The restores that led to this log.
+        committed_ids: Cache for transaction status lookups.
+        large_behind: Number of large events queued for `write_behind`.
+        on_append: Callback that receives newly appended events, so that a change stream does not have to read them from
+            disk. For large events and events received from a feed, the list is empty and the stream must read them.
 
     Raises:
-        CorruptData, UnknownFormat: on opening.
+        CorruptData, UnknownFormat: The existing files cannot be loaded.
     """
 
     def __init__(
@@ -148,7 +151,7 @@ class EventLog:
         self.raft_index = 0
         self._part_hash = GENESIS_HASH
         self._open_part = 0
-        self._lsn = FIRST_LSN  # behind all that is written, parts included
+        self._lsn = FIRST_LSN  # end of all written data, including parts of an incomplete event
         self._complete_lsn = FIRST_LSN
         self.on_append: Callable[[list[Located]], None] | None = None
         self.committed_ids = CommittedIds(self.transaction_ids)
@@ -165,23 +168,27 @@ class EventLog:
     # ---- appending --------------------------------------------------------------------------------------------------
 
     def append_later(self, raft_index: int, events: list[Event]) -> None:
-        """Append the events of one Raft entry at the next `write_behind`, or before anything is read.
+        """Queue the events of one Raft entry, to be appended by `write_behind` or before the next read.
 
-        The Raft log has them durably, so no client need wait for this to be told that its transaction is committed."""
+        The events are already durable in the Raft log, so COMMIT can be acknowledged before they are appended.
+        """
         self._behind.append((raft_index, events))
 
     def append_parts_later(self, raft_index: int, parts: Iterator[Part]) -> None:
-        """The same for a large event. What `parts` reads from the Raft log must stay there as long."""
+        """Queue a large event, like `append_later`.
+
+        The Raft entries that `parts` reads must not be compacted until the event has been appended.
+        """
         self._behind.append((raft_index, parts))
         self.large_behind += 1
 
     def write_behind(self) -> None:
-        """Append what waits for it. What cannot be appended, on a full disk, goes on waiting."""
+        """Append all queued events. Events that cannot be appended because the disk is full stay queued."""
         while self._behind:
             self._write_next()
 
     def write_some(self) -> bool:
-        """`write_behind` for some milliseconds; whether there is more."""
+        """Append queued events for a few milliseconds, and return True if more remain."""
         behind = self._behind
         while behind and isinstance(behind[0][1], list):
             self._write_next()
@@ -190,7 +197,7 @@ class EventLog:
         return bool(behind)
 
     def _write_next(self) -> None:
-        """Append the next events, or the next part of a large one."""
+        """Append the next queued list of events, or the next part of a large event."""
         raft_index, events = self._behind[0]
         if isinstance(events, list):
             self.append(raft_index, events)
@@ -203,7 +210,7 @@ class EventLog:
         self._behind.popleft()
 
     def append(self, raft_index: int, events: list[Event]) -> None:
-        """Append the events of one Raft entry and set their hashes. Durable only after `synchronize`."""
+        """Append the events of one Raft entry and set their hashes. They are durable only after `fsync`."""
         previous = self.hash
         pieces: list[bytes] = []
         for event in events:
@@ -242,7 +249,7 @@ class EventLog:
             self.on_append(located)
 
     def append_part(self, raft_index: int, event: Event, packed: bytes) -> None:
-        """Append one part of a large event; `packed` is its writes, encoded. Sets the part's hashes."""
+        """Append one part of a large event and set its hashes. `packed` holds the part's encoded writes."""
         self.write_behind()
         self._append_part(raft_index, event, packed)
 
@@ -265,7 +272,7 @@ class EventLog:
         event.previous_hash = self._part_hash
         event.hash = chain_hash(self._part_hash, body)
         payload = b"".join((len(body).to_bytes(4, "little"), event.hash, body))
-        kind = KIND_PIECE if ends_with_piece(packed) else KIND_PART if event.more else KIND_LAST_PART
+        kind = KIND_CHUNK if ends_with_chunk(packed) else KIND_PART if event.more else KIND_LAST_PART
         self._write(kind, raft_index, event.position, event.commit_ts, payload)
         self._part_hash = event.hash
         self._open_part += 1
@@ -280,12 +287,15 @@ class EventLog:
                 self.on_append([])
 
     def reserve(self, size: int) -> bool:
-        """Make sure that records of `size` bytes in all can be appended; False if the disk is full. HOT: a COMMIT waits for it, so what
-        waits to be written is written here only when there might be no room for all that was reserved since."""
+        """Reserve space for records totaling `size` bytes. Return False if the disk is full.
+
+        Hot path: COMMIT waits for this call, so it writes queued events only if the segment might be too small for all
+        outstanding reservations.
+        """
         self._reserved += size
         if self._has_room():
             return True
-        if self.large_behind:  # nobody can wait for all of it: there is room in the next segment
+        if self.large_behind:  # writing all of it would take too long, so rely on the next segment
             if not self._make_spare():
                 return False
             self._write_next()
@@ -304,7 +314,7 @@ class EventLog:
         return True
 
     def _make_spare(self) -> bool:
-        """Have the disk give the room for the next segment now; False if it is full."""
+        """Preallocate the file for the next segment. Return False if the disk is full."""
         if self._has_spare:
             return True
         try:
@@ -327,29 +337,29 @@ class EventLog:
 
     @property
     def open_part(self) -> int:
-        """How many parts of the next event are here already."""
+        """Return the number of parts of the next, incomplete event that have been appended."""
         return self._open_part
 
     @property
     def dirty(self) -> bool:
-        """Whether something was appended since the last `synchronize` began."""
+        """Check whether anything was appended since the last `fsync` began."""
         return self._dirty
 
-    def synchronize(self) -> int:
-        """Make everything appended so far durable and return its Raft index. May run in another thread."""
+    def fsync(self) -> int:
+        """Make all appended events durable and return their last Raft index. May run in another thread."""
         raft_index = self.raft_index
         active = self._segments[-1]
         self._dirty = False
         try:
-            self._files.open(active).synchronize()
+            self._files.open(active).fsync()
         except OSError as error:
             raise NodeFatal(f"event log: cannot synchronize {active.path}: {error}") from error
         return raft_index
 
     def close(self) -> None:
-        """Write, synchronize and close."""
+        """Write the queued events, fsync, and close the log."""
         self.write_behind()
-        self.synchronize()
+        self.fsync()
         self.abandon()
 
     def abandon(self) -> None:
@@ -360,33 +370,41 @@ class EventLog:
 
     @property
     def first_position(self) -> int:
-        """The oldest position retained."""
+        """Return the oldest retained position."""
         return self._segments[0].header.next_position
 
     @property
     def beginning(self) -> SegmentHeader:
-        """What comes before the oldest event retained."""
+        """Return the header of the oldest segment, which describes the state before the oldest retained event."""
         return self._segments[0].header
 
     @property
     def retained_after(self) -> int:
-        """Commit timestamp of the last event that is not retained: every later one is."""
+        """Return the commit timestamp of the last removed event. All later events are retained."""
         return self._segments[0].header.previous_ts
 
     def beginnings(self) -> list[Beginning]:
-        """Where the log could begin from now on, the oldest place first. The newest segments stay."""
+        """Return the points up to which old segments can be removed, oldest first. The newest segments are kept."""
         return [each._replace(lsn=each.lsn + self._lsn_offset) for each in self._files.beginnings()]
 
     def remove_before(self, beginning: Beginning) -> None:
-        """Remove the segments before one of the `beginnings`. What the adjudicator may be asked for must stay, as of what is durable
-        (`journal.runtime.compaction`). Raises NodeFatal."""
+        """Remove the segments before `beginning`, which must come from `beginnings`.
+
+        The caller must retain every event that the adjudicator may need, based on the durable state
+        (`journal.runtime.compaction`).
+
+        Raises:
+            NodeFatal: A disk operation failed.
+        """
         self._files.remove_before(beginning._replace(lsn=beginning.lsn - self._lsn_offset))
 
     def read(self, position: int) -> Iterator[Event]:
-        """Events from `position` to the present end, parts of large ones one by one, a record in memory at a time.
+        """Yield the events from `position` to the current end of the log.
+
+        Large events are yielded part by part. Only one record is held in memory at a time.
 
         Raises:
-            IndexError: the position is not retained.
+            IndexError: The position is not retained.
         """
         self.write_behind()
         if position < self.first_position:
@@ -412,14 +430,14 @@ class EventLog:
     def records(
         self, position: int, after: Place | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
     ) -> Iterator[Found]:
-        """Records from the one that holds `position` on, to the present end: what a feed sends.
+        """Yield the records that a feed sends, from the one containing `position` to the current end.
 
         Args:
-            after: go on here, where an earlier walk has stopped: nothing is looked for, nothing read twice.
-            read_bytes: how much is read at a time.
+            after: Resume where an earlier iteration stopped, without searching or reading anything twice.
+            read_bytes: Number of bytes to read at a time.
 
         Raises:
-            IndexError: the position is not retained.
+            IndexError: The position is not retained.
         """
         self.write_behind()
         if position < self.first_position:
@@ -447,7 +465,7 @@ class EventLog:
     def located(
         self, position: int, after: Place | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
     ) -> Iterator[tuple[list[Located], Place]]:
-        """The events of one record after the other, from the one that holds `position` on, and the place behind each; see `records`."""
+        """Yield (events with their LSNs, boundary after the record) for each record that `records` yields."""
         for found in self.records(position, after, read_bytes=read_bytes):
             lsn = found.place.lsn - len(found.record.payload)
             events = []
@@ -459,40 +477,43 @@ class EventLog:
 
     @property
     def lsn(self) -> int:
-        """Behind the last complete event."""
+        """Write the queued events and return the LSN just past the last complete event."""
         self.write_behind()
         return self._complete_lsn + self._lsn_offset
 
     @property
     def written_lsn(self) -> int:
-        """The same, without writing what waits."""
+        """Return the LSN just past the last complete event written so far, ignoring queued events."""
         return self._complete_lsn + self._lsn_offset
 
     @property
     def first_lsn(self) -> int:
-        """Of the oldest event retained."""
+        """Return the LSN of the oldest retained event."""
         return self._segments[0].header.lsn + self._lsn_offset
 
     def position_near(self, lsn: int) -> int:
-        """A position at or a little before the event that holds an LSN that is retained."""
+        """Return a position at or shortly before the event that contains `lsn`, which must be retained."""
         lsn -= self._lsn_offset
         segment = self._segments[max(0, bisect_right([each.header.lsn for each in self._segments], lsn) - 1)]
         return max(self.first_position, self._files.index(segment).position_near(lsn) or segment.header.next_position)
 
     def heads(self, after_ts: int) -> Iterator[EventHead]:
-        """Of each part from the first one after a time, or some before it, without the time that their writes take to decode."""
+        """Yield the head of each event part, without decoding its writes.
+
+        Iteration starts at or shortly before the first event after `after_ts`.
+        """
         for path, record in self._records_after(after_ts):
             for _, body in bodies_of(path, record):
                 yield decode_event_head(body)
 
     def append_record(self, source: str, kind: int, raft_index: int, payload: bytes) -> list[Event]:
-        """Append a record of another event log, once it has proved that it continues this one; its events.
+        """Verify that a record from another event log continues this log, append it, and return its events.
 
         Args:
-            source: whose, for errors.
+            source: Description of the sender, for error messages.
 
         Raises:
-            CorruptData: it does not: nothing was appended.
+            CorruptData: The record does not continue this log. Nothing was appended.
         """
         self.write_behind()
         record = Record(0, kind, 0, raft_index, self.position + 1, payload)
@@ -512,7 +533,7 @@ class EventLog:
             position += whole
             events.append(event)
         if not events or (kind in OPEN_KINDS) != events[-1].more:
-            raise CorruptData(f"{source}: a record of kind {kind} that says something else")
+            raise CorruptData(f"{source}: the content of a record does not match its kind {kind}")
         self._write(kind, raft_index, events[0].position, events[0].commit_ts, payload)
         self._part_hash = previous
         if kind in OPEN_KINDS:
@@ -527,7 +548,7 @@ class EventLog:
         return events
 
     def history(self, after_ts: int, through_ts: int) -> Iterator[Event]:
-        """Events with after_ts < commit_ts <= through_ts, in order: the adjudicator's recall."""
+        """Yield the events with after_ts < commit_ts <= through_ts in order, to reload the adjudicator's state."""
         for path, record in self._records_after(after_ts):
             for event in events_of(path, record, b""):
                 if event.commit_ts > through_ts or event.position > self.position:
@@ -536,7 +557,7 @@ class EventLog:
                     yield event
 
     def transaction_ids(self, after_ts: int, through_ts: int) -> Iterator[tuple[int, int]]:
-        """(commit_ts, txid) of each part of the same events, without the time that their writes take to decode."""
+        """Yield (commit_ts, txid) for each event part that `history` would yield, without decoding its writes."""
         for event in self.heads(after_ts):
             if event.commit_ts > through_ts or event.position > self.position:
                 return
@@ -544,7 +565,7 @@ class EventLog:
                 yield event.commit_ts, event.txid
 
     def _records_after(self, after_ts: int) -> Iterator[tuple[str, Record]]:
-        """(path, record) from the one with the first event after that time, or some before it, to the end."""
+        """Yield (path, record) from at or shortly before the first event after `after_ts` to the end of the log."""
         self.write_behind()
         place = max(0, bisect_right([s.header.previous_ts for s in self._segments], after_ts) - 1)
         while place and self._segments[place].header.open_part:
@@ -554,16 +575,18 @@ class EventLog:
                 yield segment.path, record
 
     def verify(self) -> Iterator[int]:
-        """Check everything; the positions of complete events, one by one. Raises CorruptData: see `proven`."""
+        """Verify the whole log, yielding the position of each complete event. Raises CorruptData (see `proven`)."""
         for event in self.proven():
             if not event.more:
                 yield event.position
 
     def proven(self) -> Iterator[Event]:
-        """All events, each after its CRC, position, timestamp and link of the chain were checked. What is appended meanwhile may be left out.
+        """Yield every event after verifying its CRC, position, timestamp and hash chain link.
+
+        Events appended during the iteration may be omitted.
 
         Raises:
-            CorruptData: naming file, offset and what is wrong.
+            CorruptData: A check failed. The message gives the file, the offset and the problem.
         """
         self.write_behind()
         end = self.position, self.hash
@@ -592,7 +615,7 @@ class EventLog:
         if (position, previous) != end:
             raise CorruptData(f"{self._segments[-1].path}: ends at position {position}, not {end[0]}")
 
-    # ---- inside -----------------------------------------------------------------------------------------------------
+    # ---- internals --------------------------------------------------------------------------------------------------
 
     def _write(self, kind: int, raft_index: int, position: int, commit_ts: int, payload: bytes) -> None:
         active = self._segments[-1]
@@ -617,10 +640,10 @@ class EventLog:
         self._dirty = True
 
     def _roll(self, size: int) -> None:
-        """Begin a segment; the finished one is made durable first, so that only the newest can be torn."""
+        """Start a new segment. The finished one is fsynced first, so that only the newest can have a torn write."""
         active = self._segments[-1]
         try:
-            self._files.open(active).synchronize()
+            self._files.open(active).fsync()
         except OSError as error:
             raise NodeFatal(f"event log: cannot synchronize {active.path}: {error}") from error
         self._files.save_index(active, self._files.active_index)
@@ -640,7 +663,7 @@ class EventLog:
         )
         record = encode_record(sequence, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
         size = max(self._segment_bytes, size + len(record) + OVERHEAD_BYTES)
-        spare, self._has_spare = self._spare if self._has_spare else "", False  # it is gone also where this fails
+        spare, self._has_spare = self._spare if self._has_spare else "", False  # consumed even if creation fails
         file = create_segment(self._disk, path, size, record, spare=spare)
         self._files.add(Segment(path, header, len(record), size), file)
 
@@ -658,10 +681,10 @@ class EventLog:
             segment = self._load_header(sequence, newest)
             if segment is not None:
                 if not (self._segments or segment.may_be_first or newest):
-                    self._files.remove_file(segment)  # what was to go with those before it, when the machine stopped
+                    self._files.remove_file(segment)  # left over from a removal that a crash interrupted
                     continue
                 if not segment.header.lsn:
-                    segment.header.lsn = self._lsn_behind_last()
+                    segment.header.lsn = self._lsn_after_last()
                 self._segments.append(segment)
         if not self._segments:
             self._create_segment(sequences[-1] + 1 if sequences else 1, 0)
@@ -670,8 +693,8 @@ class EventLog:
             self._remove_newest()
         self._files.forget_indexes(self._segments[-1].header.sequence)
 
-    def _lsn_behind_last(self) -> int:
-        """Where the segment begins that follows those loaded, when it was written before there were LSNs."""
+    def _lsn_after_last(self) -> int:
+        """Return the LSN just past the loaded segments, for a next segment whose header has no LSN."""
         if not self._segments:
             return FIRST_LSN
         last = self._segments[-1]
@@ -688,7 +711,7 @@ class EventLog:
             head = next(scan(file, path, sequence, last=newest), None)
             if head is None or head.kind != KIND_HEADER:
                 if newest and head is None:
-                    # The machine stopped while the segment was being created.
+                    # The machine crashed while the segment was being created.
                     self._disk.remove(path)
                     return None
                 raise CorruptData(f"{path} at offset 0: no segment header")
@@ -698,8 +721,10 @@ class EventLog:
             file.close()
 
     def _load_tail(self, segment: Segment) -> bool:
-        """Take over the newest segment, cutting what is torn and parts without an end; False if such parts began in
-        the segment before, so that this one has to go."""
+        """Recover the newest segment, truncating any torn record and the parts of an incomplete event.
+
+        Return False if the incomplete event began in an earlier segment, in which case the caller must remove this one.
+        """
         header = segment.header
         self.position, self.commit_ts = header.next_position - 1, header.previous_ts
         self.hash, self.raft_index = header.previous_hash, header.raft_index
@@ -737,8 +762,8 @@ class EventLog:
             if not is_zero(file, segment.end, file.size()):
                 file.truncate(segment.end)
             file.allocate(self._segment_bytes)
-            file.synchronize()
-            self._disk.synchronize_directory(self._directory)
+            file.fsync()
+            self._disk.fsync_directory(self._directory)
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise NodeFatal(f"event log: cannot prepare {segment.path}: {error}") from error

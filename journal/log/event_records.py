@@ -1,6 +1,6 @@
-"""What a record of the event log holds: events, one behind the other.
+"""The payload format of event log records: a sequence of events.
 
-Each is preceded by the length of its body (4 bytes) and its value of the hash chain.
+Each event is preceded by the length of its body (4 bytes) and its hash chain value.
 """
 
 from __future__ import annotations
@@ -15,11 +15,13 @@ KIND_HEADER = 1
 KIND_EVENTS = 2
 KIND_PART = 3
 KIND_LAST_PART = 4
-KIND_PIECE = 5
-"""A part that ends with a piece of a value (`journal.value_chunks`): older builds refuse it by name, and take no piece for a value."""
+KIND_CHUNK = 5
+"""An event part that ends with a value chunk (`journal.value_chunks`). It has its own kind so that older builds reject it
+instead of mistaking the chunk for a whole value.
+"""
 
-OPEN_KINDS = (KIND_PART, KIND_PIECE)
-"""Parts that others of the same event follow."""
+OPEN_KINDS = (KIND_PART, KIND_CHUNK)
+"""Kinds of records that are followed by more parts of the same event."""
 
 _EVENT_KINDS = (KIND_EVENTS, KIND_LAST_PART, *OPEN_KINDS)
 
@@ -27,7 +29,7 @@ EVENT_PREFIX_BYTES = 4 + HASH_BYTES
 
 
 def bodies_of(path: str, record: Record) -> Iterator[tuple[bytes, bytes]]:
-    """(hash, body) of each event in a record."""
+    """Yield (hash, body) for each event in a record."""
     _check_kind(path, record)
     payload = record.payload
     offset, end = 0, len(payload)
@@ -41,7 +43,7 @@ def bodies_of(path: str, record: Record) -> Iterator[tuple[bytes, bytes]]:
 
 
 def count_events(path: str, record: Record) -> int:
-    """How many `bodies_of` would give."""
+    """Return the number of events in a record."""
     _check_kind(path, record)
     payload = record.payload
     count, offset, end = 0, 0, len(payload)
@@ -59,14 +61,14 @@ def _check_kind(path: str, record: Record) -> None:
 
 
 def events_of(path: str, record: Record, previous: bytes) -> Iterator[Event]:
-    """The events of a record; `previous` is the chain's value before it."""
+    """Yield the decoded events of a record. `previous` is the hash chain value before the record."""
     for own, body in bodies_of(path, record):
         yield decode_event(body, previous, own)
         previous = own
 
 
 def first_timestamp(path: str, record: Record) -> int:
-    """The commit timestamp of a record's first event."""
+    """Return the commit timestamp of a record's first event."""
     for own, body in bodies_of(path, record):
         return decode_event(body, b"", own).commit_ts
     raise CorruptData(f"{path} at offset {record.offset}: a record without events")

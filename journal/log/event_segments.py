@@ -1,10 +1,10 @@
-"""The files of an event log: segments, each with a header that says where it begins, and an index beside it.
+"""The files of an event log: segments, each with a header that gives its starting point and an index file.
 
-    events-0000000007.log   header: position, time, chain value and LSN before it │ records …
-    events-0000000007.index made when the segment is finished; it can be made again
+    events-0000000007.log   header: position, timestamp, hash chain value and LSN at its start │ records …
+    events-0000000007.index written when the segment is finished; can be rebuilt
 
-Segments are removed from the oldest on, one by one, each durably before the next: a log with a gap is a damaged one. A file that is
-removed, or that was not read lately, is closed when nobody reads it any more.
+Segments are removed oldest first, and each removal is made durable before the next, because a gap in the sequence is
+treated as corruption. A file that has been removed or not read recently is closed once its last reader is done.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _OPEN_SEGMENTS_MAX = 16
 
 
 class SegmentHeader(msgspec.Struct, array_like=True):
-    """What comes before a segment."""
+    """The first record of a segment, which describes the state of the log at the segment's start."""
 
     version: int
     sequence: int
@@ -40,14 +40,15 @@ class SegmentHeader(msgspec.Struct, array_like=True):
     open_part: int
     """Number of the part that the segment begins with, 0 if it begins with a new event."""
     lsn: int = 0
-    """Of the segment's first byte behind this header; 0: written before there were LSNs."""
+    """LSN of the first event byte after this header, or 0 if the segment was written by a build without LSNs."""
 
 
 class Segment:
-    """One file: its header, and where its records end.
+    """One segment file: its header and the offset at which its records end.
 
     Attributes:
-        may_be_first: whether the log can begin here: with a whole event, whose LSN the file itself knows.
+        may_be_first: Whether this can be the oldest segment of the log. It must start with a new event whose LSN can be
+            determined from this file alone.
     """
 
     __slots__ = ("end", "header", "may_be_first", "path", "size")
@@ -61,7 +62,7 @@ class Segment:
 
 
 class Beginning(NamedTuple):
-    """A place where the log can begin: position and commit timestamp (µs) of the last event before it, and the LSN there."""
+    """A possible start of the log: position and commit timestamp (µs) of the preceding event, and the LSN there."""
 
     position: int
     commit_ts: int
@@ -69,11 +70,11 @@ class Beginning(NamedTuple):
 
 
 class EventSegments:
-    """The segments of one log, and those of their files and indexes that were read lately.
+    """The segments of one event log, with a cache of recently used files and indexes.
 
     Attributes:
-        all: from the oldest to the newest, which is appended to.
-        active_index: the newest one's.
+        all: The segments, oldest first. Appends go to the last one.
+        active_index: The sparse index of the newest segment.
     """
 
     def __init__(self, disk: Disk, directory: str) -> None:
@@ -85,17 +86,17 @@ class EventSegments:
         self.active_index = SparseIndex()
 
     def path(self, sequence: int) -> str:
-        """Of the segment with this number."""
+        """Return the path of the segment with this sequence number."""
         return f"{self._directory}/events-{sequence:010d}.log"
 
     def add(self, segment: Segment, file: DiskFile) -> None:
-        """A segment has begun."""
+        """Register a newly created segment as the active one."""
         self.all.append(segment)
         self._keep_open(segment, file)
         self.active_index = SparseIndex()
 
     def remove_newest(self) -> Segment:
-        """It holds nothing that belongs to the log."""
+        """Delete and return the newest segment, which must not contain any complete event."""
         segment = self.all.pop()
         self._files.pop(segment.header.sequence, None)
         self._disk.remove(segment.path)
@@ -107,20 +108,23 @@ class EventSegments:
             file.close()
         self._files.clear()
 
-    # ---- the beginning ----------------------------------------------------------------------------------------------
+    # ---- removing old segments --------------------------------------------------------------------------------------
 
     def beginnings(self) -> list[Beginning]:
-        """Where the log could begin from now on, the oldest place first: not with the segment that is appended to."""
+        """Return the points up to which old segments can be removed, oldest first.
+
+        The start of the active segment is never included.
+        """
         return [
             Beginning(header.next_position - 1, header.previous_ts, header.lsn)
             for header in [segment.header for segment in self.all[1:-1] if segment.may_be_first]
         ]
 
     def remove_before(self, beginning: Beginning) -> None:
-        """Remove the segments before one of the `beginnings`.
+        """Remove the segments before `beginning`, which must come from `beginnings`.
 
         Raises:
-            NodeFatal: the disk fails.
+            NodeFatal: A disk operation failed.
         """
         while self.all[0].header.lsn < beginning.lsn:
             segment = self.all[0]
@@ -135,14 +139,14 @@ class EventSegments:
             with contextlib.suppress(FileNotFoundError):
                 self._disk.remove(_index_path(segment))
             self._disk.remove(segment.path)
-            self._disk.synchronize_directory(self._directory)
+            self._disk.fsync_directory(self._directory)
         except OSError as error:
             raise NodeFatal(f"event log: cannot remove {segment.path}: {error}") from error
 
     # ---- reading ----------------------------------------------------------------------------------------------------
 
     def records(self, segment: Segment, begin: Start | None, read_bytes: int = READ_BYTES_DEFAULT) -> Iterator[Record]:
-        """Records from the one at `begin`, or the first, to the segment's present end."""
+        """Yield the records from `begin` (the first record if None) to the segment's current end."""
         newest = segment is self.all[-1]
         end = segment.end
         sequence = segment.header.sequence
@@ -152,7 +156,7 @@ class EventSegments:
                 yield record
 
     def open(self, segment: Segment) -> DiskFile:
-        """The segment's file. Raises IndexError where it was removed meanwhile."""
+        """Return the segment's open file. Raises IndexError if the segment has been removed."""
         sequence = segment.header.sequence
         file = self._files.get(sequence)
         if file is None:
@@ -170,7 +174,7 @@ class EventSegments:
             del self._files[next(each for each in self._files if each not in (sequence, newest))]
 
     def index(self, segment: Segment) -> SparseIndex:
-        """The segment's index, made anew if need be."""
+        """Return the segment's sparse index, rebuilding it if necessary."""
         if segment is self.all[-1]:
             return self.active_index
         sequence = segment.header.sequence
@@ -182,7 +186,7 @@ class EventSegments:
         return index
 
     def finished_index(self, segment: Segment) -> SparseIndex:
-        """The same of a finished segment, read from the disk."""
+        """Load the index of a finished segment from disk, or rebuild it if it is missing or damaged."""
         return self._load_index(segment) or self._make_index(segment)
 
     def _load_index(self, segment: Segment) -> SparseIndex | None:
@@ -205,7 +209,7 @@ class EventSegments:
         return index
 
     def save_index(self, segment: Segment, index: SparseIndex) -> None:
-        """Write it beside the segment. It need not be durable, nor succeed: it can be made again."""
+        """Write the segment's index file, without an fsync and ignoring errors, because it can be rebuilt."""
         try:
             file = self._disk.open(_index_path(segment), create=True)
             try:
@@ -218,9 +222,11 @@ class EventSegments:
             return
 
     def forget_indexes(self, first: int) -> None:
-        """Remove the index files of segments from `first` on, which is going to be appended to. Where it had been finished once, and
-        was cut, its index leads astray from now on; and the one that will take its place need not survive a crash. Those whose
-        segments were removed go, too."""
+        """Remove the index files of segment `first` and later, and those of segments that were removed.
+
+        Segment `first` is about to be appended to. If it was once finished and then truncated, its old index would
+        become wrong, and the index that replaces it might not survive a crash.
+        """
         oldest = self.all[0].header.sequence
         stale = [
             name for name in self._disk.names(self._directory) if name.startswith("events-") and name.endswith(".index")
@@ -231,19 +237,24 @@ class EventSegments:
         try:
             for name in stale:
                 self._disk.remove(f"{self._directory}/{name}")
-            self._disk.synchronize_directory(self._directory)
+            self._disk.fsync_directory(self._directory)
         except OSError as error:
             raise NodeFatal(f"event log: cannot remove {stale[0]} from {self._directory}: {error}") from error
 
 
 def begin_log(disk: Disk, directory: str, beginning: SegmentHeader) -> None:
-    """Put an empty log that begins there in the place of what is in the directory; nobody has it open. Durable when it returns, and to be
-    repeated where it did not. Raises OSError."""
+    """Durably replace the event log in `directory` with an empty one that starts at `beginning`.
+
+    The log must not be open. If the call does not complete, it must be repeated.
+
+    Raises:
+        OSError: A disk operation failed.
+    """
     disk.make_directory(directory)
     for name in disk.names(directory):
         if name != timelines.FILE_NAME:
             disk.remove(f"{directory}/{name}")
-    disk.synchronize_directory(directory)
+    disk.fsync_directory(directory)
     header = msgspec.structs.replace(beginning, version=FORMAT_VERSION, sequence=1)
     record = encode_record(1, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
     create_segment(disk, f"{directory}/events-{1:010d}.log", len(record), record).close()
@@ -254,7 +265,7 @@ def _index_path(segment: Segment) -> str:
 
 
 def decode_header(path: str, payload: bytes) -> SegmentHeader:
-    """A segment's first record. Raises UnknownFormat, CorruptData."""
+    """Decode a segment's header record. Raises UnknownFormat or CorruptData."""
     try:
         version = msgspec.msgpack.decode(payload)[0]
         if version != FORMAT_VERSION:

@@ -1,15 +1,18 @@
-"""Waiting for the disk without waiting: fdatasync whose end is an event of the loop.
+"""Asynchronous fdatasync, with completion delivered as an event loop callback.
 
-The driver starts a synchronization and goes on with other work; exactly one may be in flight. Two ways to do it:
+The driver starts an fsync and continues with other work. Only one fsync may be in flight. There are two
+implementations:
 
-- `KernelSynchronizer` asks the kernel (io_uring, Linux 5.6 and later) and learns of the end through an eventfd in the loop. The
-  kernel's own worker waits for the disk. It needs no GIL, and that is the point: a thread of ours needs it to start the call and
-  again to report its end, each time against a busy loop thread, which keeps it for up to 5 ms (sys.getswitchinterval) and pays
-  for giving it away.
-- `ThreadSynchronizer` is a dedicated thread fed through a SimpleQueue: the fallback where the kernel or a sandbox does not offer
-  the former (containers often forbid io_uring).
+- `KernelSynchronizer` uses io_uring (Linux 5.6 and later) and is notified through an eventfd in the event loop.
+  A kernel worker waits for the disk, so the GIL is not needed. A Python thread needs the GIL to start the call and
+  again to report completion. Each time it competes with the busy event loop thread, which holds the GIL for up to
+  5 ms (sys.getswitchinterval) and is slowed down by handing it over.
+- `ThreadSynchronizer` uses a dedicated thread fed by a SimpleQueue. It is the fallback when the kernel or a sandbox
+  does not offer io_uring (containers often forbid it).
 
-`AdaptiveSynchronizer` waits in place instead while the loop has nothing else to do. A simulated disk has no descriptor; `InlineSynchronizer` synchronizes at once and reports in the next turn of the loop.
+`AdaptiveSynchronizer` wraps either one and runs the fsync inline while the event loop has no other work. A simulated
+disk has no file descriptors, so `InlineSynchronizer` fsyncs immediately and reports the result in the next event loop
+iteration.
 """
 
 from __future__ import annotations
@@ -29,15 +32,15 @@ from journal.environment import DiskFile, Done, Synchronizer
 
 
 class InlineSynchronizer:
-    """For disks without descriptors."""
+    """Runs fsyncs inline, for simulated disks that have no file descriptors."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
 
     def start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> bool:
-        """Synchronize now, report soon."""
+        """Fsync `file` now and call `done` in the next event loop iteration."""
         try:
-            file.synchronize()
+            file.fsync()
         except OSError as error:
             self._loop.call_soon(done, error)
         else:
@@ -45,11 +48,11 @@ class InlineSynchronizer:
         return False
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing, because there are no resources to release."""
 
 
 class ThreadSynchronizer:
-    """A dedicated thread."""
+    """Runs fsyncs in a dedicated thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -58,12 +61,12 @@ class ThreadSynchronizer:
         self._thread.start()
 
     def start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> bool:
-        """Hand it to the thread."""
+        """Queue the fsync for the thread."""
         self._queue.put((file, done))
         return False
 
     def close(self) -> None:
-        """End the thread."""
+        """Stop the thread and wait for it to exit."""
         self._queue.put(None)
         self._thread.join()
 
@@ -75,16 +78,17 @@ class ThreadSynchronizer:
             file, done = job
             failure: OSError | None = None
             try:
-                file.synchronize()
+                file.fsync()
             except OSError as error:
                 failure = error
             try:
                 self._loop.call_soon_threadsafe(done, failure)
             except RuntimeError:
-                return  # the loop is closed: no caller waits any more
+                return  # the event loop is closed, so no caller is waiting
 
 
-# linux/io_uring.h, little-endian machines with the generic system call numbers (all but alpha have these).
+# Constants from linux/io_uring.h, for little-endian machines with the generic system call numbers (all architectures
+# except alpha use these numbers).
 _SETUP, _ENTER, _REGISTER = 425, 426, 427
 _MACHINES = frozenset({"x86_64", "aarch64"})
 _REGISTER_EVENTFD = 4
@@ -93,26 +97,26 @@ _FEATURE_SINGLE_MMAP = 1
 _OP_FSYNC = 3
 _FSYNC_DATASYNC = 1
 _PARAMETERS = struct.Struct("<10I 8I Q 8I Q")
-"""struct io_uring_params: ten words, then the offsets of the submission and of the completion ring."""
+"""struct io_uring_params: ten words, then the offsets of the submission ring and of the completion ring."""
 _SUBMISSION = struct.Struct("<BBHiQQIIQQQQ")
-"""struct io_uring_sqe: opcode, flags, ioprio, fd, off, addr, len, fsync_flags, user_data, and what is not used here."""
+"""struct io_uring_sqe: opcode, flags, ioprio, fd, off, addr, len, fsync_flags, user_data, then unused fields."""
 _COMPLETION = struct.Struct("<QiI")
 _WORD = struct.Struct("<I")
 
 
 class KernelSynchronizer:
-    """io_uring with one entry.
+    """Runs fsyncs through an io_uring with a single entry.
 
-    Nothing here needs a memory barrier of its own: the kernel reads the submission within our system call, and we read the
-    completion after the one that reads the eventfd.
+    No explicit memory barriers are needed. The kernel reads the submission during the system call that submits it, and
+    this class reads the completion after the system call that reads the eventfd.
 
     Raises:
-        OSError: the kernel does not offer it, or does not let us.
+        OSError: io_uring is unavailable or not permitted.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         if platform.system() != "Linux" or platform.machine() not in _MACHINES:
-            raise OSError("io_uring is not known on this machine")
+            raise OSError("io_uring is not supported on this platform")
         self._loop = loop
         self._call = ctypes.CDLL(None, use_errno=True).syscall
         self._call.restype = ctypes.c_long
@@ -164,9 +168,9 @@ class KernelSynchronizer:
         return int(_WORD.unpack_from(self._rings, offset)[0])
 
     def start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> bool:
-        """Submit it."""
+        """Submit the fsync to the kernel."""
         if self._done is not None:
-            raise RuntimeError("a synchronization is in flight")
+            raise RuntimeError("an fsync is already in flight")
         tail = self._word(self._tail)
         place = (tail & self._mask) * _SUBMISSION.size
         _SUBMISSION.pack_into(
@@ -183,7 +187,7 @@ class KernelSynchronizer:
         return False
 
     def close(self) -> None:
-        """Give everything back."""
+        """Unmap the rings and close the file descriptors."""
         self._loop.remove_reader(self._signal)
         self._entries.close()
         self._rings.close()
@@ -212,13 +216,16 @@ class KernelSynchronizer:
 
 
 class AdaptiveSynchronizer:
-    """In the background while the loop has other work, in place while it has none.
+    """Runs fsyncs in the background while the event loop is busy, and inline while it is idle.
 
-    Handing a synchronization over and being told of its end wakes two threads, up to 0.1 ms where processors sleep deeply. With a
-    single client there is nothing to do meanwhile, so the loop's thread may as well wait for the disk itself. It does so after
-    `_IDLE_COUNT` synchronizations during which it was mostly idle, `_IN_PLACE_COUNT` times, then looks again; and never on a disk
-    that needs more than `_QUICK_SECONDS`, since whoever comes meanwhile must not wait long. Where nobody comes (`may_block`: a member
-    at which nobody works, which has nothing to say before its disk has ended) it always does, until one takes longer than `_SLOW_SECONDS`.
+    Handing off an fsync and receiving its completion wakes two threads, which takes up to 0.1 ms on CPUs in deep sleep
+    states. With a single client, the event loop has nothing to do in the meantime, so its own thread can wait for the
+    disk. After `_IDLE_COUNT` consecutive fsyncs during which the loop was mostly idle, the next `_IN_PLACE_COUNT` run
+    inline, and then the load is measured again. This is never done on a disk slower than `_QUICK_SECONDS`, because a
+    request that arrives during the fsync must not wait long.
+
+    With `may_block` (a member that has no active clients and cannot respond before the fsync completes), fsyncs always
+    run inline until one takes longer than `_SLOW_SECONDS`.
     """
 
     _IDLE_COUNT = 4
@@ -233,26 +240,26 @@ class AdaptiveSynchronizer:
         background: Synchronizer,
         *,
         wall: Callable[[], float] = time.perf_counter,
-        processor: Callable[[], float] = time.thread_time,
+        cpu_time: Callable[[], float] = time.thread_time,
     ) -> None:
         self._background = background
         self._loop = loop
         self._wall = wall
-        self._processor = processor
+        self._cpu_time = cpu_time
         self._idle_count = 0
         self._in_place_left = 0
         self._slow_left = 0
-        self._began = self._began_processor = 0.0
+        self._began = self._began_cpu_time = 0.0
         self._done: Done | None = None
 
     def start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> bool:
-        """By whichever is in favour."""
+        """Run the fsync inline or in the background, depending on recent load and disk latency."""
         began = self._wall()
         if may_block and self._slow_left:
             self._slow_left -= 1
         elif may_block or self._in_place_left:
             try:
-                file.synchronize()
+                file.fsync()
             except OSError as error:
                 self._loop.call_soon(done, error)
                 return False
@@ -261,17 +268,17 @@ class AdaptiveSynchronizer:
                 self._slow_left = self._IN_PLACE_COUNT
             self._in_place_left = 0 if took > self._QUICK_SECONDS else max(0, self._in_place_left - 1)
             return True
-        self._began, self._began_processor = began, self._processor()
+        self._began, self._began_cpu_time = began, self._cpu_time()
         self._done = done
         return self._background.start(file, self._ended)
 
     def close(self) -> None:
-        """Release what it holds."""
+        """Close the background synchronizer."""
         self._background.close()
 
     def _ended(self, error: OSError | None) -> None:
         took = self._wall() - self._began
-        if took < self._QUICK_SECONDS and self._processor() - self._began_processor < self._IDLE_SHARE * took:
+        if took < self._QUICK_SECONDS and self._cpu_time() - self._began_cpu_time < self._IDLE_SHARE * took:
             self._idle_count += 1
             if self._idle_count >= self._IDLE_COUNT:
                 self._idle_count = 0
@@ -284,7 +291,7 @@ class AdaptiveSynchronizer:
 
 
 def synchronizer_for(loop: asyncio.AbstractEventLoop, file: DiskFile) -> Synchronizer:
-    """The best that works for files like `file`."""
+    """Return the best available fsync implementation for files like `file`."""
     if file.fileno() < 0:
         return InlineSynchronizer(loop)
     try:

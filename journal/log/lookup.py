@@ -1,4 +1,4 @@
-"""Places in the event log by other names than positions: by LSN, and by time; and what lies between them."""
+"""Lookups in the event log by LSN, by time, and by ranges of either."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from journal.log.event_log import EventLog, Found, Located, Place
 HEADS_PER_STEP = 500
 REST_SECONDS = 0.001
 RECORDS_BYTES = 256 << 10
-"""Of records that are read at once: less than a millisecond's work."""
+"""Bytes of records to read in one step, which takes less than a millisecond."""
 
 
 def lsn_of(log: EventLog, position: int) -> int:
-    """The LSN of an event's first byte; of the position after the last, where it will be.
+    """Return the LSN at which the event at `position` starts, or will start if it is the next event.
 
     Raises:
-        IndexError: the position is not retained, or there is no such event yet.
+        IndexError: The position is not retained, or is beyond the next event.
     """
     end = log.lsn
     if position == log.position + 1:
@@ -29,21 +29,21 @@ def lsn_of(log: EventLog, position: int) -> int:
     raise IndexError(f"there is no position {position}; the last is {log.position}")
 
 
-def position_behind(log: EventLog, lsn: int) -> int:
-    """The position of `event_behind`. Where there is none yet, the one after the last.
+def position_at_lsn(log: EventLog, lsn: int) -> int:
+    """Return the position of the event that contains `lsn`, or the next position if there is none yet.
 
     Raises:
-        IndexError: what was there is not retained.
+        IndexError: The LSN is not retained.
     """
-    located = event_behind(log, lsn)
+    located = event_at_lsn(log, lsn)
     return log.position + 1 if located is None else located.event.position
 
 
-def event_behind(log: EventLog, lsn: int) -> Located | None:
-    """The first event, or part of a large one, that ends behind an LSN: the one that holds it. None where there is none yet.
+def event_at_lsn(log: EventLog, lsn: int) -> Located | None:
+    """Return the event or event part that contains `lsn`, or None if the log does not reach that far.
 
     Raises:
-        IndexError: what was there is not retained.
+        IndexError: The LSN is not retained.
     """
     if lsn >= log.lsn:
         return None
@@ -57,10 +57,12 @@ def event_behind(log: EventLog, lsn: int) -> Located | None:
 
 
 def position_after(log: EventLog, commit_ts: int) -> int:
-    """The first event that was committed after this time (µs since the Unix epoch), or the position after the last.
+    """Return the position of the first event committed after `commit_ts` (µs since the Unix epoch).
+
+    If there is no such event, return the position after the last event.
 
     Raises:
-        IndexError: not all events after this time are retained.
+        IndexError: Some events after this time are not retained.
     """
     if commit_ts < log.retained_after:
         raise IndexError(f"not all events after {commit_ts} are retained; the oldest is position {log.first_position}")
@@ -71,13 +73,15 @@ def position_after(log: EventLog, commit_ts: int) -> int:
 
 
 def positions_between(log: EventLog, lsns: tuple[int, int], times: tuple[int, int]) -> tuple[int, int]:
-    """The first and the last event retained that lie between two LSNs and two times, all included (µs since the Unix epoch). Where there are
-    none, the last is before the first."""
+    """Return the (first, last) retained positions that are within both an LSN range and a time range.
+
+    All bounds are inclusive, and times are in µs since the Unix epoch. If no event matches, last is less than first.
+    """
     first, last = log.first_position, log.position
     if lsns[0] > log.first_lsn:
-        first = max(first, position_behind(log, lsns[0]))
+        first = max(first, position_at_lsn(log, lsns[0]))
     if lsns[1] < log.lsn:
-        last = min(last, position_behind(log, lsns[1]) if lsns[1] >= log.first_lsn else 0)
+        last = min(last, position_at_lsn(log, lsns[1]) if lsns[1] >= log.first_lsn else 0)
     if times[0] > log.retained_after:
         first = max(first, position_after(log, times[0] - 1))
     if times[1] < log.commit_ts:
@@ -86,7 +90,10 @@ def positions_between(log: EventLog, lsns: tuple[int, int], times: tuple[int, in
 
 
 def some_records(log: EventLog, position: int, place: Place | None) -> list[Found]:
-    """Records from the one that holds a position on, or from a place on, as many as are read at once; none at the log's end."""
+    """Return about `RECORDS_BYTES` of records, starting at `place` or at the record containing `position`.
+
+    The list is empty at the end of the log.
+    """
     found = []
     size = 0
     for each in log.records(max(position, log.first_position), place, read_bytes=RECORDS_BYTES):
@@ -98,7 +105,11 @@ def some_records(log: EventLog, position: int, place: Place | None) -> list[Foun
 
 
 def author_of(log: EventLog, txid: int, times: tuple[int, int]) -> Generator[float, None, Provenance | None]:
-    """Who has committed a transaction between two times, both excluded but the last; None where nobody has. Yields seconds to rest between steps."""
+    """Find the provenance of a transaction that committed with times[0] < commit_ts <= times[1].
+
+    The generator returns None if there is no such transaction. Between steps, it yields the number of seconds that the
+    caller should sleep.
+    """
     for count, head in enumerate(log.heads(max(times[0], log.retained_after)), 1):
         if head.txid == txid:
             return next(log.read(head.position)).provenance

@@ -1,29 +1,32 @@
-"""The durable Raft log: what pysyncobj appends to, reads back after a crash, and never loses.
+"""The durable Raft log, which pysyncobj appends to and reads back after a crash.
 
-    add ──▶ tail in memory + buffer ──flush──▶ segment file (page cache) ──synchronize──▶ durable_index moves
+    add ──▶ tail in memory + buffer ──flush──▶ segment file (page cache) ──fsync──▶ durable_index advances
 
-pysyncobj sees a list: `log[0]` is the oldest entry kept, `log[-1]` the newest, entries are (command, index, term). It
-calls `add`, `deleteEntriesFrom`, `setCurrentTerm`; nothing of that touches the disk. The driver (`journal.runtime.driver`)
-calls `flush` and synchronizes once per turn, and no message that reflects a change leaves before.
+pysyncobj sees a list of (command, index, term) entries, in which `log[0]` is the oldest retained entry and `log[-1]`
+the newest. Its calls to `add`, `deleteEntriesFrom` and `setCurrentTerm` are buffered in memory. The driver
+(`journal.runtime.driver`) calls `flush` and fsyncs once per iteration, and sends no message that reflects a change
+before that change is durable.
 
-**Idempotent append.** pysyncobj answers a repeated or reordered AppendEntries by deleting the log's suffix and adding
-the message's entries again, also when they are the same, and so would forget entries that it has acknowledged, or even
-applied. Here a delete is *provisional*: it only moves the visible end. `add` of an entry with the index and term that
-are there already makes the old one visible again; only a differing term really truncates; and `settle`, which the
-transport calls after every message, makes visible what no conflict removed. That is Raft's own rule (§5.3 of the paper):
-delete only on conflict. By the Log Matching property the same index and term mean the same entry and the same prefix.
+**Idempotent append.** pysyncobj handles a duplicate or reordered AppendEntries by deleting the log's suffix and adding
+the message's entries again, even if they are identical. That would lose entries that it has acknowledged or even
+applied. So a delete here is *provisional* and only moves the visible end of the log. Adding an entry with the same
+index and term as a hidden one makes the hidden entry visible again, and only a different term really truncates the log.
+After every message, the transport calls `restore_hidden`, which makes the entries that no conflict removed visible
+again. This implements Raft's rule to delete only on conflict (§5.3 of the paper). By the Log Matching property, the
+same index and term imply the same entry and the same prefix.
 
-**Files.** Segments `raft-NNNNNNNNNN.log` of preallocated space (see `journal.log.segment` for records, CRC, and torn
-against corrupt). The first record of each names format, sequence, current term and vote, so that older segments can be
-dropped whole. An entry whose index is not beyond the last one replaces the suffix from there: truncation needs no
-record of its own. Term and vote are records too and are made durable by the same synchronization as entries.
+**Files.** The log consists of preallocated segments named `raft-NNNNNNNNNN.log` (see `journal.log.segment` for the
+record format, the CRC, and how torn writes are distinguished from corruption). The first record of each segment holds
+the format version, sequence number, current term and vote, so older segments can be deleted whole. An entry whose index
+is not greater than the last one replaces the suffix from that index, so truncation needs no record of its own. Changes
+of term and vote are records too, and become durable with the same fsync as entries.
 
-**Memory.** Only the newest entries (4 MiB) and those not yet written are held; older ones are read back when a lagging
-peer or a large transaction needs them. Per entry 20 bytes of position remain.
+**Memory.** Only the newest entries (4 MiB) and unwritten entries are kept in memory. Older ones are read from disk when
+a lagging peer or a large transaction needs them. Each entry keeps 20 bytes of location data in memory.
 
-**Full disk.** Space is reserved segment by segment. `reserve` says beforehand whether an entry fits, so that the leader
-can refuse instead of failing. Whatever fails after that, and every failed synchronization, is NodeFatal: after a failed
-fsync the state of the disk is unknown, so the node may not answer.
+**Full disk.** Space is reserved one segment at a time. `reserve` reports in advance whether an entry fits, so the
+leader can reject a proposal instead of failing. Any later write failure, and every failed fsync, raises NodeFatal.
+After a failed fsync the state of the disk is unknown, so the node must not respond to anything.
 """
 
 from __future__ import annotations
@@ -55,8 +58,10 @@ _KIND_TERM = 3
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
 _SPARE_NAME = "raft-spare.tmp"
 _ZEROS_BYTES = 256 << 10
-"""So far ahead zeros are written, where zeros are read anyway: a file system that has only reserved the space notes at the next
-synchronization what of it has been written, and has to write that, too. Now it does so once for many."""
+"""How far ahead of the records zeros are written, although that space already reads as zeros. The first write to
+preallocated space forces the file system to update its metadata at the next fsync. Writing ahead pays that cost once
+for many fsyncs.
+"""
 
 
 class _SegmentHeader(msgspec.Struct, array_like=True):
@@ -66,12 +71,16 @@ class _SegmentHeader(msgspec.Struct, array_like=True):
     term: int
     voted_for: str | None
     restarts_in: int = -1
-    """If not negative: whatever segments come before belong to an older log, which this one has replaced, and it begins
-    with an entry of this term (`begin_after`)."""
+    """If not negative, this segment starts a new log whose first entry has this term, and all earlier segments are
+    obsolete (see `begin_after`).
+    """
 
 
 class _Segment:
-    """One file: entry first_index + i is at offsets[i]. `end`: of what is written; `zeroed`: of the zeros behind it."""
+    """One segment file, in which entry first_index + i is at offsets[i].
+
+    `end` is the offset at which the written records end, and `zeroed` is where the zeros written after them end.
+    """
 
     __slots__ = (
         "end", "file", "first_index", "kinds", "lengths", "offsets", "path", "sequence", "size", "terms", "zeroed"
@@ -100,7 +109,7 @@ class _Segment:
         self.kinds.append(command[0] if command else 0)
 
     def cut(self, index: int) -> None:
-        """Forget entries from `index` on."""
+        """Discard the entries from `index` on."""
         keep = max(0, index - self.first_index)
         if keep == 0:
             self.first_index = min(index, self.first_index)
@@ -110,17 +119,17 @@ class _Segment:
 
 
 class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
-    """A Raft log in a directory.
+    """A Raft log stored in a directory.
 
     Args:
-        disk: where.
-        directory: made if missing.
-        segment_bytes: size of a segment; an entry larger than that gets a segment of its own.
-        tail_bytes: how much of the newest entries stays in memory.
+        disk: The file system to use.
+        directory: Created if it does not exist.
+        segment_bytes: Size of a segment. A larger entry gets a segment of its own.
+        tail_bytes: Total size of the newest entries that are kept in memory.
 
     Raises:
-        CorruptData: what is on disk was not written so.
-        UnknownFormat: a newer Boreal wrote it.
+        CorruptData: The existing files are damaged.
+        UnknownFormat: A newer version of Boreal wrote the files.
     """
 
     def __init__(
@@ -155,11 +164,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self.durable_index = 0
         """Every entry up to this index is on disk."""
         self.dirty = False
-        """Whether something is not durable yet."""
+        """Whether any change is not yet durable."""
         self.commit_floor = 1
-        """Entries up to here are known to be committed; set by the owner before Raft starts."""
+        """Entries up to this index are known to be committed. The log's owner sets it before Raft starts."""
         self.memberships: list[int] = []
-        """Indices of the membership entries kept."""
+        """Indices of the retained membership entries."""
         self.memberships_version = 0
         """Changes whenever `memberships` does."""
         disk.make_directory(directory)
@@ -188,7 +197,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         return self.entry(self._first + item)
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Append, or make visible again what is there already."""
+        """Append an entry, or make the existing entry visible again if it has the same index and term."""
         if idx <= self.last_index:
             if self._term_at(idx) == term:
                 self._visible = idx
@@ -196,7 +205,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
                 return
             self._truncate(idx)
         elif self.last_index == 0 and not self._segments[-1].offsets:
-            # The very first entry, and the log may begin anywhere.
+            # This is the first entry, and a log may start at any index.
             self._first = idx
             self._tail_first = idx
             self.last_index = idx - 1
@@ -212,27 +221,30 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self._tail_size += len(command)
 
     def clear(self) -> None:
-        """pysyncobj's way of installing a snapshot, which Boreal does not use: events come from a peer's feed."""
-        raise NodeFatal("Raft log: a snapshot was offered by pysyncobj's own means, which are switched off")
+        """Raise NodeFatal, because Boreal does not use pysyncobj's snapshot installation.
+
+        A lagging member gets missing events from a peer's feed instead.
+        """
+        raise NodeFatal("Raft log: pysyncobj tried to install a snapshot, but its snapshots are disabled")
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
-        """Provisionally forget entries from list position `entryFrom` on."""
+        """Provisionally delete the entries from list position `entryFrom` on."""
         self._visible = min(self._visible, self._first + entryFrom - 1)
         self._last_entry = self.entry(self._visible) if self._visible >= self._first else None
 
     def deleteEntriesTo(self, entryTo: int) -> None:
-        """Forget entries before list position `entryTo`; rounded down to whole segments."""
+        """Delete the entries before list position `entryTo`, rounded down to whole segments."""
         self.compact(self._first + entryTo)
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """Not stored: a leader finds it again, and the event log knows what was applied."""
+        """Do nothing: a leader rediscovers the commit index, and the event log records what was applied."""
 
     def getRaftCommitIndex(self) -> int:
-        """How far entries are known to be committed without asking a peer."""
+        """Return the highest index that is known to be committed without contacting a peer."""
         return max(1, min(self.commit_floor, self.last_index))
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
-        """Term and vote; durable with the next synchronization, before any message leaves."""
+        """Record the term and vote. They become durable with the next fsync, before any message is sent."""
         if (term, votedForNodeId) == (self._term, self._voted_for):
             return
         self._term = term
@@ -240,46 +252,46 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self._write(_KIND_TERM, 0, term, msgspec.msgpack.encode(votedForNodeId))
 
     def getCurrentTerm(self) -> int:
-        """The current term."""
+        """Return the current term."""
         return self._term
 
     def getVotedForNodeId(self) -> str | None:
-        """Whom this node voted for in the current term."""
+        """Return the node that this node voted for in the current term, or None."""
         return self._voted_for
 
     def _destroy(self) -> None:
-        """pysyncobj is done; the owner closes."""
+        """Do nothing when pysyncobj shuts down, because the log's owner closes it."""
 
     # ---- what the driver calls --------------------------------------------------------------------------------------
 
     @property
     def first_index(self) -> int:
-        """Index of the oldest entry kept."""
+        """Return the index of the oldest retained entry."""
         return self._first
 
     @property
     def bytes_kept(self) -> int:
-        """Bytes of all segments, preallocated space not counted."""
+        """Return the total bytes written to all segments, excluding unused preallocated space."""
         return sum(segment.end for segment in self._segments)
 
     @property
     def file(self) -> DiskFile:
-        """The segment that `flush` wrote to: the only file to synchronize."""
+        """Return the file of the segment that `flush` writes to, which is the only file that needs an fsync."""
         return self._segments[-1].file
 
     @property
     def path(self) -> str:
-        """That segment's path."""
+        """Return the path of the segment that `flush` writes to."""
         return self._segments[-1].path
 
-    def settle(self) -> None:
-        """Make visible again what a provisional delete hid and no conflict removed."""
+    def restore_hidden(self) -> None:
+        """Make the entries visible again that a provisional delete hid and no conflict removed."""
         if self._visible != self.last_index:
             self._visible = self.last_index
             self._last_entry = self.entry(self.last_index) if self.last_index >= self._first else None
 
     def entry(self, index: int) -> Entry:
-        """The entry with this Raft index, from memory or disk."""
+        """Return the entry with this Raft index, from memory or disk."""
         position = index - self._tail_first
         if 0 <= position < len(self._tail):
             return self._tail[position]
@@ -293,11 +305,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         return record.payload, index, record.term
 
     def entries(self, index: int, count: int) -> list[Entry]:
-        """Up to `count` entries from `index` on."""
+        """Return up to `count` entries, starting at `index`."""
         return [self.entry(each) for each in range(index, min(index + count - 1, self._visible) + 1)]
 
     def entries_within(self, index: int, size: int) -> list[Entry]:
-        """Entries from `index` on, at least one, until their commands make up `size` bytes."""
+        """Return the entries from `index` on until their commands total `size` bytes, at least one if any exist."""
         found: list[Entry] = []
         while index <= self.last_index and (not found or size > 0):
             entry = self.entry(index)
@@ -307,21 +319,21 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         return found
 
     def term_of(self, index: int) -> int:
-        """The term of the entry with this Raft index. HOT for one of the newest."""
+        """Return the term of the entry with this Raft index. Hot path for the newest entries."""
         position = index - self._tail_first
         if 0 <= position < len(self._tail):
             return self._tail[position][2]
         return self._term_at(index)
 
     def first_of_term(self, index: int) -> int:
-        """The lowest index kept from which on, up to `index`, all entries have its term."""
+        """Return the lowest retained index from which all entries up to `index` have the same term."""
         term = self._term_at(index)
         while index > self._first and self._term_at(index - 1) == term:
             index -= 1
         return index
 
     def indices_of_kind(self, kind: int, through: int) -> list[int]:
-        """Indices, up to `through`, of the entries whose command begins with byte `kind`."""
+        """Return the indices, up to `through`, of the entries whose command begins with the byte `kind`."""
         return [
             segment.first_index + place
             for segment in self._segments
@@ -330,7 +342,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         ]
 
     def reserve(self, size: int) -> bool:
-        """Make sure that `size` bytes of entries can be written; False if the disk is full."""
+        """Ensure that `size` bytes of entries can be written. Return False if the disk is full."""
         active = self._segments[-1]
         if active.end + self._buffered + size + 4 * OVERHEAD_BYTES <= active.size:
             return True
@@ -343,7 +355,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         return True
 
     def flush(self) -> bool:
-        """Hand everything buffered to the operating system; True if a synchronization of `file` must follow."""
+        """Write all buffered records to the operating system. Return True if `file` needs an fsync."""
         if self._buffer:
             active = self._segments[-1]
             buffer, end = self._buffer, active.end + self._buffered
@@ -360,25 +372,30 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._buffered = 0
         return self.dirty
 
-    def synchronized(self) -> None:
-        """The synchronization of everything flushed so far has succeeded."""
+    def mark_durable(self) -> None:
+        """Record that the fsync of everything flushed so far has succeeded."""
         self.dirty = False
         self._batch += 1
         self.durable_index = self.last_index
         self._trim_tail()
 
-    def synchronize(self) -> None:
-        """Flush and wait. For opening, closing and tests; the driver does not block its loop with it."""
+    def fsync(self) -> None:
+        """Flush and fsync, blocking until the log is durable.
+
+        This is for opening, closing and tests. The driver does not block its event loop with it.
+        """
         if self.flush():
             try:
-                self.file.synchronize()
+                self.file.fsync()
             except OSError as error:
                 raise NodeFatal(f"Raft log: cannot synchronize {self._segments[-1].path}: {error}") from error
-            self.synchronized()
+            self.mark_durable()
 
     def prepare(self) -> None:
-        """Create the next segment's file ahead of need, if the current one is more than half full. May run in another
-        thread; a failure is left for `reserve` to meet."""
+        """Preallocate the next segment's file if the current segment is more than half full.
+
+        This may run in another thread. Errors are ignored, because `reserve` will encounter them again.
+        """
         active = self._segments[-1]
         spare = f"{self._directory}/{_SPARE_NAME}"
         if active.end * 2 < active.size or _SPARE_NAME in self._disk.names(self._directory):
@@ -388,7 +405,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             file = self._disk.open(making, create=True)
             try:
                 file.allocate(self._segment_bytes)
-                file.synchronize()
+                file.fsync()
             finally:
                 file.close()
             self._disk.rename(making, spare)
@@ -396,9 +413,10 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             return
 
     def compact(self, index: int) -> None:
-        """Drop whole segments that hold only entries below `index`, all of which must be durable and applied.
+        """Delete the segments that hold only entries below `index`. Those entries must be durable and applied.
 
-        The newest entry, and one segment, always stay."""
+        The newest entry and at least one segment are always kept.
+        """
         dropped = False
         while len(self._segments) > 1:
             oldest, successor = self._segments[0], self._segments[1]
@@ -418,11 +436,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
                 self._tail_first += 1
 
     def begin_after(self, index: int, term: int) -> None:
-        """Forget all entries: the log begins with entry `index` of `term`, of which nothing is kept but that.
+        """Discard all entries and restart the log with a no-op entry at `index` with `term`.
 
-        It and everything before is committed and applied, durably, by other means (a snapshot says so). Durable when
-        this returns; must not run while a synchronization is in flight. Before the new segment is durable, a restart
-        finds the old log, and after that the new one.
+        That entry and all earlier ones must already be committed and durably applied, as recorded by a snapshot. The
+        change is durable when this method returns. It must not run while an fsync is in flight. After a crash, recovery
+        finds the new log if the new segment was durable, and otherwise the old log.
         """
         self.flush()
         old, self._segments, self._firsts = self._segments, [], []
@@ -439,17 +457,17 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         except OSError as error:
             raise NodeFatal(f"Raft log: cannot begin a segment in {self._directory}: {error}") from error
         self.add(bytes([EntryKind.NO_OP]), index, term)
-        self.synchronize()
+        self.fsync()
         for segment in old:
             self._remove(segment)
 
     def close(self) -> None:
-        """Synchronize and close."""
-        self.synchronize()
+        """Fsync and close the log."""
+        self.fsync()
         self.abandon()
 
     def abandon(self) -> None:
-        """Close without writing anything: after a failure."""
+        """Close the log after a failure, without writing anything."""
         for segment in self._segments:
             segment.file.close()
         self._segments = self._segments[-1:]
@@ -476,12 +494,14 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self.dirty = True
 
     def _roll(self, size: int) -> None:
-        """Begin a segment with room for `size` bytes. The full one is made durable first, so that only the newest can
-        ever be torn."""
+        """Start a new segment with room for `size` bytes.
+
+        The full segment is fsynced first, so that only the newest segment can have a torn write.
+        """
         self.flush()
         active = self._segments[-1]
         try:
-            active.file.synchronize()
+            active.file.fsync()
         except OSError as error:
             raise NodeFatal(f"Raft log: cannot synchronize {active.path}: {error}") from error
         self._create_segment(active.sequence + 1, self.last_index + 1, size)
@@ -502,7 +522,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self._firsts.append(first_index)
 
     def _truncate(self, index: int) -> None:
-        """Really forget entries from `index` on: one with another term replaces them."""
+        """Permanently discard the entries from `index` on, because an entry with another term replaces them."""
         for place, segment in enumerate(self._segments):
             if segment.next_index > index:
                 segment.cut(index)
@@ -519,11 +539,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._first_entry = None
 
     def _remove(self, segment: _Segment) -> None:
-        """Durably, so that of several the oldest are gone first, whatever a crash does to names."""
+        """Delete a segment durably, so that a crash cannot leave an older segment without its successor."""
         segment.file.close()
         try:
             self._disk.remove(segment.path)
-            self._disk.synchronize_directory(self._directory)
+            self._disk.fsync_directory(self._directory)
         except OSError as error:
             raise NodeFatal(f"Raft log: cannot remove {segment.path}: {error}") from error
 
@@ -548,7 +568,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         place = bisect_right(self._firsts, index) - 1
         segment = self._segments[place]
         while index >= segment.next_index:
-            # A truncation left this one empty or short; the entry was written again further on.
+            # A truncation left this segment empty or short, and the entry was rewritten in a later one.
             place += 1
             segment = self._segments[place]
         return segment
@@ -577,11 +597,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self._firsts = [segment.first_index for segment in self._segments]
         if self.last_index >= self._first:
             self._last_entry = self.entry(self.last_index)
-        self._batch += 1  # what was found is durable now (`_clean_tail`)
+        self._batch += 1  # `_clean_tail` has made the recovered records durable
         if self._restarts_in >= 0 and self.last_index < self._first:
-            # The machine stopped between the header and the entry that it promises.
+            # The machine crashed after writing the header but before writing the entry that it announces.
             self.add(bytes([EntryKind.NO_OP]), self._first, self._restarts_in)
-            self.synchronize()
+            self.fsync()
 
     def _load(self, sequence: int, *, first: bool, last: bool) -> None:
         path = self._path(sequence)
@@ -591,7 +611,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         if head is None:
             if not last:
                 raise CorruptData(f"{path} at offset 0: no segment header")
-            # The machine stopped while the segment was being created: nothing in it was ever acknowledged.
+            # The machine crashed while the segment was being created, so nothing in it was acknowledged.
             file.close()
             self._disk.remove(path)
             return
@@ -643,15 +663,18 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self.last_index = index
 
     def _clean_tail(self, segment: _Segment) -> None:
-        """Zeros after the last record, so that nothing torn can ever be taken for written; and make it all durable:
-        the last run may have ended between write and synchronization."""
+        """Zero the space after the last record and fsync the segment.
+
+        Zeroing prevents the remains of a torn write from being read as a record later. The fsync is needed because the
+        previous process may have stopped between a write and its fsync.
+        """
         size = max(self._segment_bytes, segment.end + HEADER_BYTES)
         try:
             if not is_zero(segment.file, segment.end, segment.size):
                 segment.file.truncate(segment.end)
             segment.file.allocate(size)
-            segment.file.synchronize()
-            self._disk.synchronize_directory(self._directory)
+            segment.file.fsync()
+            self._disk.fsync_directory(self._directory)
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise NodeFatal(f"Raft log: cannot prepare {segment.path}: {error}") from error

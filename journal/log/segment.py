@@ -1,21 +1,20 @@
-"""Records in segment files: the ground under the Raft log and the event log.
+"""The record format of segment files, shared by the Raft log and the event log.
 
-A segment is a preallocated file of records, each:
+A segment is a preallocated file of records with this layout:
 
     marker 0xB5 | kind u8 | 2 spare | length u32 | batch u32 | index u64 | term u64 | crc u32 | payload … | marker 0x5B
 
-The payload may be compressed (`compression`); who reads gets what it was.
-The CRC covers header and payload and starts from the segment's number, so that a record of another file never passes.
-The batch counts synchronizations: a record of batch n+1 is written only after batch n is durable. First and last byte
-are never zero. These three facts let `scan` tell, at the first record that does not check out, which of two things it
-sees:
+The payload may be compressed (`compression`), and readers receive it decompressed. The CRC covers the header and
+payload and is seeded with the segment's number, so a record from another file never passes. The batch field counts
+fsyncs: a record of batch n+1 is written only after batch n is durable. The first and last bytes of a record are never
+zero. These three properties let `scan` classify the first invalid record as one of the following:
 
-- *torn*: the write was in flight when the machine stopped. Then at least one whole sector of the record still holds the
-  zeros of the preallocation, and no valid record of a later batch follows. The tail is cut; nothing that
-  was acknowledged is lost.
-- *corrupt*: bytes changed after they were durable. `CorruptData` names file, offset and reason, and the node stops. A
-  damaged tail is never taken for a torn one (except for damage that zeroes whole sectors of the very last batch, which
-  nothing in the file itself could reveal).
+- *Torn*: the write was in flight when the machine crashed. At least one whole sector of the record still holds
+  the zeros of the preallocation, and no valid record of a later batch follows. The tail is truncated, and no
+  acknowledged data is lost.
+- *Corrupt*: bytes changed after they were durable. `CorruptData` gives the file, offset and reason, and the node
+  stops. A damaged tail is never mistaken for a torn one, unless the damage zeroes whole sectors of the very last
+  batch, which the file alone cannot reveal.
 """
 
 from __future__ import annotations
@@ -39,17 +38,17 @@ PAYLOAD_BYTES_MAX = (1 << 31) - 1
 _TRAILER_BYTES = bytes([TRAILER])
 _SECTOR_BYTES = 512
 READ_BYTES_DEFAULT = 4 << 20
-_FIRST_PIECE_BYTES = 64 << 10
-"""Most who read a new segment find its end in so much."""
+_FIRST_READ_BYTES = 64 << 10
+"""Size of the first read, which usually reaches the end of the records in a new segment."""
 _ZEROS = bytes(1 << 20)
 _crc32 = zlib.crc32
 
 
 class Record:
-    """Where a record is and what its header says; `payload` is a copy.
+    """A record's file offset, its header fields, and a copy of its payload.
 
     Args:
-        stored_bytes: how much of the file the payload takes, where that is not its length.
+        stored_bytes: Size of the payload in the file, if compression makes it differ from `len(payload)`.
     """
 
     __slots__ = ("batch", "index", "kind", "offset", "payload", "stored_bytes", "term")
@@ -67,25 +66,25 @@ class Record:
 
     @property
     def end(self) -> int:
-        """Offset of the byte after the record."""
+        """Return the offset of the first byte after the record."""
         return self.offset + OVERHEAD_BYTES + self.stored_bytes
 
 
 def encode_record(seed: int, kind: int, batch: int, index: int, term: int, payload: bytes) -> bytes:
-    """One record; `seed` is the segment's number. About 0.7 µs plus 0.2 ms a MiB."""
+    """Encode one record. `seed` is the segment's number. Takes about 0.7 µs plus 0.2 ms per MiB."""
     checked = _CHECKED.pack(MARKER, kind, 0, len(payload), batch & 0xFFFFFFFF, index, term)
     crc = _crc32(payload, _crc32(checked, seed & 0xFFFFFFFF))
     return b"".join((checked, crc.to_bytes(4, "little"), payload, _TRAILER_BYTES))
 
 
 def read_record(file: DiskFile, path: str, seed: int, offset: int, length: int | None = None) -> Record:
-    """The record at `offset`, which must be whole.
+    """Read the record at `offset`.
 
     Args:
-        length: payload length if known, which saves a read.
+        length: The payload length if known, which saves one read.
 
     Raises:
-        CorruptData: it is not.
+        CorruptData: The record is incomplete or damaged.
     """
     if length is None:
         header = file.read(HEADER_BYTES, offset)
@@ -102,13 +101,13 @@ def read_record(file: DiskFile, path: str, seed: int, offset: int, length: int |
 
 
 def create_segment(disk: Disk, path: str, size: int, header: bytes, *, spare: str = "") -> DiskFile:
-    """Make a segment's file of `size` bytes that begins with this record, durably, also its name.
+    """Create a segment file of `size` bytes that starts with `header`, and fsync the file and its directory.
 
     Args:
-        spare: a preallocated file that becomes it; FileNotFoundError if there is none.
+        spare: Path of a preallocated file to rename and use. FileNotFoundError is raised if it does not exist.
 
     Raises:
-        OSError: and there is no such file then.
+        OSError: Creation failed. No file is left at `path`.
     """
     if spare:
         disk.rename(spare, path)
@@ -116,8 +115,8 @@ def create_segment(disk: Disk, path: str, size: int, header: bytes, *, spare: st
     try:
         file.allocate(size)
         file.write(header, 0)
-        file.synchronize()
-        disk.synchronize_directory(path.rpartition("/")[0])
+        file.fsync()
+        disk.fsync_directory(path.rpartition("/")[0])
     except OSError:
         file.close()
         disk.remove(path)
@@ -126,7 +125,7 @@ def create_segment(disk: Disk, path: str, size: int, header: bytes, *, spare: st
 
 
 def _parse(data: memoryview, start: int, seed: int, base: int) -> tuple[Record | None, str]:
-    """The record at data[start:], or None and the check that failed."""
+    """Parse the record at data[start:]. Return (record, "") or (None, description of the failed check)."""
     if len(data) - start < HEADER_BYTES:
         return None, "the file ends within a record header"
     marker, kind, spare, length, batch, index, term, crc = _HEADER.unpack_from(data, start)
@@ -158,22 +157,24 @@ def scan(
     end: int | None = None,
     read_bytes: int = READ_BYTES_DEFAULT,
 ) -> Iterator[Record]:
-    """All records of a segment in order. The generator's end is the end of the valid part.
+    """Yield the records of a segment in order, stopping at the end of the valid data.
 
     Args:
-        start: offset of the first record wanted.
-        last: this is the newest segment, whose tail may be torn; in any other a torn record is corrupt, too.
-        end: where the records are known to end; before that everything must be whole.
-        read_bytes: how much of the file is read at a time, from the third time on; more for a larger record.
+        start: Offset of the first record to read.
+        last: Whether this is the newest segment, whose tail may be torn. In any other segment, a torn record counts as
+            corruption.
+        end: Offset at which the records are known to end. All records before it must be intact.
+        read_bytes: Number of bytes to read at a time. The first two reads may be smaller, and a larger record is read
+            whole.
 
     Raises:
-        CorruptData: see the module.
+        CorruptData: A record is corrupt rather than torn (see the module docstring).
     """
     size = file.size() if end is None else end
     window = memoryview(b"")
     base = offset = start
     batch = 0
-    piece_bytes = min(read_bytes, _FIRST_PIECE_BYTES)
+    piece_bytes = min(read_bytes, _FIRST_READ_BYTES)
     while offset < size:
         have = base + len(window) - offset
         if have < HEADER_BYTES and base + len(window) < size:
@@ -188,7 +189,7 @@ def scan(
         if record is None:
             if end is not None and end < file.size():
                 raise CorruptData(f"{path} at offset {offset}: {reason}")
-            _explain(file, path, seed, offset, size, batch, reason, last)
+            _raise_if_corrupt(file, path, seed, offset, size, batch, reason, last)
             return
         batch = record.batch
         yield record
@@ -200,7 +201,7 @@ def read_stream(stream: BinaryIO, path: str, seed: int) -> Iterator[Record]:
     offset = 0
     while header := stream.read(HEADER_BYTES):
         data, missing = bytearray(header), int.from_bytes(header[4:8], "little") + 1
-        # In steps, because a damaged length must not allocate gigabytes.
+        # Read in chunks, so that a corrupt length cannot allocate gigabytes.
         while missing and (chunk := stream.read(min(missing, READ_BYTES_DEFAULT))):
             data += chunk
             missing -= len(chunk)
@@ -212,8 +213,11 @@ def read_stream(stream: BinaryIO, path: str, seed: int) -> Iterator[Record]:
 
 
 def is_zero(file: DiskFile, start: int, end: int) -> bool:
-    """Whether the file holds nothing but zeros from `start` to `end`: a megabyte at a time, 0.1 ms each, where it has been written to. Most of a
-    new segment has not, and to read it would be a tenth of the time until a node is ready."""
+    """Check whether the file contains only zeros from `start` to `end`.
+
+    Only ranges that have been written are read, one megabyte (0.1 ms) at a time. Most of a new segment is unwritten,
+    and reading it would take a tenth of the node's startup time.
+    """
     for begin, stop in file.written(start, end):
         while begin < stop:
             piece = file.read(min(len(_ZEROS), stop - begin), begin)
@@ -225,11 +229,14 @@ def is_zero(file: DiskFile, start: int, end: int) -> bool:
     return True
 
 
-def _explain(file: DiskFile, path: str, seed: int, offset: int, size: int, batch: int, reason: str, last: bool) -> None:
+def _raise_if_corrupt(
+    file: DiskFile, path: str, seed: int, offset: int, size: int, batch: int, reason: str, last: bool
+) -> None:
     """Return if the bytes at `offset` are a clean end or a torn record; raise CorruptData otherwise."""
     if is_zero(file, offset, size):
         return
-    # Not an exception in a local variable: its traceback would refer to this frame, and the cycle would keep `rest`.
+    # Store the message rather than an exception, whose traceback would form a cycle with this frame and keep `rest`
+    # alive.
     message = f"{path} at offset {offset}: {reason}"
     if not last:
         raise CorruptData(message)
@@ -244,7 +251,7 @@ def _explain(file: DiskFile, path: str, seed: int, offset: int, size: int, batch
             if length + OVERHEAD_BYTES <= len(rest):
                 extent = length + OVERHEAD_BYTES
             elif any(rest[HEADER_BYTES:]):
-                # The length reaches past the end: believable only if the header itself was torn.
+                # A length that reaches past the end of the file is plausible only if the header itself was torn.
                 extent = HEADER_BYTES
     if not _has_unwritten_sector(rest, offset, extent):
         raise CorruptData(message)
@@ -253,7 +260,7 @@ def _explain(file: DiskFile, path: str, seed: int, offset: int, size: int, batch
 
 
 def _has_unwritten_sector(rest: bytes, offset: int, extent: int) -> bool:
-    """Whether some sector's share of the record is all zeros, or missing."""
+    """Check whether the record's bytes in any one sector are all zeros or missing."""
     if extent > len(rest):
         return True
     position = 0
@@ -268,7 +275,7 @@ def _has_unwritten_sector(rest: bytes, offset: int, extent: int) -> bool:
 
 
 def _follows_later_batch(rest: bytes, offset: int, seed: int, batch: int) -> bool:
-    """Whether a valid record of a batch after the one that followed `batch` stands anywhere behind `offset`."""
+    """Check whether a valid record with a batch number greater than `batch` + 1 occurs after `offset`."""
     view = memoryview(rest)
     position = rest.find(MARKER, 1)
     while position >= 0:

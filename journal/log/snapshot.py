@@ -1,8 +1,8 @@
-"""The snapshot: what holds before the first entry that the Raft log still has.
+"""The Raft snapshot, which records the state before the first entry that the Raft log retains.
 
-It is tiny, because everything else is in the event log: which Raft entry has been applied, and the position, timestamp
-and chain value reached there, and who the members were. It is written, durably and atomically, after the event log was
-synchronized and before the Raft log is compacted; on a restart it proves that nothing is missing between the two logs.
+It is tiny, because the data itself is in the event log. It holds the last applied Raft index, and the position, commit
+timestamp, hash chain value and membership at that index. It is written durably and atomically, after the event log is
+fsynced and before the Raft log is compacted. On restart, it proves that there is no gap between the two logs.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _PREFIX_BYTES = 8
 
 
 class Snapshot(msgspec.Struct, array_like=True):
-    """See the module."""
+    """The content of the snapshot file (see the module docstring)."""
 
     version: int
     raft_index: int
@@ -29,7 +29,7 @@ class Snapshot(msgspec.Struct, array_like=True):
     commit_ts: int
     hash: bytes
     members: list[str]
-    """Names, for people; see `configuration`."""
+    """Member names, for human readers only. See `configuration`."""
     configuration: Configuration = Configuration()
     """Empty in snapshots of older versions, whose members never changed."""
 
@@ -38,7 +38,7 @@ NOTHING = Snapshot(FORMAT_VERSION, 0, 0, 0, b"", [])
 
 
 def save_snapshot(disk: Disk, directory: str, snapshot: Snapshot) -> None:
-    """Replace the snapshot; durable when it returns. Raises NodeFatal."""
+    """Replace the snapshot file atomically and durably. Raises NodeFatal."""
     path = f"{directory}/{_NAME}"
     data = msgspec.msgpack.encode(snapshot)
     try:
@@ -46,17 +46,17 @@ def save_snapshot(disk: Disk, directory: str, snapshot: Snapshot) -> None:
         try:
             file.truncate(0)
             file.write(len(data).to_bytes(4, "little") + _checksum(data) + data, 0)
-            file.synchronize()
+            file.fsync()
         finally:
             file.close()
         disk.rename(f"{path}.tmp", path)
-        disk.synchronize_directory(directory)
+        disk.fsync_directory(directory)
     except OSError as error:
         raise NodeFatal(f"cannot write {path}: {error}") from error
 
 
 def load_snapshot(disk: Disk, directory: str) -> Snapshot:
-    """The snapshot, or one of nothing if none was written yet. Raises CorruptData."""
+    """Read the snapshot, or return `NOTHING` if none has been written yet. Raises CorruptData."""
     path = f"{directory}/{_NAME}"
     try:
         file = disk.open(path)

@@ -1,6 +1,6 @@
-"""The sparse index of an event log's segment: where its positions, times and LSNs are.
+"""The sparse index of an event log segment, which maps positions, timestamps and LSNs to file offsets.
 
-It has an entry per 64 KiB. From there a reader goes on record by record.
+It has one entry per 64 KiB. A reader scans record by record from the nearest entry.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ STEP_BYTES = 64 << 10
 
 
 class Start(NamedTuple):
-    """Where to begin to read a segment: a record's offset, and the LSN of its first byte."""
+    """A starting point for reading a segment: a record's offset and the LSN of its first byte."""
 
     offset: int
     lsn: int
 
 
 class SparseIndex:
-    """The record at offsets[i] begins with positions[i], stamped stamps[i], at lsns[i]."""
+    """Parallel arrays: the record at offsets[i] starts with positions[i], commit timestamp stamps[i] and lsns[i]."""
 
     __slots__ = ("lsns", "offsets", "positions", "stamps")
 
@@ -34,17 +34,17 @@ class SparseIndex:
         self.lsns = array("Q")
 
     def due(self, offset: int) -> bool:
-        """Whether the record at this offset gets an entry."""
+        """Check whether the record at this offset should get an index entry."""
         return not self.offsets or offset - self.offsets[-1] >= STEP_BYTES
 
     def cut(self, end: int) -> None:
-        """Forget what is at this offset and behind it."""
+        """Remove the entries at or after the offset `end`."""
         while self.offsets and self.offsets[-1] >= end:
             for column in (self.positions, self.stamps, self.offsets, self.lsns):
                 column.pop()
 
     def note(self, position: int, commit_ts: int, offset: int, lsn: int) -> None:
-        """A record has been appended, or read."""
+        """Add an entry for a record that was appended or read, if one is due."""
         if self.due(offset):
             self.positions.append(position)
             self.stamps.append(commit_ts)
@@ -52,15 +52,21 @@ class SparseIndex:
             self.lsns.append(lsn)
 
     def before_position(self, position: int) -> Start | None:
-        """A record before the one that holds `position`'s first part, or the segment's first; None where there is no record."""
+        """Return an indexed record before the one containing the first part of `position`.
+
+        Fall back to the segment's first record. Return None if the segment has no records.
+        """
         return self._start(bisect_left(self.positions, position) - 1)
 
     def position_near(self, lsn: int) -> int:
-        """Of a record at or before an LSN; 0 where there is no record."""
+        """Return the position of an indexed record at or before `lsn`, or 0 if the segment has no records."""
         return self.positions[max(0, bisect_right(self.lsns, lsn) - 1)] if self.positions else 0
 
     def before_time(self, commit_ts: int) -> Start | None:
-        """A record before the first event after this time, or the segment's first."""
+        """Return an indexed record before the first event after `commit_ts`.
+
+        Fall back to the segment's first record. Return None if the segment has no records.
+        """
         return self._start(bisect_right(self.stamps, commit_ts) - 1)
 
     def _start(self, at: int) -> Start | None:
@@ -68,16 +74,16 @@ class SparseIndex:
         return Start(self.offsets[at], self.lsns[at]) if self.offsets else None
 
     def encode(self) -> bytes:
-        """As it is kept in a file."""
+        """Encode the index for its file, as a CRC-32 followed by msgpack."""
         columns = (self.positions, self.stamps, self.offsets, self.lsns)
         data = msgspec.msgpack.encode([column.tobytes() for column in columns])
         return zlib.crc32(data).to_bytes(4, "little") + data
 
     @classmethod
     def decode(cls, data: bytes) -> SparseIndex | None:
-        """None if the bytes are damaged, or of a time when there were no LSNs."""
+        """Decode an index file. Return None if it is damaged or was written by a build without LSNs."""
         if not data or zlib.crc32(data[4:]) != int.from_bytes(data[:4], "little"):
-            return None  # empty: a file whose name alone has survived a power loss
+            return None  # a file can be empty if only its directory entry survived a power loss
         index = cls()
         columns = (index.positions, index.stamps, index.offsets, index.lsns)
         contents = msgspec.msgpack.decode(data[4:], type=list[bytes])

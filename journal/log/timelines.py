@@ -26,19 +26,19 @@ from journal.log.segment import create_segment, encode_record, read_record
 
 FILE_NAME = "timelines"
 _GAP_BYTES_MIN = 1 << 50
-"""More than any journal will grow to."""
+"""Minimum distance between the offsets of consecutive timelines. It exceeds the size of any journal."""
 _OFFSET_MAX = (1 << 63) - _GAP_BYTES_MIN
-"""Drivers keep an LSN in a signed 64-bit integer."""
+"""Client drivers store an LSN in a signed 64-bit integer."""
 
 
 class TooManyTimelines(BorealError):
-    """The LSNs are used up, after 126 restores of restores at the least."""
+    """The LSN space is exhausted, which takes at least 126 successive restores."""
 
     sqlstate = "54000"
 
 
 class Branch(msgspec.Struct, array_like=True, frozen=True):
-    """One restore: the LSN without offset behind the last restored event, and the offset of the timeline it started."""
+    """One restore: the end LSN (without offset) of the last restored event, and the new timeline's offset."""
 
     end_lsn: int
     offset: int
@@ -51,16 +51,16 @@ class Timelines(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def number(self) -> int:
-        """The current timeline, counted from 1 as in PostgreSQL."""
+        """Return the number of the current timeline, counted from 1 as in PostgreSQL."""
         return len(self.branches) + 1
 
     @property
     def offset(self) -> int:
-        """What the current timeline adds to every LSN."""
+        """Return the offset that the current timeline adds to every LSN."""
         return self.branches[-1].offset if self.branches else 0
 
     def translate(self, lsn: int) -> int | None:
-        """Return the same place as an LSN of the current timeline, or None if the place is not in its history."""
+        """Translate `lsn` to the current timeline, or return None if it is not in this timeline's history."""
         if lsn >= self.offset:
             return lsn
         offsets = [0, *(branch.offset for branch in self.branches)]
@@ -69,7 +69,10 @@ class Timelines(msgspec.Struct, array_like=True, frozen=True):
         return translated if self.shares(place + 1, translated) else None
 
     def shares(self, number: int, lsn: int) -> bool:
-        """Check whether the timeline of this number has the same history before an LSN of the current timeline."""
+        """Check whether timeline `number` shares the current timeline's history up to `lsn`.
+
+        `lsn` is an LSN of the current timeline.
+        """
         # A later restore may have gone back to before an earlier branch point.
         later = self.branches[number - 1 :]
         return number <= self.number and all(lsn - self.offset <= branch.end_lsn for branch in later)
@@ -96,9 +99,9 @@ def load_timelines(disk: Disk, directory: str) -> Timelines:
 
 
 def save_timelines(disk: Disk, directory: str, timelines: Timelines) -> None:
-    """Write them atomically and durably. Raises OSError."""
+    """Write the timelines file atomically and durably. Raises OSError."""
     path = f"{directory}/{FILE_NAME}"
     record = encode_record(0, 0, 0, 0, 0, msgspec.msgpack.encode(timelines))
     create_segment(disk, f"{path}.tmp", len(record), record).close()
     disk.rename(f"{path}.tmp", path)
-    disk.synchronize_directory(directory)
+    disk.fsync_directory(directory)

@@ -1,20 +1,23 @@
-"""Fairness between regions: on contended rows the leader's own clients wait until they are as likely to lose as the others.
+"""Cross-region fairness: the leader delays its local clients' writes to contended rows.
 
-First committer wins, and who is nearer to the leader is first: with plain Raft a proposal of another region is ordered on a snapshot
-that is a round trip older than those of the leader's own clients, and each of these commits twice in the meantime.
+The first committer wins, which favors clients near the leader. With plain Raft, a proposal from another region is
+ordered with a snapshot that is one round trip older than those of the leader's local clients, and each local client can
+commit twice in that time. The delay makes local proposals as likely to conflict as remote ones:
 
-    a forwarded proposal loses on a key ─▶ the key is *contended* for two seconds
-    forwarded proposals that write contended keys ─▶ how old are their snapshots when they come? (median of the last ones)
-    a proposal from here that writes a contended key ─▶ ordered when its snapshot is as old
+    a forwarded proposal conflicts on a key ─▶ the key is *contended* for two seconds
+    forwarded proposals that write contended keys ─▶ record their snapshot age on arrival (median of recent ones)
+    a local proposal that writes a contended key ─▶ ordered once its snapshot has reached that age
 
-So nothing has to be known of distances, and where the others' snapshots are no older, as with fast commit, no proposal waits. Slow clients
-elsewhere cause no delay here as long as they are fewer than half; no proposal waits longer than `HOLD_SECONDS_MAX`. The age of a snapshot is
-counted from its last event's timestamp, a little before it was taken, alike for both sides, as where rows are contended there are events.
+This needs no knowledge of network latency. If remote snapshots are no older than local ones, as with fast commit, no
+proposal waits. Slow remote clients cause no delay as long as they are fewer than half, and no proposal waits longer
+than `HOLD_SECONDS_MAX`. A snapshot's age is measured from the commit timestamp of its last event, slightly before the
+snapshot was taken. That error is the same for both sides, because contended rows imply frequent events.
 
-A delayed proposal has not been ordered, and is not in the queue. `release` puts all of them there at once.
-Bounds: keys, held proposals and their bytes; beyond them nothing is held.
+A delayed proposal is neither ordered nor in the proposal queue; `release` moves all delayed proposals to the queue
+immediately. The number of keys, the number of delayed proposals and their total size are bounded. Beyond these bounds,
+proposals are not delayed.
 
-HOT: with nothing contended, the cost is one test of `contended` for each proposal.
+Hot path: without contention, each proposal costs one test of `contended`.
 """
 
 from __future__ import annotations
@@ -27,26 +30,26 @@ from journal.event import Outcome, Proposal, Verdict
 from journal.proposals.pending import Waiting
 
 CONTENDED_SECONDS = 2.0
-"""How long a key is contended after a loss."""
+"""How long a key counts as contended after a forwarded proposal has conflicted on it."""
 CONTENDED_KEYS_MAX = 1024
 HOLD_SECONDS_MAX = 0.25
 HELD_MAX = 1024
 HELD_BYTES_MAX = 4 << 20
 _AGES = 31
-"""So many of the newest forwarded proposals are looked at."""
+"""Number of recent forwarded proposals over which the median snapshot age is computed."""
 _AGES_MIN = 3
 
 
 class Fairness:
-    """Of one leader.
+    """Tracks contended keys on the leader and delays local proposals that write them.
 
     Args:
-        now_us: the time that commit timestamps are made of, without issuing one.
-        release: takes what has been held long enough.
+        now_us: Reads the clock behind commit timestamps without issuing a timestamp.
+        release: Called with each proposal whose delay has ended.
 
     Attributes:
-        contended: key → when it expires, the oldest first.
-        held: what waits.
+        contended: Maps each contended key to its expiry (event loop time), oldest first.
+        held: The proposals that are currently delayed.
     """
 
     def __init__(
@@ -63,7 +66,7 @@ class Fairness:
         self.held: dict[int, Waiting] = {}
 
     def decided(self, verdict: Verdict) -> None:
-        """What a forwarded proposal came to."""
+        """Record the verdict of a forwarded proposal; a conflict marks its key as contended."""
         if verdict.outcome is not Outcome.CONFLICT:
             return
         contended = self.contended
@@ -73,12 +76,20 @@ class Fairness:
         contended[verdict.key] = self._loop.time() + CONTENDED_SECONDS
 
     def forwarded(self, proposal: Proposal) -> None:
-        """Another member's proposal has come. To be called where `contended` is not empty."""
+        """Record the snapshot age of a forwarded proposal if it writes a contended key.
+
+        Only needs to be called while `contended` is not empty.
+        """
         if self._is_contended(proposal):
             self._ages_us.append(self._now_us() - proposal.snapshot)
 
-    def holds(self, waiting: Waiting, proposal: Proposal) -> bool:
-        """Whether a proposal from here is held; if not, the caller goes on with it. To be called where `contended` is not empty."""
+    def try_delay(self, waiting: Waiting, proposal: Proposal) -> bool:
+        """Delay a local proposal if fairness requires it. Only needs to be called while `contended` is not empty.
+
+        Returns:
+            True if the proposal is delayed and will be passed to the `release` callback; False if the caller must queue
+                it.
+        """
         if proposal.fragments or not self._is_contended(proposal) or len(self._ages_us) < _AGES_MIN:
             return False
         if len(self.held) >= HELD_MAX or self._held_bytes + len(waiting.data) > HELD_BYTES_MAX:
@@ -90,16 +101,16 @@ class Fairness:
         number = self._next = self._next + 1
         self.held[number] = waiting
         self._held_bytes += len(waiting.data)
-        self._timers[number] = self._loop.call_later(seconds, self._let_go, number)
+        self._timers[number] = self._loop.call_later(seconds, self._release_one, number)
         return True
 
     def release(self) -> None:
-        """Hold nothing any more: everything goes on at once, in the order in which it came."""
+        """Release all delayed proposals immediately, in arrival order."""
         for number in list(self.held):
             self._timers[number].cancel()
-            self._let_go(number)
+            self._release_one(number)
 
-    def _let_go(self, number: int) -> None:
+    def _release_one(self, number: int) -> None:
         del self._timers[number]
         waiting = self.held.pop(number)
         self._held_bytes -= len(waiting.data)

@@ -1,25 +1,25 @@
-"""Group commit on a busy loop: when to stop waiting for more proposals and order a block.
+"""Group commit on a busy event loop: decides when to stop collecting proposals and order a batch.
 
-Every synchronization costs about as much of the loop as ordering and applying two small transactions. While the disk is
-the bottleneck, the proposals that come during a synchronization make the next block, and there is nothing to decide.
-While the loop's core is the bottleneck, a fast disk is done long before the loop has served all its clients again.
-Blocks of one or two proposals then eat the time that the clients' statements need. So a block waits, but only for work
-that is already at hand:
+Each fsync costs the event loop about as much CPU time as ordering and applying two small transactions. While the disk
+is the bottleneck, the proposals that arrive during one fsync form the next batch, and there is nothing to decide. While
+the CPU is the bottleneck, a fast disk finishes long before the loop has served all its clients again, and batches of
+one or two proposals use up the time that the clients' statements need. So a batch waits, but only for work that is
+already pending. It is ordered:
 
-- it goes as soon as the loop has nothing else to do, unless an earlier block is on its way to other members that are
-  near, or
-- when `_SHARE` of the transactions that commit concurrently are in it; the others' statements then run while the disk
-  works, or
+- as soon as the loop is idle, unless an earlier batch is still being replicated to nearby members; or
+- when it holds `_SHARE` of the concurrently committing transactions, so that the statements of the others overlap with
+  the fsync; or
 - after `_SECONDS_MAX`.
 
-So a single client never waits, and with eight clients on one core a block holds six transactions instead of two. At a
-leader of several members each block costs every one of them half a millisecond, however small it is. Across a wide area
-a block is always on its way. Waiting for it would add to every commit, and is not done (`_ROUND_SECONDS_MAX`).
+A single client therefore never waits, and with eight clients on one core a batch holds six transactions instead of two.
+In a cluster, each batch costs every member half a millisecond, however small it is. Across a wide-area network some
+batch is always in flight. Waiting for it would add latency to every commit, so it is not awaited
+(`_ROUND_SECONDS_MAX`).
 
-HOT PATH: once per turn of the loop while a block waits. Measured (loadtest/compare.py, simple-update, prepared, 8
-clients): a sixth more transactions, a fifth less processor time for each; TPC-B-like: 7 % more. Three nodes on two
-cores, five pairs of two seconds with the build before: 1 to 32 clients 1.05 to 1.25 times as many, 8 to 30 % less
-processor time at each node.
+Hot path: runs once per event loop iteration while a batch waits. Measured with loadtest/compare.py (simple-update,
+prepared, 8 clients): one sixth more throughput and one fifth less CPU time per transaction; TPC-B-like: 7% more
+throughput. With three nodes on two cores (five pairs of two-second runs against the preceding build, 1 to 32 clients):
+1.05 to 1.25 times the throughput and 8% to 30% less CPU time on each node.
 """
 
 from __future__ import annotations
@@ -33,31 +33,31 @@ from journal.environment import DiskFile
 _SHARE = 0.75
 _SECONDS_MAX = 0.002
 _BUSY_SECONDS = 25e-6
-"""A turn of the loop that took longer had something else to do."""
+"""An event loop iteration that takes longer than this is assumed to have done other work."""
 _ROUND_SECONDS_MAX = 0.003
-"""Other members are near if a block is applied so soon after it was ordered."""
-_FORGETTING = 1 / 16
+"""The other members count as nearby if a batch is applied within this time of being ordered."""
+_DECAY = 1 / 16
 
 
 class Wait(enum.IntEnum):
-    """What a block waits for."""
+    """The condition that the next batch waits for before it is ordered."""
 
     NO = 0
     TURN = 1
-    """The next turn of the loop."""
+    """The next event loop iteration."""
     REST = 2
-    """The next event of any kind: the loop has nothing to do."""
+    """The next I/O or timer event of any kind, because the event loop is idle."""
 
 
 class GroupCommit:
-    """Decides for one replica.
+    """The group commit policy of one replica.
 
     Args:
-        seconds: a clock that advances while the loop works.
+        seconds: A clock that also advances within an event loop iteration.
 
     Attributes:
-        concurrent: how many transactions commit at the same time, by what was seen lately.
-        round_seconds: from ordering a block to applying it, smoothed.
+        concurrent: Estimated number of concurrently committing transactions, from recent observations.
+        round_seconds: Smoothed latency from ordering a batch to applying it.
     """
 
     __slots__ = ("_began", "_looked", "_seconds", "concurrent", "round_seconds")
@@ -69,11 +69,11 @@ class GroupCommit:
         self.round_seconds = 0.0
 
     def waits(self, count: int, in_flight: bool) -> Wait:
-        """Whether the block is to wait, and for what.
+        """Return what the next batch should wait for, or `Wait.NO` to order it now.
 
         Args:
-            count: proposals at hand.
-            in_flight: whether an earlier block is on its way to the other members' disks.
+            count: Number of queued proposals.
+            in_flight: Whether an earlier batch is still being replicated to the other members' disks.
         """
         if count >= _SHARE * self.concurrent:
             return Wait.NO
@@ -90,18 +90,25 @@ class GroupCommit:
         return Wait.REST if in_flight and self.round_seconds < _ROUND_SECONDS_MAX else Wait.NO
 
     def ordered(self) -> None:
-        """A block goes to the disk; perhaps another one with it."""
+        """Record that a batch has been ordered, which resets the wait timer. More batches may share its fsync."""
         self._began = 0.0
 
     def synchronized(self, committing: int) -> None:
-        """The disk is done; so many proposals are ordered and not applied, or wait."""
-        self.concurrent = max(committing, self.concurrent - self.concurrent * _FORGETTING)
+        """Update the concurrency estimate after an fsync.
+
+        Args:
+            committing: Number of proposals that are queued, or ordered but not yet applied.
+        """
+        self.concurrent = max(committing, self.concurrent - self.concurrent * _DECAY)
 
     def applied(self, seconds: float) -> None:
-        """A block was applied, `seconds` after it was ordered."""
+        """Record that a batch was applied `seconds` after it was ordered."""
         self.round_seconds += (seconds - self.round_seconds) / 8
 
 
 def group_commit_for(file: DiskFile) -> GroupCommit | None:
-    """None for a simulated disk, whose time is not the host's."""
+    """Return a group commit policy for the log `file`, or None if the file is on a simulated disk.
+
+    A simulated disk runs in virtual time, whereas the policy measures the host's time.
+    """
     return GroupCommit() if file.fileno() >= 0 else None

@@ -1,8 +1,8 @@
-"""The sending half of a large transaction: writes in fragments, ahead of the proposal, with back-pressure.
+"""Sender side of a large transaction: sends its writes in fragments before the proposal, with backpressure.
 
-A value of more than half an entry is divided (`journal.value_chunks`), each piece a fragment of its own.
+A value larger than half a Raft entry is split into chunks (`journal.value_chunks`), and each chunk is a separate fragment.
 
-The receiving half, on every replica, is `journal.adjudication.staging`.
+The receiver side, which runs on every replica, is `journal.adjudication.staging`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _LOST = Verdict(Outcome.NOT_LEADER, reason="the leader changed while the transac
 
 
 class PackedWrites(NamedTuple):
-    """What a fragment says of its writes; see `journal.event.Fragment`."""
+    """The encoded writes of a fragment and their summary; see `journal.event.Fragment`."""
 
     packed: bytes
     writes_count: int
@@ -36,44 +36,54 @@ class PackedWrites(NamedTuple):
 
 
 Chunk = list[Write] | PackedWrites
-"""Some writes of a large transaction; those that are packed already go as they are, if they fit into an entry."""
+"""Part of a large transaction's writes. `PackedWrites` are sent unchanged if they fit into one Raft entry."""
 
 
 def pack(writes: list[Write], locks: list[Lock] | None = None) -> PackedWrites:
-    """Writes that are to be one fragment."""
+    """Encode and summarize the writes of one fragment."""
     return PackedWrites(encode_writes(writes), len(writes), *relations_of(writes, locks or ()))
 
 
 class Orderer(Protocol):
-    """What takes fragments; the replica."""
+    """The interface of a replica that `LargeTransaction` uses to order fragments and the final proposal."""
 
     @property
     def entry_bytes_max(self) -> int:
-        """Size of a fragment's writes."""
+        """Return the maximum size of a fragment's writes, in bytes."""
         ...
 
     def now_us(self) -> int:
-        """A timestamp of the hybrid clock."""
+        """Return a timestamp from the hybrid clock."""
         ...
 
     def route(self) -> object:
-        """The way to the leader. Fragments that took another way than the proposal may be missing before it."""
+        """Return a token that identifies the current route to the leader.
+
+        If the token changes, fragments sent earlier may not precede the proposal in the log.
+        """
         ...
 
     async def enqueue_fragment(self, fragment: Fragment, refused: Callable[[Verdict], None]) -> Verdict | None:
-        """Queue one fragment when there is room. A verdict if it is refused now; `refused` if it is later."""
+        """Wait for queue capacity, then queue one fragment.
+
+        Return a verdict if the fragment is rejected now, otherwise None. A later rejection is reported through
+        `refused`.
+        """
         ...
 
     def has_staged(self, txid: int, fragments_count: int) -> bool:
-        """Whether this node's view has the rows of so many fragments, or takes none before the COMMIT."""
+        """Check whether the local storage view has staged the transaction's first `fragments_count` fragments.
+
+        Also True if the storage view does not accept rows before COMMIT.
+        """
         ...
 
     async def renewed(self, header: Proposal) -> int:
-        """The newest snapshot at which the transaction would be judged as at its own, as far as this node knows."""
+        """Return the newest snapshot, as far as this node knows, that gives the same verdict as `header.snapshot`."""
         ...
 
     def abandon(self, txid: int) -> None:
-        """Have the transaction's fragments dropped."""
+        """Ask all replicas to discard the transaction's fragments."""
         ...
 
     async def submit(self, proposal: Proposal) -> Verdict:
@@ -82,10 +92,11 @@ class Orderer(Protocol):
 
 
 class LargeTransaction:
-    """Sends the writes of one transaction ahead, in fragments, with back-pressure.
+    """Sends the writes of one transaction in fragments before its proposal, with backpressure.
 
     Args:
-        bulk_keys_max: with more checked keys it is judged by relations (`journal.adjudication.adjudicator`).
+        bulk_keys_max: A transaction with more checked keys than this is checked for conflicts per relation instead of
+            per key (`journal.adjudication.adjudicator`).
     """
 
     def __init__(self, replica: Orderer, txid: int, snapshot: int, bytes_max: int, bulk_keys_max: int) -> None:
@@ -95,7 +106,7 @@ class LargeTransaction:
         self._bytes_max = bytes_max
         self._bulk_keys_max = bulk_keys_max
         self._keys_count = 0
-        self._system: list[Lock] = []  # what it touches of the system's relations
+        self._system: list[Lock] = []  # keys written or locked in system relations
         self._system_bytes = 0
         self._bytes = 0
         self._number = 0
@@ -103,7 +114,10 @@ class LargeTransaction:
         self._route = replica.route()
 
     async def add(self, writes: Chunk, locks: list[Lock] | None = None) -> bool:
-        """Send writes and locks; waits while the journal is busy. False once the transaction cannot commit any more."""
+        """Send writes and locks as fragments, waiting while the journal is busy.
+
+        Return False once the transaction can no longer commit.
+        """
         pending = locks or []
         if isinstance(writes, PackedWrites):
             if len(writes.packed) <= self._replica.entry_bytes_max:
@@ -121,41 +135,45 @@ class LargeTransaction:
         return self._refused is None
 
     async def commit(self, header: Proposal) -> Verdict:
-        """Propose; the verdict covers all that was sent."""
+        """Submit the final proposal and return its verdict, which covers all fragments sent."""
         if self._system and self._keys_count > self._bulk_keys_max and self._refused is None:
             await self._send(PackedWrites(encode_writes([]), 0, 0, self._system), [], is_last=True)
         await self._until_staged()
         if self._refused is not None:
             self.abandon()
             return self._refused
-        if self._has_lost_its_way():
+        if self._route_changed():
             self.abandon()
             return _LOST
         header = msgspec.structs.replace(header, fragments=self._number)
-        # To send so much takes time, and with the old snapshot every member would have to look at all that was committed meanwhile.
+        # Sending many fragments takes time. With the old snapshot, every member would have to check everything that
+        # committed in the meantime.
         header = msgspec.structs.replace(header, snapshot=await self._replica.renewed(header))
         return await self._replica.submit(header)
 
     def abandon(self) -> None:
-        """Give up: what was sent is dropped everywhere."""
+        """Abort the transaction, so that all replicas discard the fragments sent so far."""
         if self._number:
             self._replica.abandon(self._txid)
             self._number = 0
 
     async def _until_staged(self) -> None:
-        """Others' COMMITs would wait behind the proposal for rows that the view does not have yet."""
+        """Wait, for a bounded time, until the local storage view has staged all fragments.
+
+        Otherwise other COMMITs would queue behind the proposal while the storage view writes the missing rows.
+        """
         for _ in range(_STAGING_STEPS_MAX if self._number else 0):
-            if self._refused or self._has_lost_its_way() or self._replica.has_staged(self._txid, self._number):
+            if self._refused or self._route_changed() or self._replica.has_staged(self._txid, self._number):
                 return
             await asyncio.sleep(_STAGING_STEP_SECONDS)
 
-    def _has_lost_its_way(self) -> bool:
+    def _route_changed(self) -> bool:
         if not self._number:
             self._route = self._replica.route()
         return self._route != self._replica.route()
 
     def _divided(self, writes: list[Write]) -> Iterator[list[Write]]:
-        """The writes of each fragment."""
+        """Split `writes` into fragments and yield the writes of each."""
         bound = self._replica.entry_bytes_max
         if not writes:
             return
@@ -181,7 +199,7 @@ class LargeTransaction:
             yield writes[start:] if start else writes
 
     def _note_system_keys(self, writes: PackedWrites, locks: list[Lock]) -> None:
-        """Remember them for the last fragment, unless they are too many for one."""
+        """Remember the keys of system relations for the last fragment, unless they are too many to fit."""
         room = self._replica.entry_bytes_max // 2
         if self._system_bytes > room or all(prefix >= FIRST_TABLE for prefix, _ in writes.relations):
             return
@@ -213,7 +231,7 @@ class LargeTransaction:
             writes.packed,
             locks,
         )
-        if self._has_lost_its_way():
+        if self._route_changed():
             self._refused = _LOST
             return
         self._number += 1

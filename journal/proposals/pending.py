@@ -1,4 +1,4 @@
-"""What is on its way into the log: waiting to be ordered, or ordered and waiting to be applied."""
+"""Records for pending log entries: those waiting to be ordered, and those ordered but not yet applied."""
 
 from __future__ import annotations
 
@@ -13,25 +13,28 @@ Callback = Callable[[Verdict], None]
 
 
 class LateEntry(Protocol):
-    """An entry that can only be made when its index is known: a change of the members."""
+    """A Raft entry that can only be encoded once its log index is known, namely a membership change."""
 
     def entry_at(self, index: int) -> bytes | None:
-        """The entry; None if it must not be ordered any more. Its caller has been told then."""
+        """Return the encoded entry for `index`, or None if it must no longer be ordered.
+
+        If the result is None, the requester of the change has already been notified.
+        """
         ...
 
     def ordered(self) -> None:
-        """It is in this node's log."""
+        """Handle the entry having been appended to this node's log."""
         ...
 
 
 class Waiting(msgspec.Struct):
-    """A proposal, a fragment or another entry that is not ordered yet.
+    """A proposal, fragment or other entry that has not been ordered yet.
 
     Attributes:
-        data: the proposal encoded, or the entry.
-        proposal: None for an entry; its callback is called only if it is refused.
-        origin: the peer that forwarded it.
-        late: makes the entry when it is ordered.
+        data: The encoded proposal, or a complete Raft entry.
+        proposal: None for a complete entry, whose callback is called only if the entry is rejected.
+        origin: Name of the peer that forwarded it; empty if it is local.
+        late: Builds the entry at the time it is ordered.
     """
 
     data: bytes
@@ -42,7 +45,7 @@ class Waiting(msgspec.Struct):
 
 
 class Ordered(msgspec.Struct):
-    """What this node put into a Raft entry."""
+    """The proposals that this node put into one Raft entry, with their verdict callbacks."""
 
     term: int
     since: float

@@ -1,13 +1,13 @@
-"""The proposal queue: the only way into the log.
+"""The proposal queue, through which everything enters the Raft log.
 
-    add ─▶ waiting ─▶ next_entry ─▶ on_ordered ─▶ ordered, by Raft index ─▶ applied: its proposers hear the verdict
-              └─ this node leads no more: to the new leader (`redirect`), or refused
+    add ─▶ waiting ─▶ next_entry ─▶ on_ordered ─▶ ordered, by Raft index ─▶ applied: proposers receive verdicts
+              └─ leadership lost: forwarded to the new leader (`redirect`), or rejected
 
-A *block* takes as many waiting proposals as fit into an entry. What it waits for is decided by the driver, before each turn
-(`waits_for`). Queue and block are bounded (`ReplicaSettings`); fragments of large transactions wait for room before they are added,
-because other proposals stand behind them.
+A *batch* holds as many queued proposals as fit into one Raft entry. Before each iteration, the driver decides whether
+the batch waits for more (`waits_for`). The queue and the batch are bounded (`ReplicaSettings`). Fragments of large
+transactions wait for capacity before they are added, because they would delay the proposals queued after them.
 
-HOT PATH: `add` once per proposal; `next_entry` and `on_ordered` once per block.
+Hot path: `add` runs once per proposal, `next_entry` and `on_ordered` once per batch.
 """
 
 from __future__ import annotations
@@ -36,21 +36,21 @@ logger = logging.getLogger(__name__)
 
 
 class ProposalQueue:
-    """Of one replica.
+    """Queues the proposals of one replica, groups them into Raft entries and tracks them until they are applied.
 
     Args:
-        wake: has the driver take a turn.
+        wake: Schedules a driver iteration.
 
     Attributes:
-        waiting: not ordered yet, the oldest first.
-        bytes_count: of what waits.
-        ordered: Raft index → what this node put there and has not applied yet.
-        term: for which `next_entry` ordered last.
-        room_waiters: who waits to add a fragment.
-        turn_bytes: ordered in this turn; the driver begins it at 0.
-        waits_for: what the next block waits for; until then nothing is ordered.
-        group_commit: decides that; None where a simulated disk's time is not the host's.
-        fairness: delays proposals of this node's clients on contended rows.
+        waiting: Items that are not ordered yet, oldest first.
+        bytes_count: Total size of `waiting`.
+        ordered: Maps a Raft index to the batch that this node appended there and has not applied yet.
+        term: The term in which `next_entry` last ordered entries.
+        capacity_waiters: Futures of the senders that are waiting to add a fragment.
+        iteration_bytes: Bytes ordered in the current driver iteration; the driver resets it to 0.
+        waits_for: The condition that the next batch waits for. Nothing is ordered until then.
+        group_commit: The policy that decides `waits_for`; None on a simulated disk, which runs in virtual time.
+        fairness: Delays local proposals that write contended rows.
     """
 
     def __init__(
@@ -78,23 +78,23 @@ class ProposalQueue:
         self._transfer = transfer
         self._forwarder = forwarder
         self._wake = wake
-        self._block: tuple[list[Proposal] | None, list[Callback | None], int] = (None, [], 0)
-        """Proposals, callbacks and timestamp of the entry that `next_entry` made last."""
+        self._batch: tuple[list[Proposal] | None, list[Callback | None], int] = (None, [], 0)
+        """Proposals, callbacks and timestamp of the entry that `next_entry` returned last."""
         self._late: LateEntry | None = None
         self.term = -1
         self._leaderless_since: float | None = None
-        """Since when what waits has had no leader to go to."""
+        """Event loop time since which the queued items have had no leader to be forwarded to."""
         self.waiting: deque[Waiting] = deque()
         self.bytes_count = 0
         self.ordered: dict[int, Ordered] = {}
-        self.room_waiters: deque[asyncio.Future[None]] = deque()
-        self.turn_bytes = 0
+        self.capacity_waiters: deque[asyncio.Future[None]] = deque()
+        self.iteration_bytes = 0
         self.waits_for = Wait.NO
         self.group_commit = group_commit_for(log.file)
         self.fairness = Fairness(loop, lambda: clock.present_us, self._add_delayed)
 
     def add(self, waiting: Waiting) -> None:
-        """Have it ordered, behind what waits already. The caller wakes the driver, once for all that it adds."""
+        """Append an item to the queue. The caller must wake the driver, once for all the items that it adds."""
         self.waiting.append(waiting)
         self.bytes_count += len(waiting.data)
 
@@ -103,7 +103,7 @@ class ProposalQueue:
         self._wake()
 
     def is_pending(self, txid: int) -> bool:
-        """Whether this node has proposed the transaction, and does not know yet what became of it."""
+        """Check whether this node has proposed the transaction and does not know its outcome yet."""
         return (
             txid in self._forwarder.undecided
             or any(
@@ -113,25 +113,25 @@ class ProposalQueue:
             or any(each.txid == txid for ordered in self.ordered.values() for each in ordered.proposals or ())
         )
 
-    # ---- room for fragments -----------------------------------------------------------------------------------------
+    # ---- backpressure for fragments ---------------------------------------------------------------------------------
 
     @property
     def fragments_wait(self) -> bool:
-        """Whether fragments have to wait before they are added."""
+        """Return whether backpressure applies, so that fragments must wait before they are added."""
         bound, ahead = self._settings.entry_bytes_max, self._machine.staging.ahead
         is_behind = ahead is not None and ahead.is_full
         return is_behind or self.bytes_count >= bound or self._forwarder.fragment_bytes >= 4 * bound
 
-    def room(self) -> asyncio.Future[None]:
-        """Done when there may be room; look again then."""
+    def wait_for_capacity(self) -> asyncio.Future[None]:
+        """Return a future that completes when a fragment may fit. The caller must then recheck `fragments_wait`."""
         future: asyncio.Future[None] = self._loop.create_future()
-        self.room_waiters.append(future)
+        self.capacity_waiters.append(future)
         return future
 
-    def let_in(self) -> None:
-        """There is room for the first who waits."""
-        while self.room_waiters:
-            future = self.room_waiters.popleft()
+    def wake_capacity_waiter(self) -> None:
+        """Wake the sender that has waited longest to add a fragment."""
+        while self.capacity_waiters:
+            future = self.capacity_waiters.popleft()
             if not future.done():
                 future.set_result(None)
                 return
@@ -139,11 +139,16 @@ class ProposalQueue:
     # ---- ordering ---------------------------------------------------------------------------------------------------
 
     def next_entry(self) -> bytes | None:
-        """The next Raft entry, as long as there is something waiting and the turn has room."""
+        """Dequeue and return the next Raft entry, or None if nothing can be ordered in this driver iteration."""
         if not self._membership.is_alone and self.term != self._consensus.raftCurrentTerm:
             self._begin_term(self._consensus.raftCurrentTerm)
         waiting = self.waiting
-        if not waiting or self.waits_for or self.turn_bytes >= self._settings.turn_bytes_max or self._transfer.holding:
+        if (
+            not waiting
+            or self.waits_for
+            or self.iteration_bytes >= self._settings.turn_bytes_max
+            or self._transfer.holding
+        ):
             return None
         timestamp = self._clock.now_us()
         if not self._has_space():
@@ -160,8 +165,8 @@ class ProposalQueue:
                 if made is None:
                     return None
                 entry, self._late = made, first.late
-            self.turn_bytes += len(entry)
-            self._block = (None, [], timestamp)
+            self.iteration_bytes += len(entry)
+            self._batch = (None, [], timestamp)
             return entry
         data: list[bytes] = []
         proposals: list[Proposal] = []
@@ -180,48 +185,59 @@ class ProposalQueue:
             proposals.append(proposal)
             callbacks.append(following.callback)
         self.bytes_count -= size
-        self.turn_bytes += size
+        self.iteration_bytes += size
         if self.group_commit is not None:
             self.group_commit.ordered()
-        self._block = (proposals, callbacks, timestamp)
+        self._batch = (proposals, callbacks, timestamp)
         return encode_block(self._settings.node, timestamp, data, [], conclusion=conclusion)
 
     def on_ordered(self, index: int, term: int) -> None:
-        """The entry that `next_entry` made is in this node's log."""
-        proposals, callbacks, timestamp = self._block
+        """Record that the entry returned by `next_entry` has been appended to this node's log."""
+        proposals, callbacks, timestamp = self._batch
         if self._late is not None:
             late, self._late = self._late, None
             late.ordered()
         if index in self.ordered:
-            # What this node put here in an earlier term was removed from its log, but perhaps not from every other.
+            # The batch that this node put at this index in an earlier term was truncated from its own log, but other
+            # members may still have it.
             unknown = Verdict(Outcome.UNKNOWN, reason="the leader changed")
-            self.tell((callback, unknown) for callback in self.ordered.pop(index).callbacks)
+            self.deliver_verdicts((callback, unknown) for callback in self.ordered.pop(index).callbacks)
         if proposals is not None:
             self.ordered[index] = Ordered(term, self._loop.time(), timestamp, proposals, callbacks)
 
     def _begin_term(self, term: int) -> None:
-        """First entry of a term that this node leads. What peers forwarded for an earlier term, which this node led as well, must
-        not be ordered in this one: they take the term's first entry, applied without it, as proof that it never will be."""
+        """Start ordering in a new term, and reject the queued items that peers forwarded for an earlier term.
+
+        This node may have led the earlier term too. The items must not be ordered now, because a peer that applies the
+        new term's first entry without having seen its proposal concludes that the proposal will never be ordered.
+        """
         self.term = term
         forwarded = [each for each in self.waiting if each.origin]
         if not forwarded:
             return
         self.waiting = deque(each for each in self.waiting if not each.origin)
-        refused = Verdict(Outcome.NOT_LEADER, reason="sent for another term")
+        refused = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
         for each in forwarded:
             self.bytes_count -= len(each.data)
             if each.callback is not None:
                 self._loop.call_soon(each.callback, refused)
 
     def _has_space(self) -> bool:
-        """Room for the next entry in both logs; an event may be larger than its proposal by its header and hash."""
+        """Reserve disk space for the next entry in the Raft log and the event log; return False if that fails.
+
+        An event can be larger than its proposal because of its header and hash.
+        """
         size = max(min(self.bytes_count, self._settings.entry_bytes_max), len(self.waiting[0].data)) + 8192
         return self._log.reserve(size) and self._events.reserve(2 * size)
 
-    # ---- what is not ordered here -----------------------------------------------------------------------------------
+    # ---- proposals that this node cannot order ----------------------------------------------------------------------
 
     def on_timer(self, horizon: float) -> None:
-        """Find another way for what waits where this node does not lead, and give up what it ordered before `horizon` (loop time)."""
+        """Redirect queued items and expire ordered ones if this node is not the leader.
+
+        Args:
+            horizon: Event loop time. Unapplied proposals that were ordered before it receive UNKNOWN.
+        """
         leads = self._consensus.is_leader
         if leads or not self.waiting:
             self._leaderless_since = None
@@ -232,11 +248,15 @@ class ProposalQueue:
         if self.waiting:
             self.redirect()
         if self.ordered:
-            unknown = Verdict(Outcome.UNKNOWN, reason="the leader changed before the outcome was known here")
+            unknown = Verdict(Outcome.UNKNOWN, reason="the leader changed before this node learned the outcome")
             self.give_up(horizon, unknown)
 
     def redirect(self) -> None:
-        """Proposals that were never ordered go to the new leader; those whose fragments went another way cannot."""
+        """Forward the queued proposals to the new leader.
+
+        Complete entries, proposals forwarded by peers and proposals whose fragments took another route are rejected
+        with NOT_LEADER. So is everything else if no leader is known for `election_seconds_max`.
+        """
         if self._consensus.leader_name is None:
             now = self._loop.time()
             if self._leaderless_since is None:
@@ -254,21 +274,21 @@ class ProposalQueue:
                 self._loop.call_soon(callback, refused)
             else:
                 self._forwarder.propose(proposal.txid, each.data, callback)
-        self.let_in()
+        self.wake_capacity_waiter()
 
     def refuse(self, verdict: Verdict) -> None:
-        """What was not ordered never will be."""
+        """Empty the queue and send `verdict` to each item's callback. The items will never be ordered."""
         for each in self._empty():
             if each.callback is not None:
                 self._loop.call_soon(each.callback, verdict)
-        self.let_in()
+        self.wake_capacity_waiter()
 
     def _empty(self) -> deque[Waiting]:
         waiting, self.waiting, self.bytes_count = self.waiting, deque(), 0
         return waiting
 
     def give_up(self, before: float, verdict: Verdict) -> None:
-        """Answer what this node ordered before this (loop time), and has not applied, with `verdict`."""
+        """Send `verdict` to all unapplied proposals that this node ordered before `before` (event loop time)."""
         for index, ordered in list(self.ordered.items()):
             if ordered.since < before:
                 del self.ordered[index]
@@ -276,8 +296,11 @@ class ProposalQueue:
                     if callback is not None:
                         self._loop.call_soon(callback, verdict)
 
-    def tell(self, answers: Iterable[tuple[Callback | None, Verdict]]) -> None:
-        """Give proposers their verdicts now. An exception is the caller's own: nothing here depends on it."""
+    def deliver_verdicts(self, answers: Iterable[tuple[Callback | None, Verdict]]) -> None:
+        """Call each callback synchronously with its verdict.
+
+        An exception from a callback goes to the event loop's exception handler and does not affect the journal.
+        """
         for callback, verdict in answers:
             if callback is not None:
                 try:

@@ -1,7 +1,8 @@
-"""The retry of a COMMIT: it is proposed again, within a bound, if it was refused because the leadership was changing.
+"""COMMIT retry: resubmits a proposal, for a bounded time, if it was rejected during a leader change.
 
-NOT_LEADER proves that the proposal is not in the log and never will be (journal/DESIGN.md), so nothing can happen twice, and a leader
-that drains fails no transaction. Not so for large transactions, whose writes are gone by then.
+NOT_LEADER proves that the proposal is not in the log and never will be (journal/DESIGN.md). A retry therefore cannot
+commit it twice, and draining a leader fails no transaction. Large transactions cannot be retried, because their writes
+are no longer available by then.
 """
 
 from __future__ import annotations
@@ -13,16 +14,16 @@ from journal.event import Outcome, Proposal, Verdict
 from journal.proposals.pending import Callback
 
 LEADER_SECONDS_MAX = 0.8
-"""How long a COMMIT looks for a leader before it is refused; a region without a majority says so within a second."""
+"""How long a COMMIT retries to find a leader. A region without quorum reports the failure within a second."""
 LEADER_RETRY_SECONDS = 0.02
 
 Propose = Callable[[Proposal, Callback], None]
 
 
 def retrying(propose: Propose) -> Propose:
-    """The same, but patient while there is no leader."""
+    """Wrap `propose` so that it retries on NOT_LEADER for up to `LEADER_SECONDS_MAX`."""
 
-    def propose_patiently(proposal: Proposal, callback: Callback) -> None:
+    def propose_with_retry(proposal: Proposal, callback: Callback) -> None:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + LEADER_SECONDS_MAX
 
@@ -34,4 +35,4 @@ def retrying(propose: Propose) -> Propose:
 
         propose(proposal, answer)
 
-    return propose_patiently
+    return propose_with_retry

@@ -1,15 +1,17 @@
-"""Ids of transactions: never used twice, also those of proposals that never reached the journal.
+"""Allocates transaction ids. No id is ever reused, even if its proposal never reached the journal.
 
-    id = microseconds of the host's clock (53 bits) | number of the node (10 bits)
+    id = microseconds of the host's clock (53 bits) | node number (10 bits)
 
-An id that was handed out before would get the old transaction's verdict, and a client that asks for the status of the old one would be
-told of the new. Within a process ids only increase. Across restarts neither the clock (it may have been set back) nor the journal
-(what was proposed may have been lost on the way) says which have been used. So the node keeps a mark on its disk: every id below
-it may have been used. It is moved `_RESERVED_US` ahead whenever ids reach it, and a node begins at its mark.
+A reused id would get the old transaction's verdict, and a client asking for the old transaction's status would get that
+of the new one. Within a process, ids only increase. Across restarts, neither the clock (which may have been set back)
+nor the journal (proposals may have been lost) shows which ids were used. So the node keeps a high-water mark on disk:
+any id below it may have been used. The mark advances by `_RESERVED_US` whenever the ids reach it, and a restarted node
+starts at the mark.
 
-The mark is written in place, into one of two slots in turn, so that a torn write leaves the other, and a full disk does not matter.
+The mark is overwritten in place, alternating between two slots. A torn write therefore leaves the other slot intact,
+and a full disk does not matter.
 
-HOT PATH: `TransactionIds.next`, once per writing transaction; one write and synchronization every `_RESERVED_US` of ids.
+Hot path: `TransactionIds.next` runs once per writing transaction, with one write and fsync per `_RESERVED_US` of ids.
 """
 
 from __future__ import annotations
@@ -23,15 +25,18 @@ from journal.environment import Disk, DiskFile, WallClock
 from journal.errors import CorruptData, NodeFatal
 
 NODE_BITS = 10
-"""Bits of a transaction id that name the node; the others are microseconds, good until the year 2255."""
+"""Bits of a transaction id that hold the node number. The other bits are microseconds and last until the year 2255."""
 
 NODE_MAX = (1 << NODE_BITS) - 1
 
 BLOCK_MAX = 1_000_000
-"""Ids that `TransactionIds.block` gives at once: a second ahead of the clock."""
+"""Maximum number of ids in one `TransactionIds.block`, which puts the ids one second ahead of the clock."""
 
 _RESERVED_US = 4_000_000
-"""By so much ids may run ahead of the clock after each restart; see `journal.proposals.transaction_status`, which allows for 60 s."""
+"""How far ids may run ahead of the clock after each restart.
+
+`journal.proposals.transaction_status` allows for this with `CLOCKS_APART_US_MAX`.
+"""
 
 _NAME = "transaction-ids"
 _SLOT = struct.Struct("<QI")
@@ -39,21 +44,22 @@ _SLOT_BYTES = 512
 _SLOTS = 2
 
 
-class Moments(Protocol):
-    """What ids are made of: of a clock, this is all they need."""
+class TimestampSource(Protocol):
+    """The source of the timestamps in transaction ids: the only part of a clock that they need."""
 
     def wall_us(self) -> int:
-        """Microseconds since the Unix epoch."""
+        """Return the time in microseconds since the Unix epoch."""
 
 
 class TransactionIds:
-    """Unique transaction ids of one node.
+    """Allocator of unique transaction ids for one node.
 
     Args:
-        source: the host's clock.
-        node: its number, 0 … `NODE_MAX`.
-        after_us: no id up to this was used by others than this object.
-        reserve: makes it durable that ids up to a moment (µs) may have been used; None: no question comes after a restart.
+        source: The host's clock.
+        node: The node number, from 0 to `NODE_MAX`.
+        after_us: High-water mark of earlier allocators. All new ids have a later timestamp.
+        reserve: Durably records that ids up to a timestamp (µs) may have been used. None if ids need not be unique
+            across restarts.
     """
 
     __slots__ = ("_last_us", "_node", "_reserve", "_reserved_us", "_source")
@@ -63,14 +69,14 @@ class TransactionIds:
     ) -> None:
         if not 0 <= node <= NODE_MAX:
             raise ValueError(f"node number {node} is not within 0 … {NODE_MAX}")
-        self._source: Moments = source
+        self._source: TimestampSource = source
         self._node = node
         self._reserve = reserve
         self._last_us = after_us
         self._reserved_us = after_us
 
     def next(self) -> int:
-        """A fresh id, at most 63 bits. Raises what `reserve` raises."""
+        """Return a new id of at most 63 bits. Errors from `reserve` propagate."""
         now = self._source.wall_us()
         if now <= self._last_us:
             now = self._last_us + 1
@@ -81,12 +87,13 @@ class TransactionIds:
         return (now << NODE_BITS) | self._node
 
     def block(self, count: int) -> range:
-        """That many fresh ids at once, for a process that makes transactions or rows on this node's behalf. No other transaction gets them.
+        """Allocate a range of ids for a process that creates transactions or rows on this node's behalf.
 
-        They run ahead of the clock by a microsecond each. Raises what `reserve` raises.
+        No other transaction gets these ids. Each id moves the allocator one microsecond further ahead of the clock.
+        Errors from `reserve` propagate.
 
         Args:
-            count: 1 … `BLOCK_MAX`.
+            count: Number of ids, from 1 to `BLOCK_MAX`.
         """
         if not 0 < count <= BLOCK_MAX:
             raise ValueError(f"a block of {count} ids is not within 1 … {BLOCK_MAX}")
@@ -99,30 +106,30 @@ class TransactionIds:
         return range(first, first + (count << NODE_BITS), 1 << NODE_BITS)
 
     def several(self, count: int) -> Iterable[int]:
-        """That many fresh ids for rows of one statement. Raises what `reserve` raises."""
-        if isinstance(self._source, _Blocks):  # what follows them belongs to others
+        """Return `count` new ids for the rows of one statement. Errors from `reserve` propagate."""
+        if isinstance(self._source, _Blocks):  # ids past the current block belong to other processes
             return [self.next() for _ in range(count)]
         return self.block(count) if count else ()
 
     def draw_from(self, blocks: Callable[[], range]) -> None:
-        """This process is a copy of the one whose ids these are: from now on they come from blocks that it has made there (`block`).
+        """Take all further ids from blocks that the parent process allocates with `block`. For forked workers.
 
         Args:
-            blocks: the next block.
+            blocks: Returns the next block.
         """
         self._source = _Blocks(blocks)
         self._reserve = None
 
 
 class _Blocks:
-    """The moments of ids that are ours, instead of the host's clock."""
+    """Replaces the host's clock with the timestamps of id blocks that were allocated to this process."""
 
     def __init__(self, blocks: Callable[[], range]) -> None:
         self._blocks = blocks
         self._ids = iter(range(0))
 
     def wall_us(self) -> int:
-        """A moment that no other transaction gets, later than the one before."""
+        """Return the next reserved timestamp. It is later than the previous one, and no other transaction gets it."""
         for txid in self._ids:
             return txid >> NODE_BITS
         self._ids = iter(self._blocks())
@@ -130,18 +137,19 @@ class _Blocks:
 
 
 def node_of_transaction(txid: int) -> int:
-    """The node that began the transaction."""
+    """Return the number of the node that started the transaction."""
     return txid & NODE_MAX
 
 
 class IdMark:
-    """The file with the mark.
+    """The file that stores the high-water mark of transaction ids.
 
     Attributes:
-        us: ids up to this moment may have been used.
+        us: Ids up to this timestamp (µs) may have been used.
 
     Raises:
-        CorruptData, NodeFatal: it is damaged, or cannot be made.
+        CorruptData: The file is damaged.
+        NodeFatal: The file cannot be created.
     """
 
     def __init__(self, disk: Disk, directory: str) -> None:
@@ -151,12 +159,12 @@ class IdMark:
             self._file: DiskFile = disk.open(self._path, create=True)
             content = self._file.read(_SLOTS * _SLOT_BYTES, 0)
             if is_new or not content.strip(b"\0"):
-                # Nothing has been handed out by it: `write` has not returned yet.
+                # No id has been allocated under this file yet, because no `write` has completed.
                 self._file.write(bytes(_SLOTS * _SLOT_BYTES), 0)
-                self._file.synchronize()
-                disk.synchronize_directory(directory)
+                self._file.fsync()
+                disk.fsync_directory(directory)
         except OSError as error:
-            raise NodeFatal(f"cannot make {self._path}: {error}") from error
+            raise NodeFatal(f"cannot create {self._path}: {error}") from error
         slots = [content[place * _SLOT_BYTES :][: _SLOT.size] for place in range(_SLOTS)]
         marks = [_read(slot) for slot in slots]
         if not any(marks) and content.strip(b"\0"):
@@ -165,18 +173,18 @@ class IdMark:
         self._next = 1 - marks.index(self.us) if self.us else 0
 
     def write(self, us: int) -> None:
-        """Move the mark; durable when it returns. Raises NodeFatal."""
+        """Advance the mark to `us` and fsync it. Raises NodeFatal on an I/O error."""
         mark = us.to_bytes(8, "little")
         try:
             self._file.write(_SLOT.pack(us, zlib.crc32(mark)), self._next * _SLOT_BYTES)
-            self._file.synchronize()
+            self._file.fsync()
         except OSError as error:
             raise NodeFatal(f"cannot write {self._path}: {error}") from error
         self._next = 1 - self._next
         self.us = us
 
     def close(self) -> None:
-        """Nothing is written any more."""
+        """Close the file."""
         self._file.close()
 
 

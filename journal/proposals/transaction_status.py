@@ -1,27 +1,30 @@
-"""What became of a transaction whose client was not told: committed, aborted, or unknown. Any member can be asked.
+"""Resolves the outcome of a transaction whose client received no verdict. Any member can do this.
 
     read barrier ─▶ in the journal? ──yes────────────────────────────────────────────────────▶ COMMITTED
-                       └─ no ─▶ given up? ──yes──────────────────────────────────────────────▶ ABORTED
+                       └─ no ─▶ fenced? ──yes────────────────────────────────────────────────▶ ABORTED
                                    └─ no ─▶ proposed here, and no verdict yet? ──yes─────────▶ PENDING
-                                               └─ no ─▶ give it up: an event of its own ─▶ look again: COMMITTED or ABORTED
+                                               └─ no ─▶ commit a fencing event ─▶ search again: COMMITTED or ABORTED
 
-That a transaction is not in the journal does not say that it never will be: its proposal may wait in a connection, or with a
-leader that is paused. So the question *decides* it. A proposal is ordered whose event changes the object of the transaction's
-id (`Proposal.catalog_changes`); a transaction depends on its own id, so every replica refuses it after that (GIVEN_UP), by the
-same rule as any schema conflict, also after a restart. Whichever of the two is first in the log has won, and once the event is
-applied here, everything before it is here, too. To ask again costs another such event; to ask for what has committed costs none.
+A transaction that is not in the journal may still commit later: its proposal may be buffered in a connection or held by
+a paused leader. So the status request *decides* the outcome by fencing the transaction. It orders a proposal whose
+event changes the catalog object with the transaction's id (`Proposal.catalog_changes`). Every transaction depends on
+its own id, so all replicas reject it from then on (GIVEN_UP), by the same rule as any schema conflict, even after a
+restart. The proposal that is first in the log wins, and once this node has applied the fencing event it has also
+applied everything before it. Repeating the request can cost another such event; a request for a committed transaction
+costs none.
 
-*UNKNOWN* is the answer where no majority can be reached, where the proposal's own outcome is not known, and where the journal
-retains too little. A node in a minority never says ABORTED.
+The result is *UNKNOWN* if no quorum is reachable, if the outcome of the fencing proposal is itself unknown, or if the
+journal does not retain enough history. A node in a minority partition never reports ABORTED.
 
-A transaction may commit long after it got its id: under READ COMMITTED its snapshot moves on, and COMMIT renews it. So age alone decides nothing.
+A transaction may commit long after it got its id, because its snapshot advances under READ COMMITTED and COMMIT renews
+it. Age alone therefore proves nothing.
 
-**Clocks.** Only the beginning of the search depends on them: an id holds the time at which it was given out, by the clock of
-its node (or a little later, after a restart). `CLOCKS_APART_US_MAX` is how wrong that may be. An id from further in the
-future belongs to no transaction yet.
+**Clocks.** Only the starting point of the search depends on clocks. An id contains the time at which it was allocated,
+by its node's clock (or slightly later, after a restart). `CLOCKS_APART_US_MAX` is the tolerated error of that time. An
+id from further in the future cannot belong to a transaction yet.
 
-Usually nothing is read from the disk, because the adjudicator knows what has committed lately. Otherwise the event
-log is read from then on, a slice at a time, and once for all who ask (`journal.log.committed_ids`).
+Usually no disk read is needed, because the adjudicator remembers recent commits. Otherwise the event log is scanned
+from the starting point in time slices, and concurrent requests share the scan (`journal.log.committed_ids`).
 """
 
 from __future__ import annotations
@@ -42,13 +45,13 @@ CLOCKS_APART_US_MAX = 300_000_000
 
 
 class TransactionStatus(enum.Enum):
-    """What the journal can tell of a transaction id."""
+    """The outcome of a transaction according to the journal."""
 
     COMMITTED = "committed"
     ABORTED = "aborted"
-    """Not in the journal and never will be."""
+    """The transaction is not in the journal and never will be."""
     PENDING = "in progress"
-    """Waiting or ordered at the node that was asked, not decided."""
+    """The queried node has queued or ordered the proposal, but it has no verdict yet."""
     UNKNOWN = "unknown"
 
 
@@ -56,43 +59,43 @@ class StrongReads(Protocol):
     """See `journal.runtime.reads.Reads`."""
 
     def barrier(self, callback: ReadCallback) -> None:
-        """Call back when this node has applied everything that a client can have been told of."""
+        """Call `callback` once this node has applied every commit that may have been acknowledged to a client."""
 
 
 class Journal(Protocol):
-    """What a resolution needs of a replica."""
+    """The parts of a replica that `resolve` needs."""
 
     clock: HybridClock
     transaction_ids: TransactionIds
     events: EventLog
     machine: StateMachine
-    """Its adjudicator knows what has committed lately; it is another one after catching up."""
+    """Its adjudicator remembers recent commits. Catching up replaces the adjudicator object."""
     queue: ProposalQueue
 
     @property
     def reads(self) -> StrongReads:
-        """Strong reads."""
+        """Return the replica's interface for strong reads."""
 
     async def submit(self, proposal: Proposal) -> Verdict:
-        """Order a proposal."""
+        """Order a proposal and return its verdict."""
 
 
 async def resolve(journal: Journal, txid: int) -> TransactionStatus:
-    """What became of the transaction; it is decided by the question if it was not.
+    """Return the outcome of a transaction. If it is undecided, fence it so that it can no longer commit.
 
-    Bounded by the time-outs of a strong read and of a commit, and by the length of the search.
+    The duration is bounded by the timeouts of a strong read and of a commit, plus the event log search.
 
     Raises:
-        CorruptData: the event log is damaged.
+        CorruptData: The event log is damaged.
     """
     if txid <= 0:
-        return TransactionStatus.UNKNOWN  # no transaction has it
+        return TransactionStatus.UNKNOWN  # not a valid transaction id
     is_current = await _is_current(journal)
     search = _Search(journal, txid)
     if await search.finds():
         return TransactionStatus.COMMITTED
     if search.is_complete and journal.machine.adjudicator.given_up(txid):
-        # It may have committed, and only then have been given up, while the search was going on.
+        # The transaction may have committed, and been fenced only afterward, while the search was running.
         return TransactionStatus.COMMITTED if await search.finds() else TransactionStatus.ABORTED
     if journal.queue.is_pending(txid):
         return TransactionStatus.PENDING
@@ -120,11 +123,11 @@ async def _is_current(journal: Journal) -> bool:
 
 
 class _Search:
-    """Looks for a transaction's event among those that have been applied, each only once.
+    """Incremental search for a transaction's event. Each applied event is examined at most once.
 
     Attributes:
-        began_us: when the transaction began, by its node's clock.
-        is_complete: nothing within the limits of the search has been removed from the journal.
+        began_us: Start time of the transaction, by its node's clock.
+        is_complete: Whether the journal still retains all events in the search range.
     """
 
     def __init__(self, journal: Journal, txid: int) -> None:
@@ -135,11 +138,11 @@ class _Search:
         self.is_complete = journal.events.retained_after <= self._after
 
     async def finds(self) -> bool:
-        """Whether its event is among those applied by now."""
+        """Check whether the transaction's event is among the events applied so far."""
         adjudicator = self._journal.machine.adjudicator
         if adjudicator.committed(self._txid) is not None:
             return True
-        # What follows holds for this moment: while the log is being read, newer events are forgotten and added.
+        # Capture both bounds now: while the log is read, the adjudicator adds and evicts events.
         through, known_since = self._journal.machine.frontier.commit_ts, adjudicator.known_since
         if await self._reads(min(known_since, through)):
             return True

@@ -1,11 +1,15 @@
-"""Which peers hear at once that entries are committed: those whose clients wait for it. HOT at the leader: once per peer and block.
+"""Decides when the leader notifies each peer that the commit index has advanced.
 
-What a leader sends tells how far entries are committed, so that under load the news of one block rides on the next. When there is
-no next, telling costs a message to each peer, a tenth of all that a single client's commit costs three nodes. It is worth it
+Every AppendEntries carries the commit index, so under load the notification for one batch is piggybacked on the next
+batch. If no batch follows, it costs one extra message per peer, a tenth of the total cost of a single client's commit
+on three nodes. The leader sends it:
 
-- at once for a peer whose clients have committed something or waited for a strong read within `_WORKING_SECONDS`;
-- after `_SECONDS` to twice as long, unless something else was sent meanwhile, for any other that has a view: its change stream waits;
-- with the next entries or heartbeat for a witness, which has neither.
+- immediately to a peer whose clients have committed or waited for a strong read within `_ACTIVE_SECONDS`;
+- after one to two times `_SECONDS` to any other peer with a storage view, because its change stream is waiting, unless
+  another message was sent in the meantime;
+- with the next entries or heartbeat to a witness, which has neither clients nor a change stream.
+
+Hot path: runs on the leader once per peer and batch.
 """
 
 from __future__ import annotations
@@ -14,62 +18,66 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-_WORKING_SECONDS = 1.0
+_ACTIVE_SECONDS = 1.0
 _SECONDS = 0.005
 
 
 class Committed(Protocol):
-    """Where the notifications come from: `journal.raft.replication.Replication`."""
+    """The replication state that notifications depend on; see `journal.raft.replication.Replication`."""
 
     witnesses: frozenset[str]
-    """Peers without a view."""
+    """Names of the peers that have no storage view."""
 
     @property
     def committed_index(self) -> int:
-        """Entries up to here are committed."""
+        """Return the index of the last committed entry."""
 
-    def lacks_news(self, index: int) -> bool:
-        """Whether something that was held back until this entry was committed has not been sent by now."""
+    def has_unsent_updates(self, index: int) -> bool:
+        """Check whether a deferred update is still unsent: the commit of entry `index`, or entries for a witness."""
         ...
 
 
 class CommitNotification:
-    """Decides for one leader.
+    """The leader's policy and timer for sending commit index updates to peers.
 
     Args:
-        announce: has the consensus ask `is_awaited_by` again, for every peer that has not heard yet.
+        announce: Makes the consensus module call `is_awaited_by` again for every peer whose commit index is stale.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, consensus: Committed, announce: Callable[[], None]) -> None:
         self._loop = loop
         self._consensus = consensus
         self._announce = announce
-        self._worked: dict[str, float] = {}
-        self._timer: asyncio.Handle | None = None  # uvloop's has no time where hardly any is left
+        self._active_at: dict[str, float] = {}
+        self._timer: asyncio.Handle | None = None  # uvloop's handle has no due time if the delay is near zero
         self._timer_due = 0.0
         self._since = 0
         self._due_index = 0
 
-    def works(self, name: str) -> None:
-        """A peer's clients commit, or wait for a strong read."""
-        was_working = self._is_working(name)
-        self._worked[name] = self._loop.time()
+    def mark_active(self, name: str) -> None:
+        """Record that a peer's clients are committing or waiting for a strong read."""
+        was_working = self._is_active(name)
+        self._active_at[name] = self._loop.time()
         if not was_working:
             self._announce()
 
-    def is_awaited_by(self, name: str, told: int) -> bool:
-        """Whether this peer, which knows until which index entries are committed, is to hear more now; if it is later, that is seen to."""
-        if self._is_working(name):
+    def is_awaited_by(self, name: str, notified_index: int) -> bool:
+        """Check whether to send the commit index to a peer now; if not, schedule a later update where needed.
+
+        Args:
+            notified_index: The commit index that was last sent to the peer.
+        """
+        if self._is_active(name):
             return True
         if name in self._consensus.witnesses:
             return False
-        if told < self._due_index:
+        if notified_index < self._due_index:
             return True
-        self.waits()
+        self.schedule()
         return False
 
-    def waits(self, seconds: float = _SECONDS) -> None:
-        """Announce after `seconds`, if nothing else has been sent by then."""
+    def schedule(self, seconds: float = _SECONDS) -> None:
+        """Schedule a call of `announce` after `seconds`, unless the update has been sent by then."""
         due = self._loop.time() + seconds
         if self._timer is not None:
             if self._timer_due <= due:
@@ -79,23 +87,23 @@ class CommitNotification:
         self._timer_due = due
         self._timer = self._loop.call_at(due, self._due)
 
-    def told(self) -> None:
-        """All have been asked about."""
+    def end_round(self) -> None:
+        """Finish a notification round, after the consensus module has checked every peer."""
         self._due_index = 0
 
     def stop(self) -> None:
-        """Announce nothing any more."""
+        """Cancel the pending notification timer."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _is_working(self, name: str) -> bool:
-        return self._loop.time() - self._worked.get(name, -_WORKING_SECONDS) < _WORKING_SECONDS
+    def _is_active(self, name: str) -> bool:
+        return self._loop.time() - self._active_at.get(name, -_ACTIVE_SECONDS) < _ACTIVE_SECONDS
 
     def _due(self) -> None:
         self._timer = None
         committed = self._consensus.committed_index
-        if self._consensus.lacks_news(self._since):
+        if self._consensus.has_unsent_updates(self._since):
             self._due_index = committed
             self._announce()
         elif committed > self._since:
-            self.waits()  # what has come meanwhile has as long
+            self.schedule()  # entries committed in the meantime get the same delay

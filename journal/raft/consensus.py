@@ -1,59 +1,65 @@
-"""Raft for one replica: pysyncobj's, with the log and the transport of this package, and with what it lacks.
+"""Raft for one replica: pysyncobj with this package's log and transport, plus the features that it lacks.
 
-    tick ─▶ elections, commit index ─▶ committed_index moves ─▶ entries are taken from the owner (`next_entry`)
+    tick ─▶ elections, commit index ─▶ committed_index advances ─▶ new entries are fetched (`next_entry`)
 
-`Consensus` is a SyncObj that orders opaque entries and does nothing else: no commands of its own, no pickling, no threads, no files.
+`Consensus` is a SyncObj that only orders opaque entries. It uses no commands of its own, no pickling, no threads and no
+files.
 
-**The contract** with its owner (`journal.runtime.driver`), as etcd's `Ready` has one:
+**Contract with the driver** (`journal.runtime.driver`), comparable to etcd's `Ready`:
 
-1. *Ticks and disk take turns.* `tick`, and the delivery of messages, happen only while no synchronization is in flight. So what a tick finds
-   in the log is durable, except for what the same turn has delivered.
-2. *Durable before sent.* Messages wait in the transport. The owner releases them when the log is durable up to all that they say: a vote
-   with its term, an acknowledgement with its entries. One kind goes ahead: a leader's new entries leave at once (`sends_before_disk`). The
-   leader counts its own copy when it counts a majority, at a later tick, which by rule 1 comes after the disk.
-3. *Committed and durable before applied.* The owner applies an entry when `committed_index` and the log's `durable_index` have reached it, in
-   order, each once. `committed_index` never goes back, and no entry up to it is ever replaced.
-4. *Applied before answered.* A newer leader may replace entries beyond `committed_index`. So the owner gives no verdict on what it ordered
-   before it has applied it.
+1. *Ticks and fsyncs alternate.* `tick` and message delivery happen only while no fsync is in flight. Everything that a
+   tick finds in the log is therefore durable, except for entries delivered in the same driver iteration.
+2. *Persist before send.* Messages wait in the transport. The driver releases them once the state that they reflect is
+   durable: the term of a vote, the entries of an acknowledgment. The one exception is that a leader sends new entries
+   immediately (`sends_before_disk`). The leader counts its own copy toward the majority only in a later tick, which by
+   rule 1 follows the fsync.
+3. *Committed and durable before applied.* The driver applies an entry once both `committed_index` and the log's
+   `durable_index` have reached it, in order and exactly once. `committed_index` never decreases, and no entry up to it
+   is ever replaced.
+4. *Applied before answered.* A newer leader may replace entries after `committed_index`, so the driver gives no verdict
+   for an entry before it has applied that entry.
 
-With fast commit rule 2 has no exception, and a follower of three voters applies what it has of the leader's term (`matched_in_term`).
+With fast commit, rule 2 has no exception, and a follower in a three-voter cluster applies the entries that it has from
+the leader's term (`matched_in_term`).
 
-**Strange names.** All that depends on pysyncobj's inside is in this module. `_require` refuses to start with a
-version of pysyncobj that has renamed any of it. What is replaced, and why:
+**Name-mangled overrides.** All code that depends on pysyncobj's internals is in this module. `_require` refuses to
+start with a pysyncobj version that has renamed any of them. The overrides and their reasons:
 
-| pysyncobj                     | here                                                                                            |
-| ----------------------------- | ----------------------------------------------------------------------------------------------- |
-| __applyLogEntries             | only moves the index: an exception in apply cannot be retried, and the disk works meanwhile     |
-| _checkCommandsToApply         | takes entries from the owner, without a queue, a lock and a pipe write for each                 |
-| __sendAppendEntries           | written anew: `journal.raft.replication`                                                        |
-| __sendNextNodeIdx             | a follower whose log differs goes back a whole term at once (§5.3), not one entry               |
-| __connectedToAnyone           | asked exactly when an election is due: the pre-vote, and who may stand at all                   |
-| __onMessageReceived           | a shorter way for entries that continue the log (`_follow`); pre-votes; `stale_term`            |
-|                               | each voter's vote counts once; what closed timestamps and fast commit need to know              |
-| __onNodeConnected             | begins anew with a peer that was away                                                           |
-| __onBecomeLeader              | forgets what was in flight; notes the term's first entry                                        |
-| __tryLogCompaction            | nothing: the owner compacts the log                                                             |
-| __generateRaftTimeout         | the environment's randomness; a witness waits longer                                            |
-| __otherNodes, __readonlyNodes | set by `adopt`: voters and learners of the newest configuration in the log                      |
-| monotonicTime (global)        | the environment's clock                                                                         |
-| createJournal (global)        | hands over the log that the configuration carries                                               |
-| _poller, its pipe             | nothing to poll: the transport is asyncio's                                                     |
-| _onTick                       | `_tick_alone` and `_tick_leading` where they come to the same with less; `_stood_still`         |
-| raftCurrentTerm, state        | the same without calls, because a transaction asks many times; likewise `transport.PeerNode`    |
+| pysyncobj                     | Boreal                                                                              |
+| ----------------------------- | ----------------------------------------------------------------------------------- |
+| __applyLogEntries             | only advances the index: apply must not be retried, and overlaps with the fsync     |
+| _checkCommandsToApply         | pulls entries from `next_entry`, without a queue, lock and pipe write per entry     |
+| __sendAppendEntries           | reimplemented in `journal.raft.replication`                                         |
+| __sendNextNodeIdx             | a follower with a conflicting log backs up by a whole term (§5.3), not one entry    |
+| __connectedToAnyone           | called exactly when an election is due: runs the pre-vote and checks eligibility    |
+| __onMessageReceived           | fast path for entries that extend the log (`_follow`); pre-votes; `stale_term`;     |
+|                               | counts each vote once; records state for closed timestamps and fast commit          |
+| __onNodeConnected             | resets the replication state of a peer that reconnects                              |
+| __onBecomeLeader              | clears in-flight accounting; records the term's first index                         |
+| __tryLogCompaction            | does nothing: the replica compacts the log                                          |
+| __generateRaftTimeout         | uses the environment's random source; a witness waits longer                        |
+| __otherNodes, __readonlyNodes | set by `adopt` to the voters and learners of the newest configuration in the log    |
+| monotonicTime (global)        | the environment's clock                                                             |
+| createJournal (global)        | returns the log that was passed in the configuration                                |
+| _poller, its pipe             | unused: the transport runs on asyncio                                               |
+| _onTick                       | cheaper equivalents `_tick_alone` and `_tick_leading`; `_compensate_for_stall`      |
+| raftCurrentTerm, state        | read without function calls, many times per transaction; so is `transport.PeerNode` |
 
-**Leader stickiness.** A node delivers no vote request while it has heard a leader within the minimum election timeout, or is a leader
-with a lease. So a partitioned node that returns with a high term cannot depose a healthy leader. And the lease is sound: a majority that
-acknowledged a heartbeat sent at t elects no other node before t + minimum election timeout, measured on their clocks. With an
-allowance for drift the leader may read locally until then.
+**Leader stickiness.** A node ignores vote requests if it has received a message from a leader within the minimum
+election timeout, or is itself a leader with a lease. A partitioned node that returns with a high term therefore cannot
+depose a healthy leader. This also makes the lease sound: a majority that acknowledged a heartbeat sent at time t elects
+no other node before t + minimum election timeout, as measured by their clocks. The leader may read locally until then,
+less an allowance for clock drift.
 
-**Pre-vote** (Raft dissertation §9.6). A node that would stand asks first whether it would be elected. So terms do not grow in a
-partition, and no node stands while its voters still stick to a leader. A node may have a higher term nevertheless. It says so to the
-leader that it cannot follow (`stale_term`), which steps down: this is the paper's reply to an AppendEntries of an old term, which pysyncobj
-does not send.
+**Pre-vote** (Raft dissertation §9.6). Before starting an election, a node asks whether it would win. Terms therefore do
+not grow during a partition, and no node becomes a candidate while its voters still follow a leader. A node may
+nevertheless have a higher term than the leader. It then replies with `stale_term`, and the leader steps down. This is
+the Raft paper's reply to an AppendEntries from an old term, which pysyncobj does not send.
 
-**Transfer.** The outgoing leader gives up its lease for the rest of its term before it asks its successor to stand (`timeout_now`). The
-successor's vote requests are marked as forced, and pass stickiness. A successor that does not take over may still stand at any later
-time, so the lease is gone for good in that term: the leader has itself elected for the next one (`renew`).
+**Leadership transfer.** The outgoing leader gives up its lease for the rest of the term before it asks its successor to
+start an election (`timeout_now`). The successor's vote requests are marked as forced and bypass stickiness. A successor
+that fails to take over may still start its election at any later time, so the lease cannot be restored in that term.
+Instead, the leader runs for the next term (`renew`).
 """
 
 from __future__ import annotations
@@ -76,10 +82,10 @@ from journal.raft.transport import Message, PeerNode, PeerTransport
 logger = logging.getLogger(__name__)
 
 LEASE_SHARE = 0.8
-"""The part of the minimum election timeout that a lease lasts: allows clocks to drift apart by a fifth."""
+"""Lease duration as a fraction of the minimum election timeout. Tolerates 20% drift between clocks."""
 
 _FOLLOWER, _LEADER = 0, 2
-_NEAR_ENTRIES = 1000
+_CAUGHT_UP_LAG_ENTRIES = 1000
 _PRIVATE = (
     "_SyncObj__applyLogEntries",
     "_SyncObj__connectedToAnyone",
@@ -112,47 +118,52 @@ def _require() -> None:
         if not hasattr(pysyncobj.syncobj, name)
     ]
     if missing:
-        raise NodeFatal(f"this version of pysyncobj is not known: it lacks {', '.join(missing)}")
+        raise NodeFatal(f"unsupported version of pysyncobj: it lacks {', '.join(missing)}")
 
 
-def _is_news(record: logging.LogRecord) -> bool:
-    """Not the report that applied entries are truncated: the log makes that harmless (see `journal.log.raft_log`)."""
+def _should_log(record: logging.LogRecord) -> bool:
+    """Return False for pysyncobj's log message about truncating applied entries.
+
+    `journal.log.raft_log` makes that truncation harmless.
+    """
     return "truncating already-applied log entries" not in str(record.msg)
 
 
 _require()
-pysyncobj.syncobj.logger.addFilter(_is_news)
+pysyncobj.syncobj.logger.addFilter(_should_log)
 pysyncobj.syncobj.createJournal = _create_journal
-# It would wake pysyncobj's poller for its command queue; neither is used, and it holds two descriptors until the process ends.
+# The pipe wakes pysyncobj's poller for its command queue. Neither is used, and the pipe would hold two file descriptors
+# until the process exits.
 pysyncobj.syncobj.PIPE_NOTIFIER_ENABLED = False
 
 
 class _NothingToPoll:
-    """Stands in for pysyncobj's poller."""
+    """A no-op replacement for pysyncobj's poller."""
 
     def poll(self, timeout: float) -> None:
-        """Nothing."""
+        """Do nothing."""
 
 
 class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
-    """Raft over a log and a transport.
+    """The Raft state of one replica, on top of a durable log and a peer transport.
 
     Args:
-        environment: time and randomness.
-        log: the durable log; `log.commit_floor` is what is applied already.
-        transport: the peers.
-        name: this node.
-        timing: seconds between heartbeats, and between which an election is due.
-        bytes_in_flight_max: see `ReplicaSettings.peer_bytes_in_flight_max`.
-        sends_before_disk: a leader's new entries leave at once, and its own disk works at the same time as theirs (Raft
-            dissertation §10.2.1). Not with fast commit, where a follower counts on the leader's.
+        environment: Provides the clock and the random source.
+        log: The durable log. Entries up to `log.commit_floor` have already been applied.
+        transport: The connections to the peers.
+        name: This node's name.
+        timing: The heartbeat interval and the election timeout range.
+        bytes_in_flight_max: See `ReplicaSettings.peer_bytes_in_flight_max`.
+        sends_before_disk: Whether a leader sends new entries immediately, so that its fsync overlaps with those of the
+            followers (Raft dissertation §10.2.1). Must be False with fast commit, where a follower relies on the
+            leader's copy being durable.
 
     Attributes:
-        replication: speaks to followers.
-        next_entry: called in a tick while leader, until it returns None: the next entry to order.
-        on_ordered: called with (index, term) of each entry taken.
-        close_time: called, leader only: a timestamp at or below which it will order nothing any more.
-        on_closed: called with (Raft index, timestamp) of such a promise by the present leader.
+        replication: Sends entries and heartbeats to the followers.
+        next_entry: Returns the next entry to order. A leader's tick calls it until it returns None.
+        on_ordered: Called with (index, term) of each entry appended from `next_entry`.
+        close_time: Called on the leader. Returns a timestamp at or below which it will order no more events.
+        on_closed: Called with (Raft index, timestamp) when such a closed timestamp arrives from the current leader.
     """
 
     _SyncObj__raftCommitIndex: int
@@ -181,18 +192,19 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.on_ordered: Callable[[int, int], None] = lambda index, term: None
         self.close_time: Callable[[], int] = lambda: 0
         self.on_closed: Callable[[int, int], None] = lambda index, closed_us: None
-        self._closed_heard = 0
+        self._newest_closed_us = 0
         self._sends_before_disk = sends_before_disk
-        # A heartbeat acknowledged just before a restart still binds, so a node that starts counts as one that has heard a leader.
-        self._leader_heard = self._ticked = environment.clock.monotonic()
-        self._leader_excused = -1.0
-        self._excused: dict[Node, float] = {}
-        """What `_stood_still` made of the times at which others were heard."""
+        # A heartbeat acknowledged just before a restart still supports the leader's lease, so a starting node behaves
+        # as if it had just been contacted by a leader.
+        self._leader_contact_at = self._ticked = environment.clock.monotonic()
+        self._leader_contact_adjusted = -1.0
+        self._stall_adjusted: dict[Node, float] = {}
+        """Per peer, the last-response time as adjusted by `_compensate_for_stall`."""
         self._pre_votes: dict[str, float] = {}
         self._pre_vote_due = 0.0
         self._yields_until = 0.0
         self._yielding_to: dict[str, float] = {}
-        """Since when, without a leader in between."""
+        """Per candidate, when this node first yielded to it. Cleared by any message from a leader."""
         self._votes_counted: set[tuple[int, str]] = set()
         self._forced_term = 0
         self._lease_given_up_in = -1
@@ -200,16 +212,16 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._quiet = False
         self._whole_tick_due = 0.0
         self.is_leader = False
-        """Whether this node believes to lead its term; see `has_lease` for certainty."""
+        """Whether this node believes that it leads the current term. Only `has_lease` gives certainty."""
         self._first_of_term = 0
         self.voters: frozenset[str] = frozenset()
         self.is_voter = True
         self.is_witness = False
         self.abstains = False
-        """Whether this node hears nothing of Raft: it has yet to learn what it may once have promised."""
+        """Whether this node ignores all Raft messages, because it may have lost earlier votes and acknowledgments."""
         self.committed_index = max(1, log.commit_floor)
         self.matched_in_term = 0
-        """Follower: up to here the log is the leader's, and the entry there is of the current term."""
+        """On a follower: the last index known to match the leader's log whose entry is from the current term."""
         pysyncobj.syncobj.monotonicTime = environment.clock.monotonic
         configuration = SyncObjConf(
             autoTick=False,
@@ -217,7 +229,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             appendEntriesPeriod=timing.heartbeat,
             raftMinTimeout=timing.election_min,
             raftMaxTimeout=timing.election_max,
-            # A leader whose majority has been silent for this time may have been replaced, and steps down.
+            # A leader with no response from a majority for this long may have been replaced, so it steps down.
             leaderFallbackTimeout=timing.election_min + timing.heartbeat,
             connectionTimeout=timing.election_max,
             appendEntriesBatchSizeBytes=max(4 << 20, 2 * entry_bytes_max),
@@ -245,13 +257,16 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._SyncObj__raftLastApplied = self.committed_index
 
     def tick(self) -> None:
-        """One step: elections, heartbeats, commit index, new entries. Never while a synchronization is in flight."""
-        # pysyncobj reads the time through a global. Set it before each call, because one process may run several replicas.
+        """Run one Raft step: elections, heartbeats, commit index and new entries.
+
+        Must not be called while an fsync is in flight.
+        """
+        # pysyncobj reads the time through a global. Set it on every call, since one process may run several replicas.
         monotonic = pysyncobj.syncobj.monotonicTime = self._clock.monotonic
         if self._peers.nodes or not self.is_leader:
             now = monotonic()
             if now - self._ticked > self._timing.heartbeat:
-                self._stood_still(now, now - self._ticked - self._timing.heartbeat)
+                self._compensate_for_stall(now, now - self._ticked - self._timing.heartbeat)
             self._ticked = now
             if self.is_leader and now < self._whole_tick_due and now <= self.replication.heartbeat_due:
                 self._tick_leading()
@@ -261,23 +276,30 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         else:
             self._tick_alone()
 
-    def _stood_still(self, now: float, seconds: float) -> None:
-        """This node was stalled for `seconds`, or waited for its disk. Do not count that time as silence of the others: what they have
-        sent is yet to be read, and processes on the same machine were stalled as well. A lease ends in its time all the same.
+    def _compensate_for_stall(self, now: float, seconds: float) -> None:
+        """Extend the failure detection timeouts after this node was stalled, or waited for its disk, for `seconds`.
 
-        The excuse holds once, until something has been heard: otherwise a slow disk would keep a leader that is cut off in office."""
-        answered, excused = self._SyncObj__lastResponseTime, self._excused
+        That time must not count as silence of the peers: their messages have not been read yet, and processes on the
+        same machine were stalled too. The lease is not extended.
+
+        Each timeout is extended only once until the next message arrives. Otherwise a slow disk would keep a
+        partitioned leader from stepping down.
+        """
+        answered, excused = self._SyncObj__lastResponseTime, self._stall_adjusted
         for node, since in answered.items():
             if since != excused.get(node):
                 answered[node] = excused[node] = min(now, since + seconds)
-        if self._leader_heard != self._leader_excused:
-            self._leader_heard = self._leader_excused = min(now, self._leader_heard + seconds)
+        if self._leader_contact_at != self._leader_contact_adjusted:
+            self._leader_contact_at = self._leader_contact_adjusted = min(now, self._leader_contact_at + seconds)
             self._SyncObj__raftElectionDeadline += seconds
 
     def _tick_leading(self) -> None:
-        """What pysyncobj's tick comes to for a leader when no heartbeat is due, but for a look at who is silent, which may wait for a
-        quarter of a heartbeat: an entry of this term that a majority has is committed, with all before it (Raft §5.4.2). HOT: a
-        commit pays for it twice."""
+        """Run a cheaper equivalent of pysyncobj's tick for a leader when no heartbeat is due.
+
+        An entry of the current term that is on a majority is committed, along with all earlier entries (Raft §5.4.2).
+        The check for unresponsive peers is skipped; it can wait a quarter of a heartbeat interval. Hot path: runs twice
+        per commit.
+        """
         log, others = self._log, self._SyncObj__otherNodes
         if log.last_index > self._SyncObj__raftCommitIndex:
             match_index = self._SyncObj__raftMatchIndex
@@ -288,28 +310,34 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._checkCommandsToApply()
 
     def _tick_alone(self) -> None:
-        """What pysyncobj's tick comes to for a single voter that leads: its own log, durable at every tick, is the majority, as
-        far as it is of this term; and it takes what is waiting. HOT: a commit of one voter pays for it twice."""
+        """Run a cheaper equivalent of pysyncobj's tick for a leader without peers, and append the queued entries.
+
+        The leader's own log, which is durable at every tick, is the majority. It is committed if its last entry is from
+        the current term. Hot path: runs twice per commit on a single voter.
+        """
         last = self._log.last_index
         if last > self._SyncObj__raftCommitIndex and self._log[-1][2] == self.raftCurrentTerm:
             self._SyncObj__raftCommitIndex = self._SyncObj__leaderCommitIndex = last
             self._SyncObj__applyLogEntries()
         self._checkCommandsToApply()
 
-    # ---- what the owner asks ----------------------------------------------------------------------------------------
+    # ---- state queries ----------------------------------------------------------------------------------------------
 
-    raftCurrentTerm = property(operator.attrgetter("_SyncObj__raftCurrentTerm"))  # HOT: no call of Python's
+    raftCurrentTerm = property(operator.attrgetter("_SyncObj__raftCurrentTerm"))  # Hot path: avoids a Python call.
 
     @property
     def leader_name(self) -> str | None:
-        """The leader's name, if one is known."""
+        """Return the leader's name, or None if no leader is known."""
         leader = self._getLeader()
         return None if leader is None else str(leader.id)
 
     @property
     def has_lease(self) -> bool:
-        """Whether no other node can have been elected yet. A lease that was found once holds for its time, as long as term and voters
-        are the same: acknowledgements only prolong it."""
+        """Return whether this node holds the leader lease, so that no other node can have been elected yet.
+
+        The computed expiry is cached while the term and the voters stay the same, because acknowledgments can only
+        extend it.
+        """
         if not self.is_leader or self._lease_given_up_in == self.raftCurrentTerm:
             return False
         now = self._clock.monotonic()
@@ -318,8 +346,11 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return now < self._lease_known_until
 
     def may_answer(self) -> bool:
-        """Leader only: whether it can say at once what is committed: it has a lease, and knows (`has_committed_in_term`). HOT: asked
-        for every message of a client of the leader, 0.7 µs."""
+        """Check whether this node can report the commit index for a strong read without contacting its peers.
+
+        This requires a leader that holds the lease and has committed an entry in its term (`has_committed_in_term`).
+        Hot path: called for every client message on the leader; takes 0.7 µs.
+        """
         return (
             self.is_leader
             and self.committed_index >= self._first_of_term
@@ -332,47 +363,58 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
 
     @property
     def silence_seconds(self) -> float:
-        """Follower only: for how long no leader has been heard, or none since the start."""
-        return self._clock.monotonic() - self._leader_heard
+        """Return the seconds since this follower's last message from a leader, or since startup."""
+        return self._clock.monotonic() - self._leader_contact_at
 
     @property
     def has_committed_in_term(self) -> bool:
-        """Leader only: whether an entry of its own term is committed, so that it knows what is (Raft §8)."""
+        """Return whether this node is the leader and has committed an entry of its own term.
+
+        Only then does a leader know the true commit index (Raft §8).
+        """
         return self.is_leader and self.committed_index >= self._first_of_term
 
     def matched_index(self, name: str) -> int:
-        """Leader only: up to where a peer's log is known to agree."""
+        """Return the last index at which a peer's log is known to match, or 0. Leader only."""
         node = self._peers.nodes.get(name)
         return 0 if node is None else int(self._SyncObj__raftMatchIndex.get(node, 0))
 
     def lowest_match(self) -> int | None:
-        """Leader only: up to where every other member's log is known to agree; None if there are no others."""
+        """Return the lowest match index of all other members, or None if there are none. Leader only."""
         return min(self._SyncObj__raftMatchIndex.values(), default=None)
 
-    def is_near(self, name: str) -> bool:
-        """Leader only: whether a peer acknowledged a heartbeat lately, and its log agrees and has nearly everything."""
+    def is_caught_up(self, name: str) -> bool:
+        """Check whether a peer recently acknowledged a heartbeat and its log matches and is nearly complete.
+
+        Leader only.
+        """
         heard = self._peers.acknowledged.get(name, -1e9)
         recent = self._clock.monotonic() - heard < 3 * self._timing.heartbeat + 0.2
         matched = self.matched_index(name)
-        return recent and matched > 0 and matched >= self._log.last_index - _NEAR_ENTRIES
+        return recent and matched > 0 and matched >= self._log.last_index - _CAUGHT_UP_LAG_ENTRIES
 
     def lease_end(self) -> float:
-        """When, on the monotonic clock, the lease ends."""
+        """Return the monotonic time, in seconds, at which the leader lease expires."""
         return self.confirmed_since() + LEASE_SHARE * self._timing.election_min
 
     def confirmed_since(self) -> float:
-        """Leader only: a majority has acknowledged a heartbeat that was sent at this monotonic time or later."""
+        """Return the latest monotonic time t such that a majority has acknowledged a heartbeat sent at t or later.
+
+        Leader only. The result is infinity if there are no other voters.
+        """
         others = self._SyncObj__otherNodes
         if not others:
             return float("inf")
         acknowledged = sorted((self._peers.acknowledged.get(node.id, -1e9) for node in others), reverse=True)
         return float(acknowledged[(len(others) + 1) // 2 - 1])
 
-    # ---- what the owner orders --------------------------------------------------------------------------------------
+    # ---- commands ---------------------------------------------------------------------------------------------------
 
     def adopt(self, voters: Collection[str], learners: Collection[str]) -> None:
-        """Use a configuration: from the moment that it is in the log, committed or not (Raft dissertation §4.1). The
-        transport knows its peers already."""
+        """Switch to a new set of voters and learners. The transport must already know the peers.
+
+        A configuration takes effect as soon as it is in the log, committed or not (Raft dissertation §4.1).
+        """
         nodes = self._peers.nodes
         others = {nodes[name] for name in voters if name != self._own_name}
         readers = {nodes[name] for name in learners if name != self._own_name}
@@ -393,7 +435,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             del next_index[node], match_index[node]
             self._SyncObj__connectedNodes.discard(node)
             self._SyncObj__lastResponseTime.pop(node, None)
-            self._excused.pop(node, None)
+            self._stall_adjusted.pop(node, None)
             self.replication.forget_in_flight(node.id)
         self._SyncObj__otherNodes = others
         self._SyncObj__readonlyNodes = readers
@@ -404,7 +446,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             self._step_down()
 
     def hand_over(self, name: str) -> bool:
-        """Ask a voter that has everything to stand at once. False if it has not, or this node does not lead."""
+        """Give up the lease and ask the voter `name` to start an election immediately.
+
+        Return False, and do nothing, if `name` is not a voter with the complete log or this node is not the leader.
+        """
         node = self._peers.nodes.get(name)
         if not self.is_leader or node not in self._SyncObj__otherNodes:
             return False
@@ -415,18 +460,18 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return True
 
     def closed(self, index: int, closed_us: int) -> None:
-        """A promise of the present leader."""
-        if closed_us > self._closed_heard:
-            self._closed_heard = closed_us
+        """Pass a closed timestamp from the current leader to `on_closed`, if it is the newest so far."""
+        if closed_us > self._newest_closed_us:
+            self._newest_closed_us = closed_us
             self.on_closed(index, closed_us)
 
     def closed_by(self, name: str, term: int, index: int, closed_us: int) -> None:
-        """A promise beside Raft's messages: it counts if it is the present leader's."""
+        """Handle a closed timestamp sent outside Raft's messages. It is ignored unless the current leader sent it."""
         if term == self.raftCurrentTerm and name == self.leader_name:
             self.closed(index, closed_us)
 
     def retime(self, timing: Timing) -> None:
-        """From now on. What is under way keeps its time."""
+        """Change the heartbeat interval and the election timeouts. Deadlines that are already set stay unchanged."""
         self._timing = self.replication.timing = timing
         configuration = self._getConf()
         configuration.leaderFallbackTimeout = timing.election_min + timing.heartbeat
@@ -434,14 +479,17 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._lease_known_until = 0.0
 
     def begin_after(self, index: int) -> None:
-        """The log begins with entry `index` now, which is committed: it and all before came by a feed."""
+        """Reset the commit state after catch-up: the log now starts at the committed entry `index`.
+
+        A feed has supplied that entry's events and all earlier ones.
+        """
         self.committed_index = max(self.committed_index, index)
         self._SyncObj__raftCommitIndex = self.committed_index
         self._SyncObj__raftLastApplied = self.committed_index
         self.matched_in_term = 0
 
     def renew(self) -> None:
-        """Leader only: stand at once for the next term, if the lease of this one was given up for a transfer that has failed."""
+        """Start an election for the next term if this leader gave up its lease for a transfer that failed."""
         if self.is_leader and self._lease_given_up_in == self.raftCurrentTerm:
             self._step_down()
             self._SyncObj__transferInProgress = True
@@ -450,13 +498,13 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     # ---- elections --------------------------------------------------------------------------------------------------
 
     def _admit(self, name: str, message: Message) -> bool:
-        """Whether to deliver a message."""
+        """Check whether to deliver an inbound message to pysyncobj, and record any contact from a leader."""
         now = self._clock.monotonic()
         kind = message["type"]
         if self.abstains:
             return False
         if kind == "append_entries" and message["term"] >= self.raftCurrentTerm:
-            self._leader_heard = now
+            self._leader_contact_at = now
             self._pre_votes.clear()
             self._yielding_to.clear()
         if kind == "request_vote":
@@ -464,11 +512,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return True
 
     def _sticks(self, now: float) -> bool:
-        """Whether this node is bound to a leader, or is one with a lease."""
-        return now - self._leader_heard < self._timing.election_min or self.has_lease
+        """Check whether leader stickiness applies: a leader was in contact recently, or this node holds the lease."""
+        return now - self._leader_contact_at < self._timing.election_min or self.has_lease
 
     def _SyncObj__connectedToAnyone(self) -> bool:
-        """pysyncobj asks it when, and only when, the election timeout has passed."""
+        """Run the pre-vote and return whether this node may start an election.
+
+        pysyncobj calls this exactly when the election timeout has expired.
+        """
         if not self.is_voter:
             return False
         others = self._SyncObj__otherNodes
@@ -490,9 +541,12 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return False
 
     def _answer_pre_vote(self, node: Node, message: Message) -> None:
-        """Say whether this node would give its vote; that binds it to nothing. Two nodes that would stand at the same time would split
-        the vote, so the one with the shorter log, then with the smaller name, yields. It yields to the same node for a short time only:
-        a candidate that can send but not receive would otherwise be yielded to for ever."""
+        """Reply to a pre-vote request. Granting a pre-vote does not commit this node to anything.
+
+        Two simultaneous candidates would split the vote, so the one with the shorter log, or else the smaller name,
+        yields. A node yields to the same candidate only briefly. Otherwise a candidate that can send but not receive
+        would block elections forever.
+        """
         now = self._clock.monotonic()
         term, last = message["term"], tuple(message["last"])
         taken = term < self.raftCurrentTerm or (
@@ -502,7 +556,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         if self._sticks(now):
             return
         if taken:
-            # It does not know of this term, and would never stop asking for it, perhaps with the only log that can win.
+            # The candidate is unaware of this term and would keep asking for it, though it may have the only log that
+            # can win.
             self._peers.send(node, {"type": "stale_term", "term": self.raftCurrentTerm})
             return
         if last < self._last():
@@ -514,17 +569,17 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._peers.send(node, {"type": "pre_vote_granted", "term": term})
 
     def _last(self) -> tuple[int, int]:
-        """(term, index) of the newest entry: which of two logs is the longer (Raft §5.4.1)."""
+        """Return (term, index) of the last entry, which decides which log is more up to date (Raft §5.4.1)."""
         _, index, term = self._log[-1]
         return term, index
 
     def _connection_lost(self, name: str) -> None:
-        """The leader's connection has ended, so it is probably gone: stand as soon as stickiness allows."""
+        """Bring the next election forward, as far as stickiness allows, if the leader's connection was lost."""
         if name != self.leader_name or self.is_leader:
             return
         timing = self._timing
         spread = (timing.election_max - timing.election_min) / 4
-        due = self._leader_heard + timing.election_min + spread * (self._chance.random() + 2 * self.is_witness)
+        due = self._leader_contact_at + timing.election_min + spread * (self._chance.random() + 2 * self.is_witness)
         self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, due)
 
     def _step_down(self) -> None:
@@ -532,16 +587,16 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._SyncObj__raftLeader = None
 
     def _annotate(self, message: Message) -> None:
-        """What Raft's messages carry beside."""
+        """Add Boreal's extra fields (`forced`, `closed`) to an outgoing Raft message."""
         kind = message["type"]
         if kind == "request_vote" and message["term"] == self._forced_term:
             message["forced"] = True
         elif kind == "append_entries":
             message["closed"] = (self._log.last_index, self.close_time())
         elif kind == "response_vote":
-            message["closed"] = self._closed_heard
+            message["closed"] = self._newest_closed_us
 
-    # ---- pysyncobj's inside -----------------------------------------------------------------------------------------
+    # ---- overrides of pysyncobj internals ---------------------------------------------------------------------------
 
     @property
     def _SyncObj__newAppendEntriesTime(self) -> float:
@@ -584,7 +639,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             vote = (message["term"], node.id)
             if node.id in self.voters and vote not in self._votes_counted:
                 self._votes_counted = {each for each in self._votes_counted if each[0] >= term} | {vote}
-                # A promise of the last leader's that only this voter has heard of.
+                # This voter may be the only one that received the previous leader's last closed timestamp.
                 self.closed(self._log.last_index, message.get("closed", 0))
                 super()._SyncObj__onMessageReceived(node, message)
         else:
@@ -593,8 +648,11 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
                 self.replication.acknowledged(node, bool(message["reset"]))
 
     def _follow(self, node: Node, message: Message) -> bool:
-        """What pysyncobj does with entries that continue this log, from the leader that is followed already; False if they are anything
-        else, and it has to look. HOT: the leader waits for it once an entry."""
+        """Handle an AppendEntries from the current leader that extends this log, as pysyncobj would.
+
+        Return False for any other case, which pysyncobj must then handle. Hot path: the leader waits for this once per
+        entry.
+        """
         log = self._log
         _, last, last_term = log[-1]
         if (
@@ -606,7 +664,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             or self._SyncObj__transferInProgress
         ):
             return False
-        self._SyncObj__raftElectionDeadline = self._leader_heard + self._SyncObj__generateRaftTimeout()
+        self._SyncObj__raftElectionDeadline = self._leader_contact_at + self._SyncObj__generateRaftTimeout()
         for command, last, term in message["entries"]:
             log.add(command, last, term)
         self._SyncObj__sendNextNodeIdx(node, False, last + 1, True)
@@ -634,12 +692,12 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             return False
         self.committed_index = committed
         self._SyncObj__raftLastApplied = committed
-        self.replication.has_news = True
+        self.replication.commit_update_due = True
         return False
 
     def _SyncObj__onNodeConnected(self, node: Node) -> None:
         if node in self._SyncObj__raftNextIndex:
-            # Whatever was sent on the old connection may be lost; the peer will say what it has.
+            # Anything sent on the old connection may have been lost. The peer will report where its log ends.
             self._SyncObj__raftNextIndex[node] = self._log.last_index + 1
             self.replication.forget_in_flight(node.id)
             super()._SyncObj__onNodeConnected(node)
@@ -669,7 +727,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         log = self._log
         is_clean = not log.dirty
         if self._peers.nodes and is_clean:
-            # Nothing that waits to be sent is ahead of the disk; what follows will be.
+            # The queued messages reflect only durable state, unlike those that follow, so they can be sent now.
             self._peers.release()
         term = self.raftCurrentTerm
         while True:
@@ -689,6 +747,6 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
                 self._peers.release()
             if replication.witnesses and replication.send_to_witnesses() and self._sends_before_disk and is_clean:
                 self._peers.release()
-        elif replication.has_news:
-            replication.send_news()
-        replication.has_news = False
+        elif replication.commit_update_due:
+            replication.send_commit_index()
+        replication.commit_update_due = False

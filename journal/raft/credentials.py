@@ -1,7 +1,8 @@
-"""What a certificate says of who dials.
+"""Checks that the TLS certificate of a connecting peer identifies a cluster member.
 
-TLS has checked by now that the cluster's authority has signed it. An authority may also have signed certificates for clients of the database; these are
-good for clients only (extended key usage, RFC 5280 §4.2.1.12), while every member is dialled, too.
+TLS has already verified that the cluster's certificate authority signed the certificate. The same authority may also
+have signed certificates for database clients. Those are valid for client authentication only (extended key usage, RFC
+5280 §4.2.1.12), whereas a member also accepts connections and so needs server authentication.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 
 def certificate_refusal(name: str, writer: asyncio.StreamWriter) -> str:
-    """Why who has dialled cannot be the member `name`; "" if he can."""
+    """Return the reason why the peer's certificate is not valid for the member `name`, or "" if it is valid."""
     connection: ssl.SSLObject = writer.get_extra_info("ssl_object")
     encoded = connection.getpeercert(binary_form=True)
-    assert encoded is not None  # there is no handshake without
+    assert encoded is not None  # the handshake requires a certificate
     extensions = x509.load_der_x509_certificate(encoded).extensions
     try:
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(x509.DNSName)
@@ -28,7 +29,7 @@ def certificate_refusal(name: str, writer: asyncio.StreamWriter) -> str:
     try:
         usages = extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
-        return ""  # it is good for everything
+        return ""  # no extended key usage: valid for any purpose
     if ExtendedKeyUsageOID.SERVER_AUTH not in usages:
         return f"the certificate of {name} is for clients, not for members"
     return ""

@@ -1,7 +1,8 @@
-"""Whose disk is slow. Each member tells the others how long its own takes to make the log durable, with its answers about the time.
+"""Tracks each member's fsync latency to detect slow disks. Members report it in their `ClockAnswer` messages.
 
-A commit waits for the leader's disk, and for those of a majority. So one slow disk harms nobody but the clients of its own node, unless it is
-the leader's: then `journal.raft.leadership_transfer` has another member lead.
+A commit waits for the leader's disk and for the disks of a majority. One slow disk therefore affects only the clients
+of its own node, unless that node is the leader. In that case `journal.raft.leadership_transfer` moves the leadership to another
+member.
 """
 
 from __future__ import annotations
@@ -10,20 +11,20 @@ import asyncio
 from collections.abc import Callable
 
 SLOW_SECONDS = 0.05
-"""A quicker disk is not worth a change of the leader. Good ones take less than a millisecond."""
+"""An fsync latency below this does not justify a leader change. Good disks take less than a millisecond."""
 SLOWER_TIMES = 3
-"""Clearly slower: where all disks are slow, none is better."""
+"""Factor by which one disk must be slower than another, so that the leader stays if all disks are slow."""
 FRESH_SECONDS = 5.0
-"""What was told before says nothing. Members tell once a second."""
+"""Reports older than this are ignored. Members report once a second."""
 
 
 class Disks:
-    """What one member knows of all disks.
+    """The fsync latencies of all members, as known to one member.
 
     Args:
-        own: this member's name.
-        own_seconds: how long its disk takes, or took when it last wrote.
-        own_rests: whether that was some time ago.
+        own: This member's name.
+        own_seconds: Returns this member's fsync latency, as of its most recent writes.
+        own_is_idle: Returns whether this member has not written recently, so that `own_seconds` is stale.
     """
 
     def __init__(
@@ -31,32 +32,32 @@ class Disks:
         loop: asyncio.AbstractEventLoop,
         own: str,
         own_seconds: Callable[[], float],
-        own_rests: Callable[[], bool] = lambda: False,
+        own_is_idle: Callable[[], bool] = lambda: False,
     ) -> None:
         self._loop = loop
         self._own = own
         self._own_seconds = own_seconds
-        self.own_rests = own_rests
-        self._told: dict[str, tuple[float, float]] = {}
+        self.own_is_idle = own_is_idle
+        self._reports: dict[str, tuple[float, float]] = {}
 
-    def told(self, name: str, disk_us: int) -> None:
-        """What a member says of its disk; a negative number: nothing."""
+    def record(self, name: str, disk_us: int) -> None:
+        """Record the fsync latency that a member reported. A negative value means that it reported none."""
         if disk_us >= 0:
-            self._told[name] = (disk_us / 1e6, self._loop.time())
+            self._reports[name] = (disk_us / 1e6, self._loop.time())
 
     def seconds(self, name: str) -> float | None:
-        """How long a member's disk takes; None if that is not known."""
+        """Return a member's fsync latency in seconds, or None if it is unknown."""
         if name == self._own:
             return self._own_seconds()
-        seconds, told_at = self._told.get(name, (0.0, -FRESH_SECONDS))
+        seconds, told_at = self._reports.get(name, (0.0, -FRESH_SECONDS))
         return seconds if self._loop.time() - told_at < FRESH_SECONDS else None
 
     def is_slow(self, name: str) -> bool:
-        """Whether a member's disk is known to be slow."""
+        """Check whether a member's fsync latency is known to exceed `SLOW_SECONDS`."""
         return (self.seconds(name) or 0.0) > SLOW_SECONDS
 
     def is_slower(self, name: str, than: str) -> bool:
-        """Whether a member's disk is slow, and another one's clearly quicker."""
+        """Check whether the disk of `name` is slow and also clearly slower than that of the member `than`."""
         if not self.is_slow(name):
             return False
         other = self.seconds(than)

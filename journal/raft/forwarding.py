@@ -1,20 +1,20 @@
-"""Proposals on their way to the leader, and their verdicts on the way back, which come through the log.
+"""Forwards proposals from a follower to the leader. The verdicts come back through the log.
 
-    propose at a follower ─▶ parcels ─▶ one frame for each turn of the loop ─▶ the leader's queue ─▶ … ─▶ applied here
+    propose on a follower ─▶ outbox ─▶ one frame per event loop iteration ─▶ leader's queue ─▶ … ─▶ applied here
 
-A follower's proposal is ordered by the leader like any other, and decided by every replica; so the proposer learns the
-verdict from its own replica, when the entry is applied here, and nothing has to be sent back. It is found by its
-transaction id.
+The leader orders a follower's proposal like any other, and every replica adjudicates it. The follower therefore learns
+the verdict when it applies the entry itself, matching it by transaction id, and the leader sends no reply.
 
-**Nothing is sent twice**, and only the leader of the term for which it was sent may order it. What becomes of a proposal
-whose leader or connection was lost on the way is known as soon as its entry is applied here, or *any entry of a later term*:
-entries are in the log in the order of their terms, so what has not come by then never will (NOT_LEADER). Only if neither
-happens in time (`unknown_after_seconds`, or two elections without a leader: this node is cut off) the verdict is UNKNOWN. A refusal by the leader says the same at once, and so
-does a connection over which nothing could be sent.
+**A proposal is never sent twice**, and only the leader of the term for which it was sent may order it. If the leader or
+the connection is lost, the outcome is known as soon as this node applies either the proposal's entry or *any entry of a
+later term*. Terms never decrease along the log, so a proposal that has not appeared by then never will (NOT_LEADER).
+The verdict is UNKNOWN only if neither happens in time: within `unknown_after_seconds`, or within two election timeouts
+without a leader, which means that this node is partitioned. A rejection by the leader, or a connection on which nothing
+could be sent, shows immediately that the proposal was not ordered.
 
-**Bounds.** Undecided proposals are bounded by number and bytes (OVERLOADED beyond); the fragments of large transactions
-by bytes, and their senders wait for room, which comes as their fragments are applied here. At the leader, what others
-forwarded counts like its own proposals and meets the same bounds.
+**Bounds.** Undecided proposals are limited in number and total size; further ones get OVERLOADED. Fragments of large
+transactions are limited in total size, and their senders wait until earlier fragments have been applied on this node.
+On the leader, forwarded proposals count toward the same limits as local ones.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable
 
 from journal.errors import NodeFatal
 from journal.event import Fragment, Outcome, Proposal, Verdict, decode_entry, decode_proposal
-from journal.raft.messages import Forward, Parcel, Refusal, SideMessage
+from journal.raft.messages import Forward, ForwardedProposal, Refusal, SideMessage
 from journal.settings import ReplicaSettings
 
 logger = logging.getLogger(__name__)
@@ -33,14 +33,14 @@ logger = logging.getLogger(__name__)
 Callback = Callable[[Verdict], None]
 Post = Callable[[str, SideMessage], bool]
 FRAME_BYTES_MAX = 1 << 20
-FRAME_PARCELS_MAX = 1024
+FRAME_ITEMS_MAX = 1024
 
 
 _NOT_SENT = 1 << 62
 
 
 class _Undecided:
-    """A transaction that was sent to a leader."""
+    """A forwarded proposal that has no verdict yet."""
 
     __slots__ = ("callbacks", "since", "size", "term")
 
@@ -52,16 +52,16 @@ class _Undecided:
 
 
 class Forwarder:
-    """The proposer's half.
+    """The follower's side of forwarding: sends proposals to the leader and tracks them until their verdict.
 
     Args:
-        post: sends to a peer; False if it cannot.
-        leader: the present leader's name.
-        term: the present term.
+        post: Sends a message to a peer; returns False if that is not possible.
+        leader: Returns the current leader's name.
+        term: Returns the current term.
 
     Attributes:
-        undecided: transactions whose proposal was sent. Empty wherever nothing was: cheap to ask.
-        fragment_bytes: of fragments that were sent and have not been applied here.
+        undecided: Forwarded proposals without a verdict, by transaction id. Cheap to test for emptiness.
+        fragment_bytes: Total size of the fragments that were sent and have not been applied on this node.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Forwarder:
         self._post = post
         self._leader = leader
         self._term = term
-        self._parcels: list[Parcel] = []
+        self._outbox: list[ForwardedProposal] = []
         self._scheduled = False
         self._bytes = 0
         self.undecided: dict[int, _Undecided] = {}
@@ -86,33 +86,33 @@ class Forwarder:
         self._fragment_refused: dict[int, tuple[float, int, Callback]] = {}
 
     def propose(self, txid: int, data: bytes, callback: Callback) -> None:
-        """Send a proposal; the callback comes later, never from within this call."""
+        """Forward an encoded proposal. `callback` receives the verdict later, never from within this call."""
         known = self.undecided.get(txid)
         if known is not None:
             known.callbacks.append(callback)
             return
         settings = self._settings
         if len(self.undecided) >= settings.waiting_proposals_max or self._bytes >= settings.waiting_bytes_max:
-            reason = f"{len(self.undecided)} proposals are on their way to the leader"
+            reason = f"{len(self.undecided)} forwarded proposals are waiting for a verdict"
             self._loop.call_soon(callback, Verdict(Outcome.OVERLOADED, reason=reason))
             return
         self.undecided[txid] = _Undecided(self._loop.time(), len(data), callback)
         self._bytes += len(data)
-        self._send(Parcel(txid, True, data))
+        self._send(ForwardedProposal(txid, True, data))
 
     def send_fragment(self, fragment: Fragment, data: bytes, refused: Callback) -> None:
-        """Send a fragment; `refused` is called if the leader does not want it."""
+        """Forward a fragment. `refused` is called if the leader rejects it."""
         self._fragments.setdefault(fragment.txid, {})[fragment.number] = len(data)
         self._fragment_refused[fragment.txid] = (self._loop.time(), self._term(), refused)
         self.fragment_bytes += len(data)
-        self._send(Parcel(fragment.txid, False, data))
+        self._send(ForwardedProposal(fragment.txid, False, data))
 
     def send_entry(self, txid: int, data: bytes) -> None:
-        """Send an entry whose outcome no caller waits for."""
-        self._send(Parcel(txid, False, data))
+        """Forward a complete Raft entry whose outcome no caller waits for."""
+        self._send(ForwardedProposal(txid, False, data))
 
     def fragment_applied(self, fragment: Fragment) -> None:
-        """A fragment was applied here: there is room again."""
+        """Release the backpressure budget of a fragment that this node has applied."""
         sizes = self._fragments.get(fragment.txid)
         if sizes is not None:
             self.fragment_bytes -= sizes.pop(fragment.number, 0)
@@ -120,7 +120,7 @@ class Forwarder:
                 del self._fragments[fragment.txid]
 
     def take(self, txid: int) -> list[Callback]:
-        """The transaction is decided: who wants to know."""
+        """Stop tracking a decided transaction and return the callbacks that wait for its verdict."""
         self._forget_fragments(txid)
         known = self.undecided.pop(txid, None)
         if known is None:
@@ -129,7 +129,7 @@ class Forwarder:
         return known.callbacks
 
     def refuse(self, txids: Iterable[int], verdict: Verdict) -> None:
-        """These were not ordered and never will be."""
+        """Stop tracking these transactions and send `verdict` to their proposal and fragment callbacks."""
         for txid in txids:
             refused = self._fragment_refused.get(txid)
             if refused is not None:
@@ -138,13 +138,15 @@ class Forwarder:
                 self._loop.call_soon(callback, verdict)
 
     def refuse_all(self, verdict: Verdict) -> None:
-        """Give every proposal this verdict."""
+        """Send `verdict` to all tracked transactions."""
         self.refuse([*self.undecided, *self._fragment_refused], verdict)
 
     def term_began(self, term: int) -> None:
-        """An entry of this term is applied: what was sent for an earlier one, and has not come, never will.
+        """Reject everything that was forwarded for a term before `term` and has not appeared in the log.
 
-        Of a large transaction the fragments may all have come, and its proposal may be on its way in this very term. Then the log will tell.
+        Called when an entry of `term` is applied, which proves that those items will never be ordered. A large
+        transaction is kept if all its fragments have arrived or its proposal is in flight in this term. The log then
+        decides its outcome.
         """
         lost = [txid for txid, undecided in self.undecided.items() if undecided.term < term]
         lost += [
@@ -153,11 +155,11 @@ class Forwarder:
             if sent_in < term and txid in self._fragments and txid not in self.undecided
         ]
         if lost:
-            self.refuse(lost, Verdict(Outcome.NOT_LEADER, reason="the leader was lost before it was ordered"))
+            self.refuse(lost, Verdict(Outcome.NOT_LEADER, reason="the leader was lost before it ordered the proposal"))
 
     def expire(self, horizon: float) -> None:
-        """Give up on what was sent before this (loop time)."""
-        verdict = Verdict(Outcome.UNKNOWN, reason="the leader was lost before the outcome was known here")
+        """Send UNKNOWN to the transactions that were forwarded before `horizon` (event loop time)."""
+        verdict = Verdict(Outcome.UNKNOWN, reason="the leader was lost before this node learned the outcome")
         old = []
         for txid, undecided in self.undecided.items():
             if undecided.since >= horizon:
@@ -172,26 +174,26 @@ class Forwarder:
         if sizes is not None:
             self.fragment_bytes -= sum(sizes.values())
 
-    def _send(self, parcel: Parcel) -> None:
-        self._parcels.append(parcel)
+    def _send(self, parcel: ForwardedProposal) -> None:
+        self._outbox.append(parcel)
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         self._scheduled = False
-        parcels, self._parcels = self._parcels, []
+        parcels, self._outbox = self._outbox, []
         leader = self._leader()
         start = size = 0
         for place, parcel in enumerate(parcels):
-            if place > start and (size + len(parcel.data) > FRAME_BYTES_MAX or place - start >= FRAME_PARCELS_MAX):
+            if place > start and (size + len(parcel.data) > FRAME_BYTES_MAX or place - start >= FRAME_ITEMS_MAX):
                 self._flush_some(leader, parcels[start:place])
                 start, size = place, 0
             size += len(parcel.data)
         if start < len(parcels):
             self._flush_some(leader, parcels[start:])
 
-    def _flush_some(self, leader: str | None, parcels: list[Parcel]) -> None:
+    def _flush_some(self, leader: str | None, parcels: list[ForwardedProposal]) -> None:
         term = self._term()
         for parcel in parcels:
             undecided = self.undecided.get(parcel.txid)
@@ -205,10 +207,10 @@ class Forwarder:
 
 
 class Refusals:
-    """The leader's half: tells proposers what was not ordered.
+    """The leader's side of forwarding: notifies followers of proposals that were not ordered.
 
     Args:
-        decided: is told what became of everything else.
+        decided: Called with the verdict of every forwarded proposal that was not rejected.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, post: Post, decided: Callback) -> None:
@@ -218,7 +220,7 @@ class Refusals:
         self._refused: dict[tuple[str, int, str], list[int]] = {}
 
     def callback_for(self, name: str, txid: int) -> Callback:
-        """A verdict callback for what `name` forwarded: only refusals travel back."""
+        """Return a verdict callback for a transaction forwarded by the peer `name`. It sends back only rejections."""
 
         def answer(verdict: Verdict) -> None:
             if verdict.outcome in REFUSALS:
@@ -229,7 +231,7 @@ class Refusals:
         return answer
 
     def refuse(self, name: str, txid: int, verdict: Verdict) -> None:
-        """Tell `name`, with this turn of the loop."""
+        """Queue a rejection for the peer `name`. Rejections from one event loop iteration are sent together."""
         if not self._refused:
             self._loop.call_soon(self._flush)
         self._refused.setdefault((name, int(verdict.outcome), verdict.reason), []).append(txid)
@@ -237,30 +239,30 @@ class Refusals:
     def _flush(self) -> None:
         refused, self._refused = self._refused, {}
         for (name, outcome, reason), txids in refused.items():
-            # A refusal that cannot be delivered leaves the proposer with UNKNOWN, in time.
+            # If the rejection cannot be delivered, the proposer eventually times out with UNKNOWN.
             self._post(name, Refusal(txids, outcome, reason))
 
 
 REFUSALS = frozenset({Outcome.NOT_LEADER, Outcome.OVERLOADED, Outcome.DISK_FULL})
-"""Outcomes which say that nothing was ordered."""
+"""Outcomes that guarantee that the proposal was not ordered."""
 
 
 def unpack(txid: int, is_proposal: bool, data: bytes) -> Proposal | None:
-    """A parcel's proposal, None if it holds an entry.
+    """Validate forwarded data and return its proposal, or None if it is a complete Raft entry.
 
     Raises:
-        ValueError: it holds neither.
+        ValueError: The data is neither a proposal of `txid` nor an entry that a follower may forward.
     """
     try:
         if is_proposal:
             proposal = decode_proposal(data)
             if proposal.txid != txid:
-                raise ValueError(f"transaction {proposal.txid} under the name of {txid}")
+                raise ValueError(f"the proposal of transaction {proposal.txid} was forwarded as transaction {txid}")
             return proposal
         content = decode_entry(data)
     except (NodeFatal, IndexError) as error:
-        # What a peer sends is not what this node's disk holds: it is refused, and stops no node.
+        # Bad data from a peer does not indicate local corruption, so reject it without stopping the node.
         raise ValueError(str(error)) from error
     if content is None or (not isinstance(content, Fragment) and content.proposals):
-        raise ValueError("an entry that only a leader may make")
+        raise ValueError("only the leader may create this kind of entry")
     return None

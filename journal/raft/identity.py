@@ -1,19 +1,22 @@
-"""Which directory speaks in a member's name: so that a lost disk is noticed, and not taken for the founder it once was.
+"""Data directory identities, which detect a member that has lost its disk and returns under its old name.
 
-A voter whose directory is gone has forgotten what it voted for and acknowledged, and must not come back under its old vote. It
-cannot know that itself: its empty directory looks like a founder's. The others can. Every directory has an identity, made with
-it; every hello says it; and each member remembers, durably and before it listens, with which identity it has first seen a name.
-Who comes under that name with another one is turned away, its votes and acknowledgements are never counted, and it is told why.
+A voter that has lost its data directory has forgotten its votes and acknowledgments, and must not rejoin as the same
+voter. It cannot detect this itself, because its empty directory looks like that of a founding member, but its peers
+can. Every data directory gets an identity when it is created, and every hello carries it. Each member durably records
+the first identity that it sees for a name before it accepts that peer's messages. A peer that presents the same name
+with another identity is rejected with a reason, and its votes and acknowledgments are never counted.
 
-A member that is given a vote later is named in the log with its directory (`Member.directory`): that needs no memory, and holds also for
-members that have forgotten or never met the former. What is remembered is for founders, learners, and members that are behind.
+For a member that is promoted to voter later, the log records the directory identity (`Member.directory`). That check
+needs no local record, and also works on members that have forgotten or never met the predecessor. The local records
+cover founding members, learners and lagging members.
 
-A name is forgotten when the configuration without it has been applied: a member that is added again may have another directory.
-Members that are away then do not hear of it. They would turn away those that are their only way to hear of it, should these lead; so a
-hello also says *as which addition* it speaks, by the configuration in the sender's log. A later one than was remembered is believed:
-who has that entry has everything before it, the removal of the former and whatever had been committed with its acknowledgements
-among it (DESIGN.md). A member that has been away knows less: what it says holds as of its last applied entry (`TurnedAway.index`), and whoever has
-applied more does not believe it.
+A name's record is removed when a configuration without that name is applied, because a member that is added again may
+have a new directory. Members that are offline at that time miss the removal. If the re-added member becomes the leader,
+they would reject their only source of that information. So a hello also states *when the sender was added*, according
+to the configuration in the sender's log. An addition later than the recorded one is trusted: a node that has that entry
+has all earlier ones, including the predecessor's removal and everything committed with the predecessor's
+acknowledgments (DESIGN.md). A member that has been offline has stale information. Its rejections are valid as of its
+last applied entry (`TurnedAway.index`), and a node that has applied more ignores them.
 """
 
 from __future__ import annotations
@@ -35,9 +38,9 @@ _CHECKSUM_BYTES = 4
 
 
 def another_directory(name: str) -> str:
-    """What a member is told that is not who it was."""
+    """Return the rejection message for a member whose data directory has been replaced."""
     return (
-        f"{name} has another data directory than before: what it voted for and acknowledged is forgotten. On the leader: "
+        f"{name} has another data directory than before and has lost its Raft state. On the leader, run: "
         f"boreal member remove {name}, boreal member add {name} …; then start it with joining = true"
     )
 
@@ -46,17 +49,18 @@ class _Known(msgspec.Struct, array_like=True):
     own: int
     others: dict[str, int]
     added: dict[str, Added] = msgspec.field(default_factory=dict)
-    """As which additions the others speak, but for founders."""
+    """When each of the other members was added. Founding members are omitted."""
 
 
 class Identities:
-    """This directory's own identity, and those of the others as far as they have been seen.
+    """The persistent identity of this data directory, and the identities seen so far for other members.
 
     Args:
-        fresh: the own one, if the directory has none yet; not 0.
+        fresh: The identity to use if this directory has none yet. Must not be 0.
 
     Raises:
-        CorruptData, NodeFatal: the file is damaged, or cannot be written.
+        CorruptData: The identity file is damaged.
+        NodeFatal: The identity file cannot be written.
     """
 
     def __init__(self, disk: Disk, directory: str, fresh: int) -> None:
@@ -72,14 +76,17 @@ class Identities:
 
     @property
     def own(self) -> int:
-        """This directory's."""
+        """Return the identity of this data directory."""
         return self._known.own
 
     def refusal(self, name: str, identity: int, added: Added) -> str:
-        """Why a member is not who it was, or ""; remembers a name that is seen for the first time, or as another member.
+        """Return the reason for rejecting a member whose directory identity has changed, or "" to accept it.
+
+        The identity is recorded durably if the name is new or has been added again since it was recorded.
 
         Raises:
-            OSError: it cannot be remembered, so that it must not be listened to."""
+            OSError: The identity could not be recorded, so the peer must not be accepted.
+        """
         before = self._known
         is_later = added > before.added.get(name, FOUNDER)
         if before.others.get(name) == identity and not is_later:
@@ -99,7 +106,11 @@ class Identities:
         return another_directory(name)
 
     def forget_others(self, but: Container[str] = ()) -> None:
-        """These names may come with new directories. Raises NodeFatal."""
+        """Forget the identities of all members except those in `but`, so that they may return with new directories.
+
+        Raises:
+            NodeFatal: The identity file cannot be written.
+        """
         known = self._known
         others = {name: identity for name, identity in known.others.items() if name in but}
         if len(others) == len(known.others):
@@ -134,8 +145,8 @@ class Identities:
         try:
             file.truncate(0)
             file.write(zlib.crc32(data).to_bytes(_CHECKSUM_BYTES, "little") + data, 0)
-            file.synchronize()
+            file.fsync()
         finally:
             file.close()
         disk.rename(f"{path}.tmp", path)
-        disk.synchronize_directory(self._directory)
+        disk.fsync_directory(self._directory)

@@ -1,16 +1,18 @@
-"""Handing the leadership to another member (Raft dissertation §3.10): on drain, to the preferred leader, from a witness, from a slow disk.
+"""Leadership transfer (Raft dissertation §3.10): on drain, to the preferred leader, off a witness or a slow disk.
 
-    hold: nothing more is ordered ─▶ the successor has the whole log ─▶ lease given up, "stand now" ─▶ deposed: done
-                                        └───────────── not within the bound: given up, ordering goes on, in a new term with a lease
+    pause ordering ─▶ successor has the whole log ─▶ give up the lease, send timeout_now ─▶ stepped down: done
+                         └─ timeout: abort and resume ordering, in a new term with a lease
 
-What waits meanwhile goes to the successor when it leads (`journal.proposals.queue`), so that a planned transfer fails no transaction.
+Proposals that queue up in the meantime are forwarded once the successor leads (`journal.proposals.queue`), so a planned
+transfer fails no transaction.
 
-**A slow disk** holds up every commit of the cluster while its member leads, because a leader takes no turn before its disk has ended
-(`journal.runtime.driver`). So it hands over when the disk of another full member has been clearly quicker for `_SLOWER_SECONDS` of writing.
-Where all are slow, nobody does. The preferred member does not lead again until its disk has been well for `_RECOVERED_SECONDS`.
+**A slow disk** on the leader delays every commit in the cluster, because the driver does not tick while an fsync is in
+flight (`journal.runtime.driver`). The leader therefore transfers once another full member's disk has been clearly
+faster during `_SLOWER_SECONDS` of writing. If all disks are slow, there is no transfer. The preferred leader does not
+get the leadership back until its disk has been healthy for `_RECOVERED_SECONDS`.
 
-**Large transactions** are lost with their leader, and loading much is what makes a disk slow. So a transfer that nobody has asked for waits for those that are
-under way, up to `_LARGE_SECONDS_MAX`.
+**Large transactions** fail when the leader changes, and bulk loading is itself what makes a disk slow. An automatic
+transfer therefore waits up to `_LARGE_SECONDS_MAX` for large transactions in progress.
 """
 
 from __future__ import annotations
@@ -27,23 +29,23 @@ from journal.raft.membership import Membership
 logger = logging.getLogger(__name__)
 
 TransferCallback = Callable[[Verdict | None], None]
-"""None: another member leads. A Verdict: the transfer was given up, its reason says why."""
+"""Receives None once this node is no longer the leader, or a Verdict with the reason why the transfer failed."""
 
 _RETRY_SECONDS = 10.0
-_SETTLED_SECONDS = 2.0
+_TENURE_SECONDS_MIN = 2.0
 _SLOWER_SECONDS = 3.0
 _RECOVERED_SECONDS = 30.0
 _LARGE_SECONDS_MAX = 60.0
 
 
 class Transfer:
-    """The transfers of one replica, one at a time.
+    """Runs the leadership transfers of one replica, one at a time.
 
     Args:
-        has_large: whether large transactions are on their way.
+        has_large: Returns whether large transactions are in progress.
 
     Attributes:
-        holding: nothing may be ordered.
+        holding: True during a transfer, when nothing may be ordered.
     """
 
     def __init__(
@@ -66,7 +68,7 @@ class Transfer:
         self._preferred = preferred
         self._timeout = timeout_seconds
         self._has_large = has_large
-        self._waits_since = 0.0  # for large transactions; 0: for none
+        self._waits_since = 0.0  # start of the wait for large transactions; 0 if not waiting
         self._target = ""
         self._asked = False
         self._deadline = 0.0
@@ -74,12 +76,12 @@ class Transfer:
         self._led_since = 0.0
         self._tried_at = -1e9
         self._slower_since = 0.0
-        """Since when another member's disk is clearly quicker; 0: it is not."""
+        """Time since which another member's disk has been clearly faster; 0 if it is not."""
         self._preferred_slow_at = -1e9
         self.holding = False
 
     def begin(self, name: str | None, callback: TransferCallback | None) -> None:
-        """See `journal.runtime.members.Members.transfer`. The callback may come within this call."""
+        """Start a transfer; see `journal.runtime.members.Members.transfer`. `callback` may run within this call."""
         target = name or self._best_successor()
         reason = self._reason_against(target)
         if reason:
@@ -92,7 +94,7 @@ class Transfer:
         self.step()
 
     def step(self) -> None:
-        """Whatever can be done now; the driver calls it every turn while `holding`."""
+        """Advance the transfer in progress. The driver calls this in every iteration while `holding` is set."""
         if not self.holding:
             return
         if not self._consensus.is_leader:
@@ -104,25 +106,25 @@ class Transfer:
             self._asked = self._consensus.hand_over(self._target)
 
     def on_timer(self) -> None:
-        """Begin the transfers that a node makes by itself."""
+        """Start an automatic transfer if one is due: to the preferred leader, off a witness, or off a slow disk."""
         now = self._loop.time()
         if not self._consensus.is_leader:
             self._led_since = self._slower_since = 0.0
             return
         self._led_since = self._led_since or now
         quicker = self._compare_disks(now)
-        settled = self._consensus.is_witness or now - self._led_since > _SETTLED_SECONDS
+        settled = self._consensus.is_witness or now - self._led_since > _TENURE_SECONDS_MIN
         if self.holding or not settled or now - self._tried_at < _RETRY_SECONDS:
             return
         prefers = self._preferred != self._own and now - self._preferred_slow_at > _RECOVERED_SECONDS
         wanted = quicker or (self._preferred if prefers else "")
-        if self._consensus.is_witness and not self._is_near(wanted):
+        if self._consensus.is_witness and not self._is_caught_up(wanted):
             wanted = self._best_successor()
-        if wanted and self._is_near(wanted) and not self._reason_against(wanted) and not self._waits(now):
+        if wanted and self._is_caught_up(wanted) and not self._reason_against(wanted) and not self._waits(now):
             self._tried_at = now
             if quicker:
                 logger.warning(
-                    "this host's disk takes %.0f ms to make the log durable, which every commit waits for; %s is to lead, whose takes %.0f ms",
+                    "fsync takes %.0f ms on this host and delays every commit; transferring leadership to %s (%.0f ms)",
                     1000 * (self._disks.seconds(self._own) or 0.0),
                     quicker,
                     1000 * (self._disks.seconds(quicker) or 0.0),
@@ -130,16 +132,16 @@ class Transfer:
             self.begin(wanted, None)
 
     def _waits(self, now: float) -> bool:
-        """Whether large transactions go first."""
+        """Check whether an automatic transfer should keep waiting for large transactions."""
         self._waits_since = (self._waits_since or now) if self._has_large() else 0.0
         return self._waits_since > 0 and now - self._waits_since < _LARGE_SECONDS_MAX
 
     def _compare_disks(self, now: float) -> str:
-        """Who is to lead because this member's disk has been slower for long enough, or ""."""
+        """Return the member that should lead because this node's disk has been slower for long enough, or ""."""
         disks, own = self._disks, self._own
         if disks.is_slower(self._preferred, than=own):
             self._preferred_slow_at = now
-        if disks.own_rests() or not disks.is_slow(own):
+        if disks.own_is_idle() or not disks.is_slow(own):
             self._slower_since = 0.0
             return ""
         successor = self._best_successor()
@@ -159,24 +161,27 @@ class Transfer:
         if not self._consensus.is_leader:
             return "this node is not the leader"
         if self.holding:
-            return "another transfer is under way"
+            return "another leadership transfer is in progress"
         if target == self._own:
-            return "this node leads already"
+            return "this node is already the leader"
         if target not in self._membership.configuration.voters:
-            return f"{target} has no vote" if target else "nobody else has a vote"
+            return f"{target} has no vote" if target else "there is no other voting member"
         return ""
 
-    def _is_near(self, name: str) -> bool:
-        """Whether a member is so close that it would take over within a moment."""
-        return bool(name) and self._consensus.is_near(name)
+    def _is_caught_up(self, name: str) -> bool:
+        """Check whether a member is responsive and caught up, so that it could take over quickly."""
+        return bool(name) and self._consensus.is_caught_up(name)
 
     def _best_successor(self) -> str:
-        """The voter that has most of the log, with a good disk if one has; a witness only if there is no other."""
+        """Return the name of the best voter to take over, or "" if there is no other voter.
+
+        The criteria, in order: not a witness, caught up, no slow disk, highest match index.
+        """
         configuration = self._membership.configuration
         candidates = [
             (
                 not member.witness,
-                self._consensus.is_near(member.name),
+                self._consensus.is_caught_up(member.name),
                 not self._disks.is_slow(member.name),
                 self._consensus.matched_index(member.name),
                 member.name,

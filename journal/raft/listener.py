@@ -1,10 +1,10 @@
-"""The port for peers: accepts connections one by one, and keeps those few that have not said who they are.
+"""Listener for the peer port. Accepts connections one at a time and limits the unauthenticated ones.
 
-    accept ─▶ a stranger's place ─▶ TLS handshake ─▶ handler ──says hello, is known──▶ the place is free again
-                                                         └── ends ──────────────────▶
+    accept ─▶ take a pending slot ─▶ TLS handshake ─▶ handler ──valid hello──▶ slot released
+                                                         └── connection ends ─▶
 
-asyncio's own servers show a connection only after its TLS handshake, so that the server could neither count nor send away those that never
-begin one. Peers connect rarely: a task each is no cost.
+asyncio's own servers expose a connection only after its TLS handshake, so they can neither count nor close connections
+that never start one. Peers connect rarely, so one task per connection is cheap.
 """
 
 from __future__ import annotations
@@ -17,37 +17,37 @@ import ssl
 
 from journal.environment import ConnectionHandler
 from journal.frames import PeerReader
-from journal.pending_connections import Strangers
+from journal.pending_connections import PendingConnections
 
 logger = logging.getLogger(__name__)
 
-STRANGERS_MAX = 64
-ADDRESS_STRANGERS_MAX = 16
-STRANGER_SECONDS_MAX = 10.0
+PENDING_CONNECTIONS_MAX = 64
+PENDING_PER_ADDRESS_MAX = 16
+PENDING_SECONDS_MAX = 10.0
 _HANDSHAKE_SECONDS_MAX = 5.0
 _BACKLOG = 128
 _SHORTAGE_SECONDS = 0.05
-"""How long to wait for a free descriptor before the next attempt to accept."""
+"""How long to wait for a free file descriptor before retrying accept."""
 
 
 class PeerListener:
-    """Listens until it is closed. `sockets`: on which addresses."""
+    """Accepts peer connections on the listening `sockets` until it is closed."""
 
     def __init__(self, handler: ConnectionHandler, sockets: list[socket.socket], tls: ssl.SSLContext | None) -> None:
         self.sockets = sockets
         self._handler = handler
         self._tls = tls
-        self._strangers = Strangers(STRANGERS_MAX, ADDRESS_STRANGERS_MAX, STRANGER_SECONDS_MAX)
+        self._pending = PendingConnections(PENDING_CONNECTIONS_MAX, PENDING_PER_ADDRESS_MAX, PENDING_SECONDS_MAX)
         self._serving: set[asyncio.Task[None]] = set()
         self._accepting = [asyncio.ensure_future(self._accept(each)) for each in sockets]
 
     def close(self) -> None:
-        """Accept no more. Who has introduced himself stays."""
+        """Stop accepting and abort unauthenticated connections. Authenticated connections stay open."""
         for task, listening in zip(self._accepting, self.sockets, strict=True):
             task.cancel()
-            with contextlib.suppress(OSError):  # it is closed already
-                listening.shutdown(socket.SHUT_RDWR)  # the port is free at once, not when the task has ended
-        self._strangers.close()
+            with contextlib.suppress(OSError):  # already closed
+                listening.shutdown(socket.SHUT_RDWR)  # frees the port now, not when the task ends
+        self._pending.close()
 
     async def _accept(self, listening: socket.socket) -> None:
         loop = asyncio.get_running_loop()
@@ -56,50 +56,51 @@ class PeerListener:
                 try:
                     connected, address = await loop.sock_accept(listening)
                 except OSError as error:
-                    # One that has gone again, or no descriptor is free: the others wait in the kernel's queue.
+                    # The client has disconnected, or no file descriptor is free. Other connections wait in the kernel's
+                    # backlog.
                     logger.info("could not accept a peer's connection: %s", error)
-                    self._strangers.displace()
+                    self._pending.displace()
                     await asyncio.sleep(_SHORTAGE_SECONDS)
                     continue
-                stranger = _Accepted(connected)
-                self._strangers.enter(stranger, address[0])
-                task = asyncio.ensure_future(self._serve(stranger))
+                connection = _Accepted(connected)
+                self._pending.enter(connection, address[0])
+                task = asyncio.ensure_future(self._serve(connection))
                 self._serving.add(task)
                 task.add_done_callback(self._serving.discard)
 
-    async def _serve(self, stranger: _Accepted) -> None:
+    async def _serve(self, connection: _Accepted) -> None:
         loop = asyncio.get_running_loop()
         reader = PeerReader(loop=loop)
-        reader.introduced = lambda: self._strangers.leave(stranger)
+        reader.introduced = lambda: self._pending.leave(connection)
         accepted: asyncio.Future[asyncio.StreamWriter] = loop.create_future()
         protocol = asyncio.StreamReaderProtocol(reader, lambda _, writer: accepted.set_result(writer), loop)
         timeout = None if self._tls is None else _HANDSHAKE_SECONDS_MAX
         try:
             await loop.connect_accepted_socket(
-                lambda: protocol, stranger.connected, ssl=self._tls, ssl_handshake_timeout=timeout
+                lambda: protocol, connection.connected, ssl=self._tls, ssl_handshake_timeout=timeout
             )
             await self._handler(reader, await accepted)
-        except OSError as error:  # ssl.SSLError is one
-            logger.info("a connection to the port for peers has failed: %s", error)
-            stranger.connected.close()
+        except OSError as error:  # includes ssl.SSLError
+            logger.info("connection on the peer port failed: %s", error)
+            connection.connected.close()
         finally:
-            self._strangers.leave(stranger)
+            self._pending.leave(connection)
 
 
 class _Accepted:
-    """A connection that was accepted."""
+    """An accepted socket that can be aborted while it is unauthenticated."""
 
     def __init__(self, connected: socket.socket) -> None:
         self.connected = connected
 
     def abort(self) -> None:
-        """See journal.pending_connections.Stranger."""
-        with contextlib.suppress(OSError):  # it has ended already
+        """Shut the connection down, because its slot is needed or it has timed out (`journal.pending_connections`)."""
+        with contextlib.suppress(OSError):  # already disconnected
             self.connected.shutdown(socket.SHUT_RDWR)
 
 
 async def listen(handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLContext | None) -> PeerListener:
-    """Listen on every address that `host` has. Raises OSError."""
+    """Listen on every address that `host` resolves to. Raises OSError on failure."""
     found = await asyncio.get_running_loop().getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )

@@ -1,17 +1,17 @@
-"""Who belongs: members, what they may do, and how that changes, one step at a time, through the log.
+"""Cluster membership: the members, their roles, and single-step configuration changes through the log.
 
-    configuration = the newest membership entry in the log, else the snapshot's, else what the node was started with
+    configuration = the newest membership entry in the log, else the snapshot's, else the startup configuration
 
-A configuration holds all members. It is used from the moment it is in the log, committed or not, and given up again when
-the entry is truncated (Raft dissertation §4.1). Because two successive configurations differ in one voter at most, every
-majority of the one meets every majority of the other, so no term can have two leaders and nothing committed can be lost.
-That needs two rules, which `Membership.refusal` enforces: no change while one is not committed, and none before the
-leader has committed an entry of its own term (without it, a change that was left uncommitted by an older leader could
-come back and make it two).
+A configuration lists all members. It takes effect as soon as it is in the log, committed or not, and is reverted if its
+entry is truncated (Raft dissertation §4.1). Successive configurations differ by at most one voter, so every majority of
+one overlaps every majority of the other. No term can therefore have two leaders, and no committed entry can be lost.
+This relies on two rules, which `Membership.refusal` enforces: no change may start while another is uncommitted, and
+none before the leader has committed an entry of its own term. Without the second rule, an older leader's uncommitted
+change could reappear, and configurations could differ by two voters.
 
-A member is added as a *learner*: it gets the log, but has no vote and counts for no majority, so that a disk that is
-still empty costs no availability. It is promoted when it has caught up. A *witness* has a vote and the log, but no
-storage: it leads only if no other member can, and hands over at once.
+A member is added as a *learner*. It receives the log but does not vote or count toward a quorum, so its empty disk does
+not reduce availability. It is promoted once it has caught up. A *witness* votes and has the log, but has no storage
+view. It becomes the leader only if no other member can, and then transfers the leadership immediately.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ from journal.raft.transport import PeerTransport
 
 
 class Membership:
-    """The configuration that this replica uses.
+    """Tracks the cluster configuration in this replica's log and applies it to the transport and to Raft.
 
     Args:
-        own: this node.
-        base: the configuration before the first membership entry of the log.
-        addresses: of peers, where they differ from what the configuration says.
+        own: This node.
+        base: The configuration before the log's first membership entry.
+        addresses: Peer addresses that override those in the configuration.
 
     Attributes:
-        configuration: the present one.
-        index: the Raft index of its entry; 0 if it is not an entry of the log.
-        is_alone: there is no member but this node.
-        version: the log's `memberships_version` when it was looked at last.
+        configuration: The current configuration.
+        index: Raft index of the current configuration's entry; 0 if it does not come from the log.
+        is_alone: Whether this node is the only member.
+        version: The log's `memberships_version` at the last refresh.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Membership:
         self.refresh()
 
     def refresh(self) -> None:
-        """Use the newest configuration in the log. Cheap if it has not changed."""
+        """Switch to the newest configuration in the log. Cheap if it has not changed."""
         if self._log.memberships_version == self.version:
             return
         log, before = self._log, self.configuration
@@ -77,51 +77,51 @@ class Membership:
         self.is_alone = [member.name for member in self.configuration.members] == [self._own.name]
         for member in before.members:
             if self.configuration.member(member.name) is None and member.name != self._own.name:
-                # It still gets the log until the change is committed, or it would never know.
+                # Keep replicating to a removed member until the change commits, so that it learns of its removal.
                 self._leaving[member.name] = self._address(member)
         returned = [name for name in self._leaving if self.configuration.member(name) is not None]
         if returned:
-            # A member that is added again may have lost everything: what its predecessor acknowledged must not count for it.
+            # A re-added member may have lost its data, so its predecessor's acknowledgments must not count for it.
             for name in returned:
                 del self._leaving[name]
             self._use(without=returned)
         self._use()
 
     def rebase(self, base: Configuration) -> None:
-        """The log begins anew, and this is what holds before its first entry."""
+        """Set the configuration that precedes the log's first entry, after the log has been reset."""
         self._base = base
         self._known.clear()
         self.version = -1
         self.refresh()
 
     def at(self, index: int) -> Configuration:
-        """The configuration as of an applied entry, for a snapshot."""
+        """Return the configuration as of the applied entry `index`, for use in a Raft snapshot."""
         return self._known.get(max((each for each in self._known if each <= index), default=0), self._base)
 
     def drop_leavers(self, index: int) -> None:
-        """Stop talking to those who have left with the configuration of this entry, unless it has changed since."""
+        """Disconnect the members removed by the configuration at `index`, unless a newer configuration exists."""
         if index == self.index and self._leaving:
             self._leaving = {}
             self._use()
 
     @property
     def is_changing(self) -> bool:
-        """Whether the present configuration is not known to be committed."""
+        """Return whether the current configuration is not yet known to be committed."""
         return self.index > self._consensus.committed_index
 
     @property
     def is_member(self) -> bool:
-        """Whether this node belongs."""
+        """Return whether this node is in the current configuration."""
         return self.configuration.member(self._own.name) is not None
 
     def refusal(self) -> str:
-        """Why no change can begin now, or ""."""
+        """Return the reason why a membership change cannot start now, or "" if it can."""
         if not self._consensus.is_leader:
             return "this node is not the leader"
         if not self._consensus.has_committed_in_term:
             return "the leader has not committed an entry of its term yet"
         if self.is_changing:
-            return "another change is under way"
+            return "another membership change is in progress"
         return ""
 
     def _address(self, member: Member) -> Peer:

@@ -1,8 +1,7 @@
-"""What replicas say to each other beside Raft: proposals on their way, questions of readers, promises about time,
-what time it is, and notes of the gateways.
+"""Non-Raft messages between replicas: forwarded proposals, reads, closed timestamps, clock probes, gateway notes.
 
-Raft's own messages are pysyncobj's dictionaries and wait for the disk (`journal.raft.transport`). These do not: none of them
-reflects anything that a crash could take back, so they leave at once and are handled when they arrive.
+Raft's own messages are pysyncobj dictionaries and wait for the fsync (`journal.raft.transport`). These messages reflect
+no state that a crash could undo, so they are sent immediately and handled on arrival.
 """
 
 from __future__ import annotations
@@ -10,13 +9,13 @@ from __future__ import annotations
 import msgspec
 
 
-class Parcel(msgspec.Struct, array_like=True, gc=False):
-    """One thing to be ordered: a proposal, or a ready Raft entry (a fragment, or what drops fragments).
+class ForwardedProposal(msgspec.Struct, array_like=True, gc=False):
+    """One forwarded item: a proposal, or a complete Raft entry that holds a fragment or discards fragments.
 
     Attributes:
-        txid: the transaction.
-        is_proposal: whether `data` is an encoded Proposal; else it is a whole entry.
-        data: the bytes.
+        txid: The transaction id.
+        is_proposal: True if `data` is an encoded Proposal, False if it is a complete Raft entry.
+        data: The encoded item.
     """
 
     txid: int
@@ -25,19 +24,19 @@ class Parcel(msgspec.Struct, array_like=True, gc=False):
 
 
 class Forward(msgspec.Struct, array_like=True, tag=1):
-    """A follower asks the leader of this term, and no other, to order these, in this order."""
+    """A follower's request to order these items in sequence. Only the leader of `term` may order them."""
 
     term: int
-    parcels: list[Parcel]
+    parcels: list[ForwardedProposal]
 
 
 class Refusal(msgspec.Struct, array_like=True, tag=2):
-    """What was forwarded has not been ordered and never will be.
+    """The leader's reply that forwarded transactions were not ordered and never will be.
 
     Attributes:
-        txids: the transactions.
-        outcome: why (`Outcome`).
-        reason: for people.
+        txids: The transaction ids.
+        outcome: The cause, as an `Outcome` value.
+        reason: A human-readable explanation.
     """
 
     txids: list[int]
@@ -46,11 +45,11 @@ class Refusal(msgspec.Struct, array_like=True, tag=2):
 
 
 class ReadRequest(msgspec.Struct, array_like=True, tag=3):
-    """How far must I have applied to know everything that was committed until now?
+    """A ReadIndex request: asks the leader which index must be applied to see everything committed so far.
 
     Attributes:
-        number: of the question.
-        for_clients: a client there waits for it; otherwise the node only wants to know whether it has a majority.
+        number: The request number, echoed in the response.
+        for_clients: True if a client is waiting; False if the node is only checking that it can reach a quorum.
     """
 
     number: int
@@ -58,7 +57,7 @@ class ReadRequest(msgspec.Struct, array_like=True, tag=3):
 
 
 class ReadAnswer(msgspec.Struct, array_like=True, tag=4):
-    """Until this Raft index. `refused` says why there is no answer, and is empty otherwise."""
+    """A ReadIndex response with the Raft index to wait for. `refused` is the reason for failure, or empty."""
 
     number: int
     index: int
@@ -66,7 +65,7 @@ class ReadAnswer(msgspec.Struct, array_like=True, tag=4):
 
 
 class Closed(msgspec.Struct, array_like=True, tag=5):
-    """A member that has applied `index` will see no further event with a commit timestamp at or below `closed_us`."""
+    """A closed timestamp: after applying `index`, a member sees no new event with a commit timestamp <= `closed_us`."""
 
     term: int
     index: int
@@ -74,25 +73,25 @@ class Closed(msgspec.Struct, array_like=True, tag=5):
 
 
 class Behind(msgspec.Struct, array_like=True, tag=6):
-    """The leader has compacted the entries that you need: its log begins at `first_index`. Ask for a feed."""
+    """Tells a follower to catch up from a feed, because the leader's compacted log starts at `first_index`."""
 
     first_index: int
 
 
 class ClockQuestion(msgspec.Struct, array_like=True, tag=7):
-    """What time is it at your place?"""
+    """A request for the peer's wall clock time."""
 
     number: int
 
 
 class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
-    """When the question came, which is when it is answered; and, since both are asked once a second, how the disk is.
+    """The reply to a `ClockQuestion`. It also carries the fsync latency, since both are needed once a second.
 
     Attributes:
-        number: the question's.
-        wall_us: µs since the Unix epoch.
-        error_us: how far that clock may be from true time, as it says itself; -1 if it does not know.
-        disk_us: how long the disk takes to make the log durable; -1: a member of an older version, which does not tell.
+        number: The number of the request.
+        wall_us: When the request was received and answered, in µs since the Unix epoch.
+        error_us: The clock's self-reported error bound; -1 if unknown.
+        disk_us: The fsync latency of the Raft log; -1 from an older version that does not report it.
     """
 
     number: int
@@ -111,4 +110,4 @@ SideMessage = Forward | Refusal | ReadRequest | ReadAnswer | Closed | Behind | C
 
 encode_message = msgspec.msgpack.Encoder().encode
 decode_message = msgspec.msgpack.Decoder(SideMessage).decode
-"""Raises msgspec.MsgspecError."""
+"""Decodes a `SideMessage`. Raises msgspec.MsgspecError on invalid input."""

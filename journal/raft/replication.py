@@ -1,12 +1,15 @@
-"""What a leader sends to whom, and when: entries, heartbeats, and how far entries are committed. HOT PATH at the leader: once per peer and block.
+"""Log replication on the leader: decides when to send entries, heartbeats and the commit index to each peer.
 
-    ordered ─▶ full members at once ─▶ witnesses, perhaps later
-    committed, and nothing ordered ─▶ those that wait to hear of it
+    entries ordered ─▶ full members immediately ─▶ witnesses, possibly later
+    entries committed, none ordered ─▶ the peers that wait for the commit index
 
-This stands in for pysyncobj's `__sendAppendEntries`; `journal.raft.consensus` holds everything else that pysyncobj does. Bytes in flight to a
-peer are bounded. One that lags behind the compacted log gets heartbeats, and is told to ask for a feed. Peers are gone through in the order
-of their names. A message without entries asks a peer that has everything for no answer (`quiet`), and goes alone only to a peer that waits
-for it (`awaits_news`). A witness gets several blocks in one message, after all others.
+This module replaces pysyncobj's `__sendAppendEntries`; all other overrides are in `journal.raft.consensus`. The bytes
+in flight to each peer are bounded. A peer that lags behind the compacted log receives heartbeats and is told to catch
+up from a feed. Peers are processed in name order. A message that only updates the commit index asks an up-to-date peer
+not to reply (`quiet`), and is sent only to a peer that waits for it (`awaits_commit_index`). A witness receives several
+batches in one message, after all other peers.
+
+Hot path: runs on the leader once per peer and batch.
 """
 
 from __future__ import annotations
@@ -24,18 +27,18 @@ from journal.log.raft_log import Entry, RaftLog
 from journal.raft.transport import PeerTransport
 
 WITNESS_SECONDS = 0.025
-"""How long entries may wait before they are sent to a witness."""
+"""Maximum time for which entries are buffered before they are sent to a witness."""
 
-_WORTH_SECONDS = 0.001
-"""A shorter wait is none: timers and clocks need not agree so closely."""
+_DELAY_SECONDS_MIN = 0.001
+"""Shorter delays are skipped, because timers and clocks may not agree that precisely."""
 
 NAME = operator.attrgetter("id")
-"""The order in which peers are gone through."""
+"""Sort key that defines the order in which peers are processed."""
 
 
 @dataclass(frozen=True)
 class Timing:
-    """In seconds: between heartbeats, and the bounds of the time without a leader after which a node stands."""
+    """The Raft heartbeat interval and the range of the election timeout, in seconds."""
 
     heartbeat: float
     election_min: float
@@ -43,35 +46,37 @@ class Timing:
 
 
 class Leader(Protocol):
-    """What every message says of its sender: `journal.raft.consensus.Consensus`."""
+    """The leader state that every AppendEntries carries; see `journal.raft.consensus.Consensus`."""
 
     committed_index: int
 
     @property
     def raftCurrentTerm(self) -> int:
-        """The present term."""
+        """Return the current term."""
 
 
 class Replication:
-    """The part of `journal.raft.consensus.Consensus` that speaks to followers.
+    """The part of `journal.raft.consensus.Consensus` that sends AppendEntries to followers.
 
     Args:
-        leader: tells term and committed index.
-        batch_bytes: of entries in one message.
-        bytes_in_flight_max: see `ReplicaSettings.peer_bytes_in_flight_max`.
+        leader: Provides the term and the commit index.
+        batch_bytes: Maximum size of the entries in one message.
+        bytes_in_flight_max: See `ReplicaSettings.peer_bytes_in_flight_max`.
 
     Attributes:
-        next_index, match_index, connected: pysyncobj's own, by peer: the next entry to send, the last one known to agree, whom it can reach.
-        members: voters and learners but this node.
-        voters: of these, those that vote.
-        witnesses: members without a view, by name.
-        heartbeat_due: when, on the monotonic clock, the next heartbeat goes out.
-        has_news: more entries are committed than the last tick told.
-        on_behind: called with the name of a peer that needs entries which are compacted away.
-        awaits_news: called with the name of a peer and the index until which it knows entries to be committed: whether it is to hear
-            at once that more are, if there is nothing else to send. If not, it does with the next entries or heartbeat, or after
-            `announce`.
-        on_waiting: called when entries wait so many seconds before they are sent to a witness: `announce` is to follow then.
+        next_index, match_index, connected: Shared with pysyncobj: each peer's next entry to send, its last entry known
+            to match, and the set of reachable peers.
+        members: All voters and learners except this node.
+        voters: The subset of `members` that votes.
+        witnesses: Names of the members without a storage view.
+        heartbeat_due: Monotonic time of the next heartbeat.
+        commit_update_due: Whether the commit index has advanced since the last tick sent it.
+        on_behind: Called with the name of a peer that needs entries that have been compacted.
+        awaits_commit_index: Called with a peer's name and the commit index last sent to it, when there is nothing else
+            to send. Returns whether to send the new commit index now. If not, the peer receives it with the next
+            entries or heartbeat, or after `announce`.
+        on_waiting: Called with a delay in seconds when entries for a witness are deferred. `announce` must be called
+            after that delay.
     """
 
     def __init__(
@@ -93,7 +98,7 @@ class Replication:
         self._in_flight_max = bytes_in_flight_max
         self._in_flight: dict[str, deque[tuple[int, int]]] = {}
         self._in_flight_bytes: dict[str, int] = {}
-        self._told: dict[str, int] = {}
+        self._notified_index: dict[str, int] = {}
         self._sent: dict[str, float] = {}
         self.timing = timing
         self.next_index: dict[Node, int] = {}
@@ -103,42 +108,42 @@ class Replication:
         self.voters: set[Node] = set()
         self.witnesses: frozenset[str] = frozenset()
         self.heartbeat_due = 0.0
-        self.has_news = False
+        self.commit_update_due = False
         self.on_behind: Callable[[str], None] = lambda name: None
-        self.awaits_news: Callable[[str, int], bool] = lambda name, told: True
+        self.awaits_commit_index: Callable[[str, int], bool] = lambda name, told: True
         self.on_waiting: Callable[[float], None] = lambda seconds: None
 
     @property
     def committed_index(self) -> int:
-        """Entries up to here are committed."""
+        """Return the index of the last committed entry."""
         return self._leader.committed_index
 
     def begin_term(self) -> None:
-        """This node has become the leader: what others have in flight, and were told, is not known."""
+        """Reset the in-flight accounting and the commit indexes sent to peers, when this node becomes the leader."""
         self._in_flight.clear()
         self._in_flight_bytes.clear()
-        self._told.clear()
+        self._notified_index.clear()
 
     def announce(self) -> None:
-        """With the next tick, ask once more which peers are to hear how far entries are committed."""
-        self.has_news = True
+        """Make the next tick check again which peers need the current commit index."""
+        self.commit_update_due = True
 
     def send_heartbeats(self) -> None:
-        """With the next tick."""
+        """Make the next tick send heartbeats."""
         self.heartbeat_due = 0.0
 
-    def lacks_news(self, index: int) -> bool:
-        """Whether a peer has not been told that this entry is committed, or a witness has not been sent all entries."""
+    def has_unsent_updates(self, index: int) -> bool:
+        """Check whether a peer has not been sent the commit of entry `index`, or a witness has unsent entries."""
         return any(
             self.next_index[node] <= self._log.last_index
             if node.id in self.witnesses
-            else self._told.get(node.id, 0) < index
+            else self._notified_index.get(node.id, 0) < index
             for node in self.connected
             if node in self.next_index
         )
 
     def send_all(self) -> None:
-        """Send each peer all that it lacks, or else a heartbeat."""
+        """Send each connected peer the entries that it lacks, or else a heartbeat."""
         now = self._clock.monotonic()
         is_heartbeat = now > self.heartbeat_due
         self.heartbeat_due = now + self.timing.heartbeat
@@ -148,11 +153,11 @@ class Replication:
                 self._send(node, is_heartbeat)
 
     def _send(self, node: Node, is_heartbeat: bool) -> None:
-        """All entries that the peer lacks and there is room for; if there are none, how far entries are committed."""
+        """Send a peer its missing entries, up to the in-flight limit, or only the commit index if none can be sent."""
         log, next_index = self._log, self.next_index
         first = next_index[node]
         if first <= log.first_index:
-            # Heartbeats go on, or the peer would look for another leader.
+            # Keep sending heartbeats, or the peer would start an election.
             self.on_behind(node.id)
             self._append(node, log.last_index + 1, [])
             return
@@ -167,12 +172,13 @@ class Replication:
             first = next_index[node] = entries[-1][1] + 1
             sent = True
         if not sent:
-            # Only the committed index is new: a peer that has everything need not answer, since the next heartbeat or entry asks again.
+            # Only the commit index is new. An up-to-date peer need not reply, because the next heartbeat or entry
+            # requests a reply anyway.
             quiet = not is_heartbeat and self.match_index.get(node, 0) == log.last_index
             self._append(node, first, [], quiet=quiet)
 
     def send_ordered(self) -> None:
-        """New entries go out to all but witnesses, or to all if a heartbeat is due."""
+        """Send new entries to all peers except witnesses, or to all peers if a heartbeat is due."""
         now = self._clock.monotonic()
         if now > self.heartbeat_due:
             self.send_all()
@@ -184,7 +190,7 @@ class Replication:
                 self._send(node, False)
 
     def send_to_witnesses(self) -> bool:
-        """What a witness lacks goes out, perhaps a little later; whether something has."""
+        """Send witnesses their missing entries, unless those can be deferred. Return whether anything was sent."""
         now = self._clock.monotonic()
         connected, next_index, last = self.connected, self.next_index, self._log.last_index
         sent = False
@@ -199,8 +205,8 @@ class Replication:
                 sent = True
         return sent
 
-    def send_news(self) -> None:
-        """Entries were committed, and none go out with which the others would hear of it: tell those who wait for it."""
+    def send_commit_index(self) -> None:
+        """Send the new commit index to the peers that wait for it, when there are no new entries to carry it."""
         now = self._clock.monotonic()
         connected = self.connected
         for node in self.members:
@@ -210,17 +216,20 @@ class Replication:
                 if not self._may_wait(node, now):
                     self._send(node, False)
             else:
-                told = self._told.get(node.id, 0)
-                if told < self._leader.committed_index and self.awaits_news(node.id, told):
+                told = self._notified_index.get(node.id, 0)
+                if told < self._leader.committed_index and self.awaits_commit_index(node.id, told):
                     self._send(node, False)
 
     def _may_wait(self, node: Node, now: float) -> bool:
-        """Whether entries for a witness wait for more. They do as long as the others are a majority without it and keep up: the others
-        answer sooner, and the cost is for each message, not for each entry."""
+        """Check whether `node` is a witness whose entries can be deferred; if so, schedule the later send.
+
+        Entries are deferred while the other voters form a majority without the witness and keep up. Those voters reply
+        sooner anyway, and the cost is per message, not per entry.
+        """
         if node.id not in self.witnesses:
             return False
         left = self._sent.get(node.id, 0.0) + WITNESS_SECONDS - now
-        if left < _WORTH_SECONDS:
+        if left < _DELAY_SECONDS_MIN:
             return False
         match_index, committed = self.match_index, self._leader.committed_index
         others, connected = self.voters, self.connected
@@ -244,13 +253,17 @@ class Replication:
         }
         if quiet:
             message["quiet"] = True
-        self._told[node.id] = self._leader.committed_index
+        self._notified_index[node.id] = self._leader.committed_index
         if node.id in self.witnesses:
             self._sent[node.id] = self._clock.monotonic()
         self._peers.send(node, message)
 
     def acknowledged(self, node: Node, reset: bool) -> None:
-        """A peer says what it has; `reset`: its log differs, or lacks what came before."""
+        """Update flow control after a peer's reply to AppendEntries.
+
+        Args:
+            reset: Whether the peer rejected the entries, because its log conflicts or lacks the preceding entry.
+        """
         if reset:
             self.forget_in_flight(node.id)
             if self.next_index.get(node, 0) > self._log.first_index:
@@ -273,6 +286,6 @@ class Replication:
         self._in_flight_bytes[name] = self._in_flight_bytes.get(name, 0) + size
 
     def forget_in_flight(self, name: str) -> None:
-        """What was sent to this peer has not arrived, or does not count any more."""
+        """Clear the in-flight accounting of a peer, because the entries sent were lost or no longer count."""
         self._in_flight.pop(name, None)
         self._in_flight_bytes.pop(name, None)

@@ -1,24 +1,26 @@
-"""Peers: messages between replicas, over TCP, and those of Raft never ahead of the disk.
+"""TCP transport between replicas. Raft messages are sent only after the state that they reflect is durable.
 
-pysyncobj calls `send`; nothing leaves before the driver calls `release`, after the synchronization that covers whatever
-the message reflects (persist-before-send; a leader's new entries are the exception, see `journal.raft.consensus`). What peers send is queued, and the driver delivers it between two
-synchronizations, never during one.
+pysyncobj calls `send`, but nothing is transmitted until the driver calls `release` after the covering fsync (persist
+before send; a leader's new entries are the exception, see `journal.raft.consensus`). Inbound Raft messages are queued,
+and the driver delivers them between fsyncs, never during one.
 
-Every connection goes one way: the node that dials sends, and begins with a hello that names protocol version, cluster,
-itself, its directory, and what for. The other side writes only to a member that it turns away, which is told why. Frames are a 4-byte length, a byte that says which of two kinds, and msgpack:
+Connections are unidirectional. The connecting node sends, starting with a hello that carries the protocol version, the
+cluster name, its own name, its directory identity and the connection's purpose. The accepting node writes only to give
+the reason for rejecting a member. A frame is a 4-byte length, a kind byte and a msgpack body. There are two kinds:
 
-- *Raft* [stamp, term, message]. *term* is the sender's when Raft sent it, not when it was released. A leader drops acknowledgements of another term:
-  pysyncobj's own carry none, so that one of an old term could be counted for a new one. *stamp* is the leader's monotonic
-  clock in an AppendEntries, and is echoed in its acknowledgement: the lease counts from when a heartbeat was *sent*.
-- *beside Raft* (`journal.raft.messages`): nothing that the disk has to do with; sent and handled at once.
+- *Raft* frames hold [stamp, term, message]. *term* is the sender's term when Raft sent the message, not when it was
+  released. A leader drops acknowledgments from other terms: pysyncobj's carry no term, so one from an old term could be
+  counted for a new one. *stamp* is the leader's monotonic clock in an AppendEntries and is echoed in the
+  acknowledgment, so that the lease counts from when a heartbeat was *sent*.
+- *Side* frames (`journal.raft.messages`) do not depend on the disk, and are sent and handled immediately.
 
-Of pysyncobj's messages only Raft's own pass, and three that Raft has and pysyncobj has not (`journal.raft.consensus`); its
-command forwarding, its snapshots and its pickled utility messages do not.
-A peer that does not read is not waited for: beyond a bound its messages are dropped, and Raft sends again.
-With TLS contexts, both sides authenticate by certificate and the name in the hello must be one the certificate has.
+Only pysyncobj's core Raft messages are allowed, plus three that pysyncobj lacks (`journal.raft.consensus`). Its command
+forwarding, snapshots and pickled utility messages are blocked. The transport never waits for a peer that does not read:
+beyond a buffer limit, messages are dropped and Raft retransmits them. With TLS contexts, both sides authenticate by
+certificate, and the name in the hello must appear in the certificate.
 
-A hello may also ask for a feed of events (`journal.feeds.feed`). Such a connection carries nothing else, so that megabytes of
-history never stand in a heartbeat's way, and TCP's own flow control slows the sender to what the reader takes.
+A hello may instead request a feed of events (`journal.feeds.feed`). Such a connection carries nothing else, so
+megabytes of history never delay a heartbeat, and TCP flow control limits the sender to the reader's pace.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ logger = logging.getLogger(__name__)
 
 PROTOCOL_VERSION = 4
 PEERS_MAX = 64
-"""Members and guests."""
+"""Maximum number of peers, including provisional ones that are not in this node's configuration yet."""
 INBOX_MESSAGES_MAX = 10_000
 UNSENT_BYTES_MAX = 64 << 20
 _HELLO_SECONDS_MAX = 5.0
@@ -55,7 +57,7 @@ _CONNECT_SECONDS_MAX = 2.0
 _RETRY_SECONDS = 0.2
 _TURNED_AWAY_SECONDS = 2.0
 _GOODBYE_SECONDS_MAX = 0.5
-"""How long a peer may take to close its end; one that is paused never does."""
+"""How long to wait for a peer to close its end of a connection. A paused peer never does."""
 _FIELDS: dict[str, dict[str, type]] = {
     "append_entries": {"term": int, "commit_index": int, "entries": list, "prevLogIdx": int, "prevLogTerm": int},
     "next_node_idx": {"next_node_idx": int, "reset": bool, "success": bool},
@@ -79,9 +81,9 @@ class Hello(msgspec.Struct, array_like=True):
 
     Attributes:
         purpose: "raft" or "feed".
-        identity: of the sender's directory; 0 on feeds, which any member may ask for.
-        added: as which member it speaks: when it was added, according to its log (`journal.raft.identity`).
-        host, port, witness: of that member, for peers that do not know it yet.
+        identity: Identity of the sender's data directory; 0 for feeds, which any member may request.
+        added: When the sender was added to the cluster, according to its own log (`journal.raft.identity`).
+        host, port, witness: The sender's address and role, for peers that do not know it yet.
     """
 
     version: int
@@ -95,20 +97,20 @@ class Hello(msgspec.Struct, array_like=True):
     witness: bool = False
 
 
-class Standing(NamedTuple):
-    """What a node's log says of the node itself."""
+class OwnMembership(NamedTuple):
+    """A node's own membership record according to its log: when it was added, and its address."""
 
     added: Added
     peer: Peer
 
 
 class TurnedAway(msgspec.Struct, array_like=True):
-    """The answer to a hello of Raft's that is authentic, but not welcome.
+    """The reply that rejects an authenticated hello on a Raft connection.
 
     Attributes:
-        index: the Raft entry as of which it holds: the last one that the sender has applied.
-        reason: for people.
-        is_member: the name belongs, but it comes with another directory.
+        index: The rejecting node's last applied Raft entry, as of which the rejection is valid.
+        reason: A human-readable explanation.
+        is_member: True if the name belongs to a member but the data directory is a different one.
     """
 
     index: int
@@ -117,7 +119,7 @@ class TurnedAway(msgspec.Struct, array_like=True):
 
 
 def is_well_formed(message: Message) -> bool:
-    """Whether it is one of Raft's messages, with all that pysyncobj looks for in it."""
+    """Check whether `message` is an allowed Raft message with all the fields that pysyncobj expects."""
     named = message.get("type")
     fields = _FIELDS.get(named) if type(named) is str else None
     if fields is None:
@@ -135,14 +137,14 @@ def is_well_formed(message: Message) -> bool:
 
 
 class PeerNode(Node, int):  # type: ignore[misc]  # pysyncobj carries no types
-    """A peer as pysyncobj knows it. Its hash is the same in every process, and so is the order of sets of peers.
+    """A pysyncobj node whose hash, and hence the iteration order of peer sets, is the same in every process.
 
-    HOT: a transaction looks peers up eight times and asks as often for their names. An integer's hash takes no call of Python's,
-    and neither does a property that an `attrgetter` serves.
+    Hot path: each transaction looks up peers, and reads their names, eight times. Neither an integer's hash nor an
+    `attrgetter` property needs a Python call.
     """
 
     def __new__(cls, name: str) -> PeerNode:
-        made: PeerNode = int.__new__(cls, 1 << 32 | zlib.crc32(name.encode()))  # never 0, which would be false
+        made: PeerNode = int.__new__(cls, 1 << 32 | zlib.crc32(name.encode()))  # never 0, which is falsy
         return made
 
     __hash__ = int.__hash__
@@ -157,7 +159,7 @@ FeedHandler = Callable[[str, asyncio.StreamReader, asyncio.StreamWriter], Awaita
 
 
 def _is_clogged(writer: asyncio.StreamWriter) -> bool:
-    """Whether nothing more should be written: the connection is at its end, or its reader does not read."""
+    """Check whether writing should stop, because the connection is closing or its send buffer is over the limit."""
     return writer.is_closing() or writer.transport.get_write_buffer_size() > UNSENT_BYTES_MAX
 
 
@@ -169,45 +171,46 @@ async def dial(
     purpose: str,
     tls: ssl.SSLContext | None,
     identity: int = 0,
-    standing: Standing | None = None,
+    own_membership: OwnMembership | None = None,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Connect to a peer and say hello. Raises OSError (TimeoutError is one)."""
+    """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError."""
     async with asyncio.timeout(_CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
     hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity)
-    if standing is not None:
-        own = standing.peer
-        hello.added, hello.host, hello.port, hello.witness = standing.added, own.host, own.port, own.witness
+    if own_membership is not None:
+        own = own_membership.peer
+        hello.added, hello.host, hello.port, hello.witness = own_membership.added, own.host, own.port, own.witness
     write_frame(writer, _encode(hello))
     return reader, writer
 
 
 class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no types
-    """The transport of one replica.
+    """One replica's connections to its peers, as a pysyncobj transport.
 
     Args:
-        environment: for network and time.
-        cluster: name that peers must share.
-        own: this node, with the address to listen on; a node without peers listens only if its port is not 0.
-        peers: the others, for now (`set_peers`).
-        wake: called when there is something to `deliver`.
-        arrived: the same, from a callback of the loop's that does nothing else after it; None: `wake`.
-        server_tls, client_tls: contexts with mutual authentication, or None for plain TCP.
+        environment: Provides the network and the clock.
+        cluster: The cluster name, which all peers must share.
+        own: This node and its listen address. A node without peers listens only if its port is not 0.
+        peers: The initial peers; see `set_peers`.
+        wake: Called when `deliver` has work to do.
+        arrived: Like `wake`, but called as the last action of an event loop callback. Defaults to `wake`.
+        server_tls, client_tls: Contexts for mutual TLS, or None for plain TCP.
 
     Attributes:
-        on_side_message: called with (peer, message) for what is not Raft's.
-        on_feed: serves connections that ask for a feed.
-        identity: of this node's directory.
-        standing: what this node's log says of it, or None.
-        is_disowned: (name, identity, added) → whether this node's log has another directory for that member.
-        may_be_added: whether a member of this addition may be one that this node has not heard of yet.
-        identity_refusal: (name, identity, added) → why that directory does not speak for that member, or "".
-        applied: the last Raft entry applied here.
-        on_turned_away: called with (peer, answer) when this node is not welcome there.
+        on_side_message: Called with (peer name, message) for each non-Raft message.
+        on_feed: Serves connections that request a feed.
+        identity: Identity of this node's data directory.
+        own_membership: Returns this node's membership record according to its log, or None.
+        has_wrong_directory: Takes (name, identity, added) and returns whether this node's log records a different data
+            directory for that member.
+        may_be_added: Takes `added` and returns whether that addition may be one that this node has not applied yet.
+        identity_refusal: Takes (name, identity, added) and returns the reason to reject that directory, or "".
+        applied: Returns the index of the last Raft entry applied on this node.
+        on_turned_away: Called with (peer name, reply) when a peer rejects this node.
     """
 
     ready = True
-    """What pysyncobj asks twice a tick."""
+    """Read by pysyncobj twice per tick."""
 
     def __init__(
         self,
@@ -252,15 +255,15 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.on_side_message: Callable[[str, SideMessage], None] = lambda name, message: None
         self.on_feed: FeedHandler | None = None
         self.identity = 0
-        self.standing: Callable[[], Standing | None] = lambda: None
-        self.is_disowned: Callable[[str, int, Added], bool] = lambda name, identity, added: False
+        self.own_membership: Callable[[], OwnMembership | None] = lambda: None
+        self.has_wrong_directory: Callable[[str, int, Added], bool] = lambda name, identity, added: False
         self.may_be_added: Callable[[Added], bool] = lambda added: False
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
         self.applied: Callable[[], int] = int
         self.on_turned_away: Callable[[str, TurnedAway], None] = lambda name, answer: None
         self._last_refusal = ""
         self.acknowledged: dict[str, float] = {}
-        """Per peer: when (monotonic seconds) the last heartbeat that it acknowledged was sent."""
+        """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
 
     def attach(
         self,
@@ -269,15 +272,21 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         annotate: Callable[[Message], None] = lambda message: None,
         lost: Callable[[str], None] = lambda name: None,
     ) -> None:
-        """Connect with the consensus: its current term, its opinion whether to deliver a message at all, what it adds to
-        those it sends, and its interest in peers whose connection to this node has ended."""
+        """Register the callbacks of the consensus module.
+
+        Args:
+            term: Returns the current term.
+            admit: Decides whether to deliver an inbound message.
+            annotate: Adds fields to an outgoing message.
+            lost: Called with the name of a peer whose inbound connection has ended.
+        """
         self._term = term
         self._admit = admit
         self._annotate = annotate
         self._lost = lost
 
     async def start(self) -> None:
-        """Listen and dial."""
+        """Start listening and connecting to the peers."""
         self._started = True
         if self._peers or self._own.port:
             self._server = await self._environment.network.listen(
@@ -287,7 +296,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             self._dialers[peer.name] = asyncio.ensure_future(self._dial(peer))
 
     async def stop(self) -> None:
-        """Close everything; returns when no connection is served any more."""
+        """Close the listener and all connections, and wait for their handlers to finish."""
         self._started = False
         tasks = [*self._dialers.values(), *self._ended]
         for task in tasks:
@@ -306,8 +315,11 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             await asyncio.wait(self._serving, timeout=_GOODBYE_SECONDS_MAX)
 
     def set_peers(self, peers: list[Peer]) -> None:
-        """From now on these are the others, and guests no more. Connections of those that stay are kept; of those that go nothing is
-        heard any more, not even what has arrived: should one come again, it is another."""
+        """Replace the set of peers, which also drops provisional peers that are not listed.
+
+        Connections to remaining peers are kept. Messages from removed peers are discarded, even if already received,
+        because a peer that returns under the same name is a different member.
+        """
         wanted = {peer.name: peer for peer in peers}
         gone = [name for name, peer in self._peers.items() if wanted.get(name) != peer]
         for name in gone:
@@ -321,20 +333,20 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             inbound = self._inbound_of.pop(name, None)
             if name in wanted:
                 self.acknowledged.pop(name, None)
-                continue  # only its address is new
+                continue  # only the address has changed
             if inbound is not None:
                 inbound.close()
             self._forget(name)
         for name, peer in wanted.items():
             if name not in self._peers:
                 self._add(peer)
-        self._close_disowned()
+        self._close_wrong_directories()
 
-    def _close_disowned(self) -> None:
-        """Whoever was listened to before this node's log said that the vote is another directory's is heard no more."""
+    def _close_wrong_directories(self) -> None:
+        """Disconnect accepted peers for which this node's log now records a different data directory."""
         for name, writer in list(self._inbound_of.items()):
             hello = self._hellos[name]
-            if self.is_disowned(name, hello.identity, hello.added):
+            if self.has_wrong_directory(name, hello.identity, hello.added):
                 del self._inbound_of[name]
                 writer.close()
                 self._forget(name)
@@ -349,10 +361,10 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         if self._started:
             self._dialers[peer.name] = asyncio.ensure_future(self._dial(peer))
 
-    # ---- what pysyncobj calls ---------------------------------------------------------------------------------------
+    # ---- called by pysyncobj ----------------------------------------------------------------------------------------
 
     def send(self, node: Node, message: Message) -> bool:
-        """Queue until `release`."""
+        """Queue a Raft message until `release`. Return False if its type is not allowed."""
         kind = message["type"]
         if kind not in _RAFT_MESSAGES or "serialized" in message:
             return False
@@ -362,30 +374,30 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         return True
 
     def addNode(self, node: Node) -> None:
-        """Membership is not pysyncobj's business: see `set_peers`."""
+        """Raise NotImplementedError: membership changes use `set_peers`, not pysyncobj."""
         raise NotImplementedError("membership changes go through journal.raft.membership")
 
     def dropNode(self, node: Node) -> None:
-        """Membership is not pysyncobj's business: see `set_peers`."""
+        """Raise NotImplementedError: membership changes use `set_peers`, not pysyncobj."""
         raise NotImplementedError("membership changes go through journal.raft.membership")
 
     def destroy(self) -> None:
-        """`stop` does it."""
+        """Do nothing; `stop` closes the transport."""
 
-    # ---- what the driver calls --------------------------------------------------------------------------------------
+    # ---- called by the driver ---------------------------------------------------------------------------------------
 
     @property
     def waiting(self) -> bool:
-        """Whether `deliver` has something to do."""
+        """Return whether `deliver` has work to do."""
         return bool(self._inbox or self._changes)
 
-    def deliver(self, settle: Callable[[], None]) -> None:
-        """Hand everything that has arrived to pysyncobj; `settle` after each message."""
+    def deliver(self, after_message: Callable[[], None]) -> None:
+        """Pass all queued connection changes and messages to pysyncobj, calling `after_message` after each message."""
         while self._changes:
             self._changes.popleft()()
         for _ in range(len(self._inbox)):
             if not self._inbox:
-                break  # what a peer that has gone since had sent
+                break  # the rest came from a peer that has just been removed
             name, stamp, term, message = self._inbox.popleft()
             node = self.nodes.get(name)
             if node is None:
@@ -398,15 +410,15 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 continue
             self._answering = stamp
             self._onMessageReceived(node, message)
-            settle()
+            after_message()
 
-    def between_turns(self, work: Callable[[], None]) -> None:
-        """Have something done by the next `deliver`, while no synchronization is in flight."""
+    def run_before_next_tick(self, work: Callable[[], None]) -> None:
+        """Schedule `work` to run in the next `deliver`, when no fsync is in flight."""
         self._changes.append(work)
         self._wake()
 
     def release(self) -> None:
-        """Let everything go that was queued: what it reflects is durable now."""
+        """Transmit all queued Raft messages. The caller guarantees that the state they reflect is durable."""
         if not self._outbox:
             return
         outbox, self._outbox = self._outbox, []
@@ -417,7 +429,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             write_frame(writer, _RAFT_FRAME + _encode((stamp, term, message)))
 
     def post(self, name: str, message: SideMessage) -> bool:
-        """Send something that is not Raft's, at once. False if there is no connection, or it is clogged."""
+        """Send a non-Raft message immediately. Return False if there is no connection or its send buffer is full."""
         writer = self._writers.get(name)
         if writer is None or _is_clogged(writer):
             return False
@@ -426,19 +438,19 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
 
     @property
     def peers(self) -> list[Peer]:
-        """All peers."""
+        """Return all peers."""
         return list(self._peers.values())
 
     def is_connected(self, name: str) -> bool:
-        """Whether this node can send to the peer."""
+        """Check whether this node has an outbound connection to the peer."""
         return name in self._writers
 
     def identity_of(self, name: str) -> int:
-        """Of the directory that speaks for a peer now; 0 if none does."""
+        """Return the directory identity from the peer's inbound connection, or 0 if there is no such connection."""
         return self._hellos[name].identity if name in self._inbound_of else 0
 
     def connection_number(self, name: str) -> int:
-        """How many times this node has connected to the peer: what was sent under another number may be lost."""
+        """Return how often this node has connected to the peer. If the number changes, earlier messages may be lost."""
         return self._connections.get(name, 0)
 
     # ---- connections ------------------------------------------------------------------------------------------------
@@ -454,7 +466,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     "raft",
                     self._client_tls,
                     self.identity,
-                    self.standing(),
+                    self.own_membership(),
                 )
             except OSError:
                 await asyncio.sleep(_RETRY_SECONDS)
@@ -464,12 +476,12 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 self._writers[peer.name] = writer
                 self._connections[peer.name] = self._connections.get(peer.name, 0) + 1
                 self._change(peer.name, True)
-                # The peer writes nothing but why it turns this node away: the read ends when the connection does.
+                # The peer writes only to reject this node, so this read normally lasts until the connection ends.
                 answer = _decode_turned_away(await read_frame(reader))
                 pause = _TURNED_AWAY_SECONDS
                 self.on_turned_away(peer.name, answer)
             except asyncio.IncompleteReadError:
-                pass  # an ordinary end
+                pass  # normal disconnect
             except (OSError, ValueError, msgspec.MsgspecError) as error:
                 logger.info("connection to %s ended: %s", peer.name, error)
             finally:
@@ -480,12 +492,12 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             await asyncio.sleep(pause)
 
     def _change(self, name: str, connected: bool) -> None:
-        def tell() -> None:
+        def notify() -> None:
             node = self.nodes.get(name)
             if node is not None:
                 (self._onNodeConnected if connected else self._onNodeDisconnected)(node)
 
-        self._changes.append(tell)
+        self._changes.append(notify)
         self._wake()
 
     async def _serve(self, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
@@ -505,7 +517,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     refusal = answer.reason
                     write_frame(writer, _encode(answer))
             if refusal:
-                if refusal != self._last_refusal:  # a member that is not welcome comes again and again
+                if refusal != self._last_refusal:  # a rejected member keeps reconnecting; log it once
                     logger.warning("refused a peer: %s", refusal)
                     self._last_refusal = refusal
                 return
@@ -533,9 +545,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             writer.close()
 
     def _take(self, name: str, writer: asyncio.StreamWriter, frame: bytes) -> None:
-        """A frame from a peer. HOT: from within the connection's callback."""
+        """Handle one frame from a peer. Hot path: runs inside the connection's read callback."""
         if self._inbound_of.get(name) is not writer:
-            raise ConnectionAbortedError("another connection is in its place")
+            raise ConnectionAbortedError("the connection has been superseded")
         if frame[:1] == _SIDE_FRAME:
             self.on_side_message(name, decode_message(memoryview(frame)[1:]))
             return
@@ -543,13 +555,13 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             raise ValueError(f"frame of unknown kind {frame[:1]!r}")
         stamp, term, message = _decode(memoryview(frame)[1:])
         if not is_well_formed(message):
-            raise ValueError(f"a message of type {message.get('type')!r} that is none of Raft's")
+            raise ValueError(f"invalid Raft message of type {message.get('type')!r}")
         if len(self._inbox) >= INBOX_MESSAGES_MAX:
             return
         self._inbox.append((name, stamp, term, message))
 
     def _taken(self) -> None:
-        """What has come together is taken."""
+        """Notify the driver after all frames from one read have been handled."""
         if self._inbox:
             self._arrived()
 
@@ -559,21 +571,25 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         if hello.cluster != self._cluster:
             return f"{hello.name} belongs to cluster {hello.cluster}, this node to {self._cluster}"
         if hello.purpose not in ("raft", "feed"):
-            return f"{hello.name} wants {hello.purpose!r}"
+            return f"{hello.name} sent the unknown connection purpose {hello.purpose!r}"
         return certificate_refusal(hello.name, writer) if self._server_tls is not None else ""
 
-    def _is_welcome(self, hello: Hello) -> bool:
-        """A member that was added while this node was away may lead, and then nobody else will tell of it. So it is a guest: it is
-        listened to and answered, as Raft wants it (dissertation §4.1); it counts for nothing until this node's log says so, too."""
+    def _admit_provisionally(self, hello: Hello) -> bool:
+        """Register an unknown sender as a provisional peer if it may have been added recently; return whether so.
+
+        A member that was added while this node was offline may now be the leader, and then no other node would report
+        the addition. This node therefore processes and answers its messages, as Raft requires (dissertation §4.1). The
+        provisional peer counts toward no quorum until this node's log includes it.
+        """
         if not hello.port or not self.may_be_added(hello.added) or len(self._peers) >= PEERS_MAX:
             return False
-        logger.info("%s says that it has been added, as of Raft entry %d", hello.name, hello.added[1])
+        logger.info("%s reports that it was added to the cluster at Raft entry %d", hello.name, hello.added[1])
         self._add(Peer(hello.name, hello.host, hello.port, hello.witness))
         return True
 
     def _turned_away(self, hello: Hello) -> TurnedAway | None:
-        """Why a peer that is what it says is not listened to, nevertheless."""
-        if hello.name not in self._peers and not self._is_welcome(hello):
+        """Return the rejection for an authenticated peer that is not a member or has the wrong directory, or None."""
+        if hello.name not in self._peers and not self._admit_provisionally(hello):
             return TurnedAway(self.applied(), f"{hello.name} is not a member of the cluster")
         if hello.identity and (reason := self.identity_refusal(hello.name, hello.identity, hello.added)):
             return TurnedAway(self.applied(), reason, True)

@@ -1,18 +1,20 @@
-"""Strong reads: how far a node must have applied before it may answer (the `local` and `index` paths).
+"""Read barriers for strong reads (the `local` and `index` paths): wait until the node has applied enough.
 
-    read_barrier ─▶ collecting ─▶ one question to the leader ─▶ its index ─▶ applied here ─▶ callback
-                        └─ reads that come within a millisecond of the last question go with the next one
+    read barrier ─▶ collect ─▶ one ReadIndex request to the leader ─▶ its index ─▶ applied locally ─▶ callback
+                       └─ reads that arrive within a millisecond of the last request join the next one
 
-An answer is good for the reads that went with its question or with an earlier one, and for no others. Several questions are under
-way at a time, so a read takes one round trip and at most a millisecond, not the rest of another read's round trip and its own.
+A response is valid only for the reads that were batched into its request or an earlier one. Requests are pipelined, so
+a read takes one round trip plus at most a millisecond, and does not wait for the rest of another read's round trip
+first.
 
-A leader answers when it is certain to be the leader still: at once if it has a lease, otherwise when a majority has
-acknowledged a heartbeat sent after the question came (Raft §8, ReadIndex); and not before an entry of its own term is
-committed, because until then it does not know how far entries are committed. The index covers everything that a client can have been told of:
-what is committed or, with fast commit, whatever the leader has appended (architecture §4).
+The leader responds once it is certain that it is still the leader: immediately if it holds the lease, otherwise when a
+majority has acknowledged a heartbeat sent after the request arrived (Raft §8, ReadIndex). It also waits until an entry
+of its own term is committed, because it does not know the commit index before then. The returned index covers every
+commit that may have been acknowledged to a client: the commit index or, with fast commit, the leader's last appended
+entry (architecture §4).
 
-A question may be asked again, since nothing depends on how often it was. Every wait ends after `read_timeout_seconds`
-with a refusal (57P03): a minority fails closed.
+Requests are idempotent and may be retried. Every wait is rejected (57P03) after `read_timeout_seconds`, so a minority
+partition fails closed.
 """
 
 from __future__ import annotations
@@ -28,14 +30,14 @@ from journal.raft.forwarding import Post
 from journal.raft.messages import ReadAnswer, ReadRequest
 
 ReadCallback = Callable[[Verdict | None], None]
-"""None: go ahead. A Verdict (NOT_LEADER): the read is refused, its reason says why."""
+"""Receives None if the read may proceed, or a Verdict (such as NOT_LEADER) with the reason for rejecting it."""
 
 WAITERS_MAX = 100_000
-QUESTIONS_MAX = 10_000
+UNCONFIRMED_MAX = 10_000
 OUTSTANDING_MAX = 64
-"""Questions of this node under way."""
+"""Maximum number of ReadIndex requests that this node has in flight."""
 SPACING_SECONDS = 0.001
-"""Between two of them; also with members so near that an answer comes sooner."""
+"""Minimum interval between pipelined requests, even if the round trip to the leader is shorter."""
 
 
 class _Waiter(NamedTuple):
@@ -44,14 +46,14 @@ class _Waiter(NamedTuple):
 
 
 class _Asked(NamedTuple):
-    """A read that waits for the answer to this question, or to a later one."""
+    """A read that waits for the response to request `number`, or to a later request."""
 
     number: int
     waiter: _Waiter
 
 
-class _Question(NamedTuple):
-    """What a leader without a lease has been asked."""
+class _UnconfirmedRequest(NamedTuple):
+    """A ReadIndex request that waits on the leader until a majority has confirmed the leadership."""
 
     asked: float
     deadline: float
@@ -59,13 +61,13 @@ class _Question(NamedTuple):
 
 
 class ReadBarriers:
-    """Both halves: the reader's and the leader's.
+    """Both sides of the ReadIndex protocol: the reading node's and the leader's.
 
     Args:
-        target: leader only: the index that a reader must have applied.
-        applied: the index applied here.
-        wake: has the driver take a turn.
-        timeout_seconds: after which a read is refused.
+        target: Returns the index that a reader must have applied. Used only on the leader.
+        applied: Returns the index applied on this node.
+        wake: Schedules a driver iteration.
+        timeout_seconds: Time after which a waiting read is rejected.
     """
 
     def __init__(
@@ -93,19 +95,19 @@ class ReadBarriers:
         self._asked: list[_Asked] = []
         self._asked_at = 0.0
         self._outstanding: set[int] = set()
-        # Nothing that an earlier process of this node was answered may look like an answer to this one.
+        # Start at the clock, so that a response meant for an earlier process of this node cannot match a new request.
         self._number = clock.wall_us()
         self._asks: asyncio.TimerHandle | None = None
         self._waiting: list[tuple[int, list[_Waiter]]] = []
-        self._questions: list[_Question] = []
+        self._unconfirmed: list[_UnconfirmedRequest] = []
 
     @property
     def busy(self) -> bool:
-        """Whether any read or question waits."""
-        return bool(self._collecting or self._asked or self._waiting or self._questions)
+        """Return whether any local read or ReadIndex request is waiting."""
+        return bool(self._collecting or self._asked or self._waiting or self._unconfirmed)
 
     def request(self, callback: ReadCallback, *, for_client: bool = True) -> None:
-        """See `journal.runtime.reads.Reads.barrier`."""
+        """Start a read barrier; see `journal.runtime.reads.Reads.barrier`."""
         if self._consensus.may_answer():
             target = self._target()
             if self._applied() >= target:
@@ -120,15 +122,15 @@ class ReadBarriers:
         self._for_clients |= for_client
         self._ask_when_due()
 
-    # ---- the reader's half ------------------------------------------------------------------------------------------
+    # ---- reader side ------------------------------------------------------------------------------------------------
 
-    def answered(self, answer: ReadAnswer) -> None:
-        """The leader says how far."""
+    def on_response(self, answer: ReadAnswer) -> None:
+        """Handle the leader's response to a ReadIndex request."""
         number = answer.number
         self._outstanding = {each for each in self._outstanding if each > number}
         if answer.refused:
-            return  # the next timer asks again, perhaps another leader
-        # An answer that comes late is as good for those who had asked.
+            return  # the next timer tick retries, possibly with another leader
+        # A late response is still valid for the reads that were requested up to its number.
         known = [asked.waiter for asked in self._asked if asked.number <= number]
         self._asked = [asked for asked in self._asked if asked.number > number]
         self._wait_for(answer.index, known)
@@ -138,19 +140,19 @@ class ReadBarriers:
             self._for_clients = False
 
     def progressed(self) -> None:
-        """More has been applied."""
+        """Release the reads whose index has now been applied."""
         if not self._waiting:
             return
         applied = self._applied()
         waiting, self._waiting = self._waiting, []
         for index, waiters in waiting:
             if index <= applied:
-                self._let_go(waiters)
+                self._release(waiters)
             else:
                 self._waiting.append((index, waiters))
 
     def on_timer(self) -> None:
-        """Refuse what has waited too long; ask again what got no answer."""
+        """Reject the reads that have timed out, and resend requests that got no response."""
         if not self.busy:
             return
         now = self._loop.time()
@@ -161,17 +163,17 @@ class ReadBarriers:
             self._expire([asked.waiter for asked in self._asked], now, refused)
             self._asked = [asked for asked in self._asked if asked.waiter.deadline > now]
         self._waiting = [(index, left) for index, each in self._waiting if (left := self._expire(each, now, refused))]
-        for question in self._questions:
+        for question in self._unconfirmed:
             if question.deadline <= now:
-                question.answer(0, "the leader could not confirm its office")
-        self._questions = [question for question in self._questions if question.deadline > now]
+                question.answer(0, "the leader could not confirm its leadership with a quorum")
+        self._unconfirmed = [question for question in self._unconfirmed if question.deadline > now]
         if (self._collecting or self._asked) and (not self._outstanding or now - self._asked_at > self._timeout / 4):
-            self._outstanding.clear()  # lost, or as good as lost
+            self._outstanding.clear()  # assume that they were lost
             self._ask()
         self.check()
 
     def stop(self, reason: str) -> None:
-        """Refuse everything."""
+        """Reject all waiting reads with `reason`."""
         if self._asks is not None:
             self._asks.cancel()
             self._asks = None
@@ -181,12 +183,16 @@ class ReadBarriers:
             + [asked.waiter for asked in self._asked]
             + [waiter for _, each in self._waiting for waiter in each]
         )
-        self._collecting, self._asked, self._waiting, self._questions = [], [], [], []
+        self._collecting, self._asked, self._waiting, self._unconfirmed = [], [], [], []
         for waiter in waiters:
             self._loop.call_soon(waiter.callback, refused)
 
     def _ask_when_due(self) -> None:
-        """Now, if nothing is under way; else not too soon after the last question; and when an answer comes, if there are many."""
+        """Send a request for the collected reads, now or after a delay.
+
+        It is sent now if none is in flight, otherwise `SPACING_SECONDS` after the last one. If `OUTSTANDING_MAX`
+        requests are in flight, it waits for a response.
+        """
         if len(self._outstanding) >= OUTSTANDING_MAX or self._asks is not None:
             return
         wait = self._asked_at + SPACING_SECONDS - self._loop.time() if self._outstanding else 0.0
@@ -206,7 +212,7 @@ class ReadBarriers:
         consensus = self._consensus
         number = self._number
         if consensus.is_leader:
-            self._question(lambda index, refused: self.answered(ReadAnswer(number, index, refused)))
+            self._confirm_leadership(lambda index, refused: self.on_response(ReadAnswer(number, index, refused)))
         elif consensus.leader_name is None or not self._post(
             consensus.leader_name, ReadRequest(number, self._for_clients)
         ):
@@ -217,11 +223,11 @@ class ReadBarriers:
 
     def _wait_for(self, index: int, waiters: list[_Waiter]) -> None:
         if index <= self._applied():
-            self._let_go(waiters)
+            self._release(waiters)
         elif waiters:
             self._waiting.append((index, waiters))
 
-    def _let_go(self, waiters: list[_Waiter]) -> None:
+    def _release(self, waiters: list[_Waiter]) -> None:
         for waiter in waiters:
             self._loop.call_soon(waiter.callback, None)
 
@@ -236,10 +242,10 @@ class ReadBarriers:
                 self._loop.call_soon(waiter.callback, refused)
         return [waiter for waiter in waiters if waiter.deadline > now]
 
-    # ---- the leader's half ------------------------------------------------------------------------------------------
+    # ---- leader side ------------------------------------------------------------------------------------------------
 
-    def asked(self, name: str, request: ReadRequest) -> None:
-        """A peer asks."""
+    def on_request(self, name: str, request: ReadRequest) -> None:
+        """Handle a ReadIndex request from the peer `name`."""
 
         def answer(index: int, refused: str) -> None:
             self._post(name, ReadAnswer(request.number, index, refused))
@@ -248,30 +254,33 @@ class ReadBarriers:
             answer(self._target(), "")
         elif not self._consensus.is_leader:
             answer(0, "this node is not the leader")
-        elif len(self._questions) >= QUESTIONS_MAX:
+        elif len(self._unconfirmed) >= UNCONFIRMED_MAX:
             answer(0, "too many reads are waiting")
         else:
-            self._question(answer)
+            self._confirm_leadership(answer)
 
     def check(self) -> None:
-        """Answer what can be answered by now; the driver calls it once a turn if `busy`."""
-        if not self._questions:
+        """Respond to the waiting ReadIndex requests that can now be confirmed or must be rejected.
+
+        The driver calls this once per iteration.
+        """
+        if not self._unconfirmed:
             return
-        questions = self._questions
+        questions = self._unconfirmed
         if not self._consensus.is_leader:
-            self._questions = []
+            self._unconfirmed = []
             for question in questions:
                 question.answer(0, "this node is no longer the leader")
         elif self._consensus.has_committed_in_term:
             confirmed = self._consensus.confirmed_since()
-            self._questions = [question for question in questions if question.asked > confirmed]
+            self._unconfirmed = [question for question in questions if question.asked > confirmed]
             target = self._target()
             for question in questions:
                 if question.asked <= confirmed:
                     question.answer(target, "")
 
-    def _question(self, answer: Callable[[int, str], None]) -> None:
+    def _confirm_leadership(self, answer: Callable[[int, str], None]) -> None:
         deadline = self._loop.time() + self._timeout
-        self._questions.append(_Question(self._clock.monotonic(), deadline, answer))
+        self._unconfirmed.append(_UnconfirmedRequest(self._clock.monotonic(), deadline, answer))
         self._consensus.replication.send_heartbeats()
         self._wake()

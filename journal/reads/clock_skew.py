@@ -1,24 +1,29 @@
-"""Is this node's clock wrong? Every member compares its clock with the others', because what a clock says of itself may be false.
+"""Clock skew detection. Members compare their clocks, because a clock's self-reported error bound may be wrong.
 
-    question ─▶ peer ─▶ answer (when it came, when it was answered, how good that clock is said to be)
-        └──────── round trip ───────┘       offset = middle of the peer's times − middle of ours, ± half the round trip (NTP, RFC 5905 §8)
+    probe ─▶ peer ─▶ reply (the peer's wall clock time and its error bound)
+      └── round trip ──┘   offset = peer's time − midpoint of ours, ± half the round trip (NTP, RFC 5905 §8)
 
-A question goes to each peer once a second. Samples are kept against this node's *monotonic* clock, so a wall clock that is set, here,
-changes all offsets at once, without waiting for another answer. Of each peer the sample with the smallest error counts, which grows
-with its age; one that contradicts it takes its place: the peer's clock was set.
+Each peer is probed once a second. Samples are stored relative to this node's *monotonic* clock, so a step of the local
+wall clock changes all offsets immediately, without waiting for another reply. For each peer, the sample with the
+smallest error is used, and that error grows with the sample's age. A new sample that contradicts it replaces it,
+because the peer's clock must have been stepped.
 
-Two clocks *agree* if their offset is within both error bounds, the sample's error and `ALLOWANCE_US`. Otherwise one of them is wrong, and
-the majority says which: a node trusts its clock while more of the compared clocks, its own included, agree with it than do not. Of two
-nodes that disagree neither knows better, and both distrust. A clock that has been compared with no other is not trusted, except where there
-is no other node. A clock without an error bound makes no claim: it is neither trusted nor evidence.
+Two clocks *agree* if their offset is within the sum of both error bounds, the sample's error and `ALLOWANCE_US`.
+Otherwise one of them is wrong, and the majority decides which: a node trusts its clock while more of the compared
+clocks, including its own, agree with it than disagree. If only two nodes are compared and they disagree, both distrust
+their clocks. A clock that has not been compared with any other is not trusted, unless there is no other node. A clock
+without an error bound is neither trusted nor used as evidence.
 
-**What it is for.** Reads by the clock (`deploy.node.strong_reads`) miss what was acknowledged if this clock is behind, or the leader's ahead, by more
-than the bounds. So they need a trusted clock here, one at the leader that agrees with it, and a closed time that no good clock could
-have passed yet (`may_read`): promises of a leader whose clock was ahead outlive its correction. A leader that distrusts its clock
-promises nothing (`may_promise`); a node that distrusts its clock does not acknowledge by it (`journal.runtime.applier`).
+**Purpose.** Clock-based reads (`deploy.node.strong_reads`) miss acknowledged commits if the local clock is behind, or the leader's
+is ahead, by more than the bounds. They therefore require a trusted local clock, a leader's clock that agrees with it,
+and a closed timestamp no later than a correct clock could have issued (`may_read`). The last check is needed because
+closed timestamps from a leader whose clock was ahead persist after that clock is corrected. A leader that distrusts its
+clock publishes no closed timestamps (`may_promise`), and a node that distrusts its clock does not use it to time commit
+acknowledgments (`journal.runtime.applier`).
 
-**What remains.** Half a round trip is the resolution: between regions 60 ms apart an error below 30 ms may stay unseen, unless a nearer
-member sees it. Both bounds are the operator's (or the kernel's) word: within them nothing is noticed, nor need be.
+**Limitations.** The resolution is half a round trip: between regions 60 ms apart, an error below 30 ms may go
+undetected unless a closer member sees it. The error bounds come from the operator or the kernel. Skew within them is
+not detected and is harmless.
 """
 
 from __future__ import annotations
@@ -33,15 +38,15 @@ from journal.raft.messages import ClockAnswer, ClockQuestion, SideMessage
 logger = logging.getLogger(__name__)
 
 ALLOWANCE_US = 250
-"""What reading clocks and turns of the loop may add."""
-QUESTION_SECONDS = 1.0
-"""Between questions to a peer; an answer that takes longer is not used."""
+"""Extra tolerance for the time spent reading clocks and for event loop delays."""
+PROBE_SECONDS = 1.0
+"""Interval between clock probes to a peer. A reply that takes longer is ignored."""
 FRESH_SECONDS = 5.0
-"""A sample that is older says nothing."""
+"""Samples older than this are ignored."""
 RECOVERY_SECONDS = 2.0
-"""How long a clock that was distrusted must agree before it is trusted again."""
+"""How long a distrusted clock must agree with its peers before it is trusted again."""
 DRIFT = 500e-6
-"""How fast two clocks may part: what the kernel assumes of one that is not corrected."""
+"""Maximum drift rate between two clocks (500 ppm), which the kernel assumes for an uncorrected clock."""
 _READINGS_MAX = 4
 _READING_SECONDS_MAX = 50e-6
 _UNKNOWN = -1
@@ -53,7 +58,7 @@ class _Asked(NamedTuple):
 
 
 class _Sample(NamedTuple):
-    """A peer's wall clock minus this node's monotonic one, at the moment `taken`, by both in µs."""
+    """A peer's wall clock minus this node's monotonic clock, in µs, measured at the monotonic time `taken`."""
 
     difference_us: float
     half_round_trip_us: float
@@ -61,18 +66,18 @@ class _Sample(NamedTuple):
     bound_us: int | None
 
     def error_us(self, now: float) -> float:
-        """How far the difference may be from the truth by now."""
+        """Return the error bound of `difference_us` at the monotonic time `now`, including drift."""
         return self.half_round_trip_us + (now - self.taken) * DRIFT * 1e6
 
 
 class ClockOffset(NamedTuple):
-    """What is known of a peer's clock, in µs.
+    """The measured offset of a peer's clock, in µs.
 
     Attributes:
-        offset_us: how far it is ahead of this node's.
-        error_us: by how much that may be wrong.
-        bound_us: what the peer says of its own error; None if it does not know.
-        agrees: whether the two are as near as the bounds say; None if one has no bound.
+        offset_us: How far the peer's clock is ahead of this node's.
+        error_us: The measurement error of `offset_us`.
+        bound_us: The peer's self-reported error bound; None if it has none.
+        agrees: Whether the offset is within the error bounds; None if either clock has no bound.
     """
 
     offset_us: int
@@ -82,14 +87,14 @@ class ClockOffset(NamedTuple):
 
 
 class ClockWatch:
-    """One node's opinion of its clock.
+    """Decides whether this node's clock can be trusted, by comparing it with the peers' clocks.
 
     Args:
-        clock: the host's.
-        error: what it says of itself.
-        post: sends to a peer; False if that is not possible now.
-        peers: names of the other members.
-        lead_us: how far commit timestamps lead clocks, the same on every node.
+        clock: The host's clock.
+        error: Provides that clock's self-reported error bound.
+        post: Sends a message to a peer; returns False if that is not possible now.
+        peers: Returns the names of the other members.
+        lead_us: How far commit timestamps run ahead of the clock. The same on every node.
     """
 
     def __init__(
@@ -115,34 +120,43 @@ class ClockWatch:
         self._distrusted = False
         self._agrees_since: float | None = None
 
-    # ---- what others ask --------------------------------------------------------------------------------------------
+    # ---- state queries ----------------------------------------------------------------------------------------------
 
     @property
     def trusted(self) -> bool:
-        """Whether this node's clock is as good as it says, as far as the members can tell. HOT: for every read by the clock."""
+        """Return whether this node's clock is within its error bound, judging by the other members' clocks.
+
+        Hot path: called for every clock-based read.
+        """
         if abs(self._reading()[0] - self._basis_us) > ALLOWANCE_US:
-            self.judge()  # it was set just now
+            self.judge()  # the wall clock has just been stepped
         return self._trusted
 
     @property
     def distrusted(self) -> bool:
-        """Whether it was compared and found wrong. Neither `trusted` nor this: it makes no claim, or was not compared yet."""
+        """Return whether this node's clock was compared with others and found to be wrong.
+
+        A clock is neither trusted nor distrusted if it has no error bound or has not been compared yet.
+        """
         return not self.trusted and self._distrusted
 
     @property
     def may_promise(self) -> bool:
-        """Whether a leader may close time by this clock: others would read by that. Where no clock has a bound, or this one alone,
-        no client reads by the clock, and closed time goes on for those who read in the past."""
+        """Return whether a leader may publish closed timestamps from this clock, which other nodes' reads rely on.
+
+        If no clock has an error bound, or only this one has, no client uses clock-based reads. The closed timestamp
+        then keeps advancing for historical (AS OF) reads.
+        """
         if self.trusted or self._error.error_us() is None:
             return True
         return bool(self._offsets) and all(each.bound_us is None for each in self._offsets.values())
 
     def may_read(self, leader: str | None, closed_us: int) -> bool:
-        """Whether a read by the clock is safe.
+        """Check whether a clock-based read is safe.
 
         Args:
-            leader: the leader's name; "" if it is this node.
-            closed_us: the closed time that it would rely on.
+            leader: The leader's name; "" if this node is the leader; None if no leader is known.
+            closed_us: The closed timestamp that the read would rely on.
         """
         if not self.trusted or leader is None:
             return False
@@ -155,13 +169,13 @@ class ClockWatch:
         return closed_us - self._clock.wall_us() <= ahead_us or not self._peers()
 
     def offset(self, name: str) -> ClockOffset | None:
-        """What is known of a peer's clock; None: nothing that is fresh."""
+        """Return the measured offset of a peer's clock, or None if there is no recent sample."""
         return self._offsets.get(name)
 
     # ---- messages ---------------------------------------------------------------------------------------------------
 
     def on_timer(self) -> None:
-        """Ask whom it is time to ask, and judge."""
+        """Probe the peers that are due, and reevaluate whether this node's clock is trusted."""
         now = self._clock.monotonic()
         peers = self._peers()
         for name in [*self._samples, *self._asked]:
@@ -170,24 +184,24 @@ class ClockWatch:
                 self._asked.pop(name, None)
         for name in peers:
             asked = self._asked.get(name)
-            if asked is None or now - asked.monotonic >= QUESTION_SECONDS:
+            if asked is None or now - asked.monotonic >= PROBE_SECONDS:
                 self._number += 1
                 if self._post(name, ClockQuestion(self._number)):
                     self._asked[name] = _Asked(self._number, self._clock.monotonic())
         self.judge()
 
-    def asked(self, name: str, question: ClockQuestion, disk_us: int = _UNKNOWN) -> None:
-        """A peer asks. `disk_us` goes with the answer (`journal.raft.disks`)."""
+    def on_probe(self, name: str, question: ClockQuestion, disk_us: int = _UNKNOWN) -> None:
+        """Reply to a peer's clock probe. The reply also carries the fsync latency `disk_us` (`journal.raft.disks`)."""
         wall_us = self._clock.wall_us()
         bound_us = self._error.error_us()
         self._post(name, ClockAnswer(question.number, wall_us, _UNKNOWN if bound_us is None else bound_us, disk_us))
 
-    def answered(self, name: str, answer: ClockAnswer) -> None:
-        """A peer has answered."""
+    def on_reply(self, name: str, answer: ClockAnswer) -> None:
+        """Record the clock sample from a peer's reply, unless the stored sample is still more accurate."""
         now = self._clock.monotonic()
         asked = self._asked.get(name)
         if asked is None or asked.number != answer.number:
-            return  # later than the next question
+            return  # a newer probe has already been sent
         middle_us = (asked.monotonic + now) / 2 * 1e6
         bound_us = None if answer.error_us == _UNKNOWN else answer.error_us
         sample = _Sample(answer.wall_us - middle_us, (now - asked.monotonic) / 2 * 1e6, now, bound_us)
@@ -203,10 +217,10 @@ class ClockWatch:
         self._samples[name] = sample
         self.judge()
 
-    # ---- judging ----------------------------------------------------------------------------------------------------
+    # ---- evaluation -------------------------------------------------------------------------------------------------
 
     def judge(self) -> None:
-        """Compare, by what is known now."""
+        """Recompute the peers' offsets from the current samples, and decide whether this node's clock is trusted."""
         self._basis_us, now = self._reading()
         own_us = self._error.error_us()
         self._offsets = {
@@ -234,9 +248,9 @@ class ClockWatch:
             if others and not self._distrusted:
                 self._distrusted = True
                 logger.error(
-                    "this host's clock is not trusted any more, reads by the clock ask the leader: %s; its own error is said "
-                    "to be at most %.1f ms",
-                    ", ".join(f"{name}'s is {self._offsets[name].offset_us / 1000:+.1f} ms from it" for name in others),
+                    "this host's clock is no longer trusted, so clock-based reads will contact the leader: %s; "
+                    "the reported error bound is %.1f ms",
+                    ", ".join(f"offset of {name} is {self._offsets[name].offset_us / 1000:+.1f} ms" for name in others),
                     own_us / 1000,
                 )
 
@@ -249,7 +263,7 @@ class ClockWatch:
         return ClockOffset(round(offset_us), round(error_us), sample.bound_us, agrees)
 
     def _reading(self) -> tuple[float, float]:
-        """(wall clock minus monotonic clock in µs, monotonic seconds), read at the same moment, or nearly."""
+        """Return (wall clock minus monotonic clock in µs, monotonic seconds), read nearly simultaneously."""
         clock = self._clock
         for _ in range(_READINGS_MAX):
             before = clock.monotonic()

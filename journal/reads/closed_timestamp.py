@@ -1,20 +1,21 @@
-"""Closed time: a moment up to which this node knows everything, for reads without a question (the `clock` path).
+"""The closed timestamp: the time up to which this node has all events. Used by the `clock` read path.
 
-The leader promises, with every AppendEntries and beside them: a member that has applied entry i will see no further event with
-a commit timestamp at or below c. It keeps the promise by taking c from its hybrid clock, which never issues anything at
-or below it again; events of entries up to i are covered by "has applied". A follower's `closed_us` is the largest c whose
+It allows strong reads without a round trip to the leader. With every AppendEntries, and in separate messages, the
+leader promises that a member that has applied entry i will see no further event with a commit timestamp at or below c.
+The leader keeps the promise by taking c from its hybrid clock, which never again issues a timestamp at or below c.
+Events of entries up to i are covered by the condition "has applied". A follower's `closed_us` is the largest c whose
 entry it has applied.
 
-**Across leaders.** A promise is only given under the lease, and the next leader is elected after it has ended, by at
-least a fifth of the minimum election timeout; it takes its timestamps from its own clock, or from the largest promise
-that it or its voters have heard of, whichever is later. So a promise can be broken only by a clock that is wrong by more
-than that, of a leader whose voters all missed the promise. Like every clock error this costs recency, not isolation: what
-a snapshot holds is decided by log order.
+**Leader changes.** A leader makes promises only while it holds the lease, and the next leader is elected at least a
+fifth of the minimum election timeout after that lease has expired. The new leader's timestamps start from its own clock
+or from the largest promise that it or its voters have received, whichever is later. A promise can therefore be broken
+only if the new leader's clock is wrong by more than that margin and all its voters missed the promise. Like any clock
+error, this affects recency but not isolation, because log order determines the contents of a snapshot.
 
-A leader whose clock the others' contradict promises nothing (`journal.reads.clock_skew`).
+A leader whose clock disagrees with the other members' clocks makes no promises (`journal.reads.clock_skew`).
 
-With `commit_lead_ms` the hybrid clock runs ahead of the host's, so what is promised lies in the future, and a reader with
-a good clock finds "now" closed already.
+With `commit_lead_ms`, the hybrid clock runs ahead of the host's clock. The closed timestamp then lies in the future,
+and a reader with an accurate clock finds the current time already closed.
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ class _Waiter(NamedTuple):
 
 
 class ClosedTimestamp:
-    """Promises in, the closed timestamp out.
+    """Derives this node's closed timestamp from the leader's promises, and wakes the reads that wait for it.
 
     Attributes:
-        closed_us: no event with a commit timestamp at or below this will be published here any more.
+        closed_us: This node will publish no further event with a commit timestamp at or below this value.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, applied: Callable[[], int]) -> None:
@@ -52,14 +53,14 @@ class ClosedTimestamp:
         self.closed_us = 0
 
     def promised(self, index: int, closed_us: int) -> None:
-        """A promise of the present leader."""
+        """Record the current leader's promise that `closed_us` is closed once entry `index` has been applied."""
         if closed_us <= self.closed_us:
             return
         promises = self._promises
         if index <= self._applied():
             self.closed_us = closed_us
             promises.clear()
-            self._let_go()
+            self._release_waiters()
             return
         if promises and promises[-1][1] >= closed_us:
             return
@@ -67,11 +68,11 @@ class ClosedTimestamp:
             promises.pop()
         promises.append((index, closed_us))
         if len(promises) > PROMISES_MAX:
-            # Fewer steps on the way to the same end.
+            # Drop every second promise. The closed timestamp then advances in larger steps.
             self._promises = deque(list(promises)[1::2])
 
     def progressed(self) -> None:
-        """More has been applied."""
+        """Advance the closed timestamp after more entries have been applied."""
         promises = self._promises
         if not promises:
             return
@@ -81,23 +82,23 @@ class ClosedTimestamp:
             self.closed_us = max(self.closed_us, promises.popleft()[1])
             moved = True
         if moved:
-            self._let_go()
+            self._release_waiters()
 
     def wait(self, timestamp_us: int, callback: ReadCallback, timeout_seconds: float) -> None:
-        """See `journal.runtime.reads.Reads.wait_closed`."""
+        """Wait for the closed timestamp; see `journal.runtime.reads.Reads.wait_closed`."""
         if self.closed_us >= timestamp_us:
             callback(None)
         elif len(self._waiters) >= WAITERS_MAX:
-            callback(Verdict(Outcome.OVERLOADED, reason=f"{WAITERS_MAX} reads are waiting for closed time"))
+            callback(Verdict(Outcome.OVERLOADED, reason=f"{WAITERS_MAX} reads are waiting for the closed timestamp"))
         else:
             self._waiters.append(_Waiter(timestamp_us, self._loop.time() + timeout_seconds, callback))
 
     def on_timer(self) -> None:
-        """Refuse the reads that have waited too long."""
+        """Reject the reads that have timed out."""
         if not self._waiters:
             return
         now = self._loop.time()
-        refused = Verdict(Outcome.NOT_LEADER, reason=f"closed time is still at {self.closed_us}")
+        refused = Verdict(Outcome.NOT_LEADER, reason=f"the closed timestamp is still at {self.closed_us}")
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             if waiter.deadline <= now:
@@ -106,12 +107,12 @@ class ClosedTimestamp:
                 self._waiters.append(waiter)
 
     def stop(self, reason: str) -> None:
-        """Refuse everybody."""
+        """Reject all waiting reads with `reason`."""
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
             self._loop.call_soon(waiter.callback, Verdict(Outcome.NOT_LEADER, reason=reason))
 
-    def _let_go(self) -> None:
+    def _release_waiters(self) -> None:
         if not self._waiters:
             return
         waiters, self._waiters = self._waiters, []

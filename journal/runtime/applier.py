@@ -1,22 +1,25 @@
-"""Applying: what is committed becomes events, and proposers hear their verdicts. HOT PATH: once per entry on every member.
+"""Applies committed Raft entries: turns them into events and delivers verdicts to the proposers.
 
-    committed and durable here ─▶ adjudicate ─▶ subscribers (views) ─▶ verdicts ─▶ event log (the Raft log has it durably already)
+    committed and locally durable ─▶ adjudicate ─▶ subscribers (storage views) ─▶ verdicts ─▶ event log
 
-It overlaps with the synchronization of the next block, so that the core and the disk work at the same time. Apply never raises: what a
-proposal may cause is a verdict; anything else is NodeFatal and stops the replica.
+The event log can be written last because the entry is already durable in the Raft log. Applying overlaps with the fsync
+of the next batch, so the CPU and the disk work concurrently. A proposal never causes an exception, only a verdict. Any
+other failure is NodeFatal and stops the replica.
 
-**Resting.** What applying costs is mostly by the turn: a third event in a row costs a quarter of the first. So a member at which no client
-reads, commits or follows applies what has come once per tick (a quarter of a heartbeat), or when `ENTRIES_PER_TURN` wait; a client that comes
-is served at once (`stay_awake`), and a member that leads never rests. Measured (simple-update, eight clients at the leader, three nodes on two cores, six
-pairs of 3 s): 1.11 times as many transactions together with a witness that gets its blocks in one message per 25 ms; 20 % less processor time
-at the follower, 42 % at the witness.
+**Idle members.** Most of the cost of applying is per iteration: the third consecutive event costs a quarter of the
+first. A member on which no client reads, commits or follows the change stream therefore applies entries only once per
+timer tick (a quarter of a heartbeat interval), or when `ENTRIES_PER_ITERATION` are pending. A client that arrives is
+served immediately (`mark_active`), and a leader is never idle. Measured together with sending the witness one message
+per 25 ms (simple-update, eight clients on the leader, three nodes on two cores, six pairs of 3 s runs): 1.11 times the
+throughput, with 20% less CPU time on the follower and 42% less on the witness.
 
-**Large transactions.** Writes beyond one entry travel as fragments, ordered like everything else and kept in the Raft
-log (`journal.adjudication.staging`). When their proposal commits, the event is published part by part, one turn of the loop each, so
-that other work goes on between; nothing after it is applied before its end. A view that can have the rows before takes them as they come
-(`journal.adjudication.early_apply`), which leaves little to wait for.
+**Large transactions.** Writes that exceed one Raft entry are sent as fragments, which are ordered like any other entry
+and kept in the Raft log (`journal.adjudication.staging`). When the proposal commits, its event is published in parts,
+one per event loop iteration, so that other work can run in between. No later entry is applied until the event is
+complete. A storage view that accepts rows early receives them as the fragments arrive (`journal.adjudication.early_apply`),
+which leaves little work for the commit.
 
-Measured (tests/journal/bench_commit.py): see DESIGN.md.
+Hot path: runs once per entry on every member. DESIGN.md has measurements from tests/journal/bench_commit.py.
 """
 
 from __future__ import annotations
@@ -42,32 +45,32 @@ from journal.runtime.lifecycle import Lifetime
 from journal.runtime.recovery import load_fragment
 from journal.settings import ReplicaSettings
 
-ENTRIES_PER_TURN = 64
-_PARTS_PER_SYNCHRONIZATION = 16
+ENTRIES_PER_ITERATION = 64
+_PARTS_PER_FSYNC = 16
 _USED_SECONDS = 1.0
-"""How long a member stays awake after a client has waited for it."""
+"""How long a member stays active after a client has waited for it."""
 _BEHIND_SECONDS = 0.001
-"""How long the event log may wait. With one client that is the time in which the next COMMIT waits for other nodes."""
+"""Delay before the event log is written. With one client, the write then overlaps the next COMMIT's replication."""
 _TIMER_US = 2000
-"""How much too early a timer may be, generously."""
+"""A generous bound on how early a timer may fire."""
 
 
 class Applier:
-    """Of one replica.
+    """Applies the committed entries of one replica in order and delivers their verdicts.
 
     Args:
-        wake: has the driver take a turn.
-        index: the last entry that was applied before this start.
+        wake: Schedules a driver iteration.
+        index: The last entry that was applied before this start.
 
     Attributes:
-        index, term: of the last entry applied.
-        used_at: when a client last waited for this member (loop time).
-        is_suspended: a feed brings the events instead, and nothing is applied.
-        on_answered: called when proposers here may have heard verdicts, before anything else is done.
-        on_membership: called with the index of an applied configuration.
-        on_progress: called when more is applied, unless this node is alone.
-        keep_house: called now and then during a large event: the logs grow.
-        relieve: called now and then while one is written into the event log.
+        index, term: Raft index and term of the last applied entry.
+        used_at: Event loop time at which a client last waited for this member.
+        is_suspended: True during catch-up, when events come from a feed and no entries are applied.
+        on_answered: Called right after local proposers may have received verdicts, before any other work.
+        on_membership: Called with the index of each applied configuration entry.
+        on_progress: Called when more entries have been applied, unless this node is the only member.
+        start_compaction: Called periodically while a large event is published, because the logs are growing.
+        start_fsync: Called periodically while a large event is written to the event log.
     """
 
     def __init__(
@@ -102,7 +105,7 @@ class Applier:
         self._queue = queue
         self._wake = wake
         self._large: tuple[Iterator[bool], list[Callback | None], Verdict, int] | None = None
-        """A large event under way: what is left of it, whom to answer what, and its transaction."""
+        """The large event being published: (remaining parts, callbacks, verdict, transaction id)."""
         self._parts = 0
         self._writing_behind = False
         self._lead_us = int(settings.commit_lead_ms * 1000)
@@ -113,35 +116,39 @@ class Applier:
         self.on_answered: Callable[[], None] = lambda: None
         self.on_membership: Callable[[int], None] = lambda index: None
         self.on_progress: Callable[[], None] = lambda: None
-        self.keep_house: Callable[[], None] = lambda: None
-        self.relieve: Callable[[], None] = lambda: None
+        self.start_compaction: Callable[[], None] = lambda: None
+        self.start_fsync: Callable[[], None] = lambda: None
 
     def subscribe(self, subscriber: Subscriber, after: int | None = None, early: EarlyView | None = None) -> None:
-        """Call `subscriber(events)` for every batch of events, in order, before the verdicts of its proposals.
+        """Call `subscriber(events)` for every batch of events, in order, before the proposers get their verdicts.
 
-        A large event comes as several Events of one position, all but the last with `more` set, in several calls. Its largest values are
-        in pieces (`journal.value_chunks`).
+        A large event arrives in several calls as several Events with the same position, all but the last with `more`
+        set. Its largest values are split into chunks (`journal.value_chunks`).
 
         Args:
-            subscriber: must not raise: an exception stops the node.
-            after: the position that the subscriber has already; what the event log holds beyond it is handed over
-                within this call. None: only what is published from now on.
-            early: what `subscriber` feeds, if it can take rows of large transactions before they commit.
+            subscriber: Must not raise; an exception stops the node.
+            after: The position that the subscriber already has. Later events in the event log are replayed within this
+                call. If None, only events published from now on are delivered.
+            early: The storage view behind `subscriber`, if it accepts rows of large transactions before they commit.
         """
         ahead = None
         if early is not None:
             lifetime = self._lifetime
-            at_leisure = partial(
-                lifetime.at_leisure, is_first=True
-            )  # reads are slower until the rows are in their place
-            ahead = Ahead(early, self._packed_writes, lifetime.soon, at_leisure, lifetime.later, self._wake)
+            in_background = partial(
+                lifetime.in_background, is_first=True
+            )  # reads are slower until the rows are in their final location
+            ahead = Ahead(early, self._packed_writes, lifetime.soon, in_background, lifetime.later, self._wake)
         self._machine.subscribe(subscriber, after, ahead)
 
     async def reached(self, position: int) -> None:
-        """Wait until subscribers have been given this position."""
+        """Wait until the event at `position` has been delivered to the subscribers.
+
+        Raises:
+            BorealError: The journal has stopped.
+        """
         if not self._lifetime.running:
             raise BorealError("the journal stopped")
-        self.stay_awake()
+        self.mark_active()
         await self._machine.reached(position)
 
     def _packed_writes(self, index: int) -> bytes:
@@ -149,20 +156,23 @@ class Applier:
 
     @property
     def is_publishing_large(self) -> bool:
-        """Whether a large event has begun and not ended; nothing after it is applied until then."""
+        """Return whether a large event is partly published, which blocks applying later entries."""
         return self._large is not None
 
-    # ---- when -------------------------------------------------------------------------------------------------------
+    # ---- scheduling -------------------------------------------------------------------------------------------------
 
-    def stay_awake(self) -> None:
-        """A client of this member reads, commits or follows: apply at once what has come, and for a second whatever comes."""
+    def mark_active(self) -> None:
+        """Record client activity: apply pending entries now, and new ones without delay for the next second.
+
+        Called when a client of this member reads, commits or follows the change stream.
+        """
         now = self._loop.time()
         if now - self.used_at >= _USED_SECONDS:
             self._lifetime.soon(self.apply)
         self.used_at = now
 
-    def rests(self) -> bool:
-        """Whether nothing here waits for what is applied, so that several blocks may be applied together, with the next tick of time."""
+    def is_idle(self) -> bool:
+        """Check whether nothing on this node waits for entries, so that applying can wait for the next timer tick."""
         return not (
             self._consensus.is_leader
             or self._loop.time() - self.used_at < _USED_SECONDS
@@ -171,13 +181,13 @@ class Applier:
             or self._forwarder.fragment_bytes
             or self._machine.is_awaited
             or not self._lifetime.ready.done()
-            or self._consensus.committed_index - self.index >= ENTRIES_PER_TURN
+            or self._consensus.committed_index - self.index >= ENTRIES_PER_ITERATION
         )
 
-    # ---- what -------------------------------------------------------------------------------------------------------
+    # ---- applying ---------------------------------------------------------------------------------------------------
 
     def apply(self) -> None:
-        """Apply what is committed and durable here, a bounded number of entries at a time."""
+        """Apply the entries that are committed and locally durable, a bounded number per event loop iteration."""
         ready = self._lifetime.ready
         if self.is_suspended:
             if not ready.done():
@@ -191,7 +201,7 @@ class Applier:
                 self._become_ready(limit)
             return
         queue = self._queue
-        for _ in range(ENTRIES_PER_TURN):
+        for _ in range(ENTRIES_PER_ITERATION):
             index = self.index + 1
             if index > limit or self._large is not None:
                 break
@@ -202,7 +212,7 @@ class Applier:
                 if ordered is not None and queue.group_commit is not None:
                     queue.group_commit.applied(self._loop.time() - ordered.since)
             if is_fragment:
-                break  # some milliseconds
+                break  # a fragment takes several milliseconds, so yield
         try:
             self.on_answered()
         except Exception as error:
@@ -215,34 +225,41 @@ class Applier:
             self._become_ready(limit)
 
     def _fast_limit(self, limit: int) -> int:
-        """With three voters, what a follower has durably of the leader's term is on two disks, because the leader's
-        entries are durable there before they are sent: it is committed (DESIGN.md)."""
+        """Return the apply limit extended by the fast commit rule.
+
+        With three voters, an entry of the leader's term that is durable on a follower is on two disks, because the
+        leader persists entries before sending them. The entry is therefore committed (DESIGN.md).
+        """
         consensus = self._consensus
         if len(consensus.voters) != 3 or not consensus.is_voter or consensus.is_leader:
             return limit
         return max(limit, min(consensus.matched_in_term, self._log.durable_index))
 
     def _become_ready(self, limit: int) -> None:
-        """Alone: ready when leading, with the no-op of this term applied, and so all that any term had committed."""
+        """Complete the `ready` future if this node can serve.
+
+        A single member must first be the leader and have applied its term's no-op entry, and hence everything committed
+        in earlier terms.
+        """
         if not self._membership.is_alone or (self._consensus.is_leader and self.index == limit == self._log.last_index):
             self._lifetime.ready.set_result(None)
 
     def _apply_entry(self, index: int, ordered: Ordered | None) -> bool:
-        """Whether it was a fragment."""
+        """Apply one entry and return whether it was a fragment."""
         machine = self._machine
         entry, _, term = self._log.entry(index)
         if term != self.term:
             self.begin_term(term)
         callbacks: list[Callback | None] = []
         if ordered is not None and ordered.term == term:
-            # This node wrote the entry: what it says need not be decoded.
+            # This node created the entry, so it need not be decoded.
             content: Block | Fragment | None = Block(self._settings.node, ordered.timestamp, ordered.proposals)
             callbacks = ordered.callbacks
         else:
             content = decode_entry(entry)
             if ordered is not None:
                 self.answer(
-                    ordered.callbacks, Verdict(Outcome.NOT_LEADER, reason="another leader's entry took its place")
+                    ordered.callbacks, Verdict(Outcome.NOT_LEADER, reason="the log entry was replaced by a new leader")
                 )
         if isinstance(content, Fragment):
             machine.stage(index, content)
@@ -266,7 +283,7 @@ class Applier:
                     for callback, verdict in zip(callbacks, verdicts, strict=False):
                         self.answer((callback,), verdict)
                 else:
-                    self._queue.tell(zip(callbacks, verdicts, strict=False))
+                    self._queue.deliver_verdicts(zip(callbacks, verdicts, strict=False))
                 self._will_write_behind()
                 if self._forwarder.undecided:
                     for proposal, verdict in zip(content.proposals, verdicts, strict=True):
@@ -276,18 +293,21 @@ class Applier:
         return isinstance(content, Fragment)
 
     def begin_term(self, term: int) -> None:
-        """The first entry of a term is being applied: what was ordered in an earlier one, and is not applied by now, was
-        replaced; what was forwarded for an earlier one was never ordered."""
+        """Reject pending proposals from earlier terms when the first entry of `term` is applied.
+
+        Entries that this node ordered in an earlier term and has not applied by now have been replaced. Proposals that
+        it forwarded for an earlier term were never ordered.
+        """
         self.term = term
         ordered = self._queue.ordered
         lost = [index for index, each in ordered.items() if each.term < term and index > self.index + 1]
-        verdict = Verdict(Outcome.NOT_LEADER, reason="another leader's entries took its place")
+        verdict = Verdict(Outcome.NOT_LEADER, reason="the log entry was replaced by a new leader")
         for index in lost:
             self.answer(ordered.pop(index).callbacks, verdict)
         self._forwarder.term_began(term)
 
     def continue_after(self, index: int, term: int) -> None:
-        """A feed has brought everything up to this entry."""
+        """Resume after entry `index`, up to which a feed has supplied all events."""
         self.index = index
         ordered = self._queue.ordered
         unknown = Verdict(Outcome.UNKNOWN, reason="the leader changed")
@@ -296,15 +316,15 @@ class Applier:
         self.begin_term(term)
 
     def _continue_large(self) -> None:
-        """Publish a piece of a large event, then let others have the loop."""
+        """Publish the next part of a large event, then yield to the event loop."""
         if self._large is None:
             return
         parts, callbacks, verdict, txid = self._large
         step = next(parts, None)
         if step is not None:
             self._parts += step
-            if step and self._parts % _PARTS_PER_SYNCHRONIZATION == 0:
-                self.keep_house()
+            if step and self._parts % _PARTS_PER_FSYNC == 0:
+                self.start_compaction()
             self._lifetime.soon(self._continue_large)
             return
         self._large = None
@@ -321,25 +341,28 @@ class Applier:
     # ---- verdicts ---------------------------------------------------------------------------------------------------
 
     def answer(self, callbacks: Iterable[Callback | None], verdict: Verdict) -> None:
-        """Give proposers a verdict, but that of a commit not before its timestamp has passed."""
+        """Deliver a verdict to the callbacks. With a commit lead, first wait until the commit timestamp has passed."""
         if self._lead_us and verdict.commit_ts:
             late_us = self._late_us(verdict.commit_ts)
             if late_us > 0:
                 self._loop.call_later(late_us / 1e6, self._answer_late, list(callbacks), verdict)
                 return
-        self._queue.tell((callback, verdict) for callback in callbacks)
+        self._queue.deliver_verdicts((callback, verdict) for callback in callbacks)
 
     def _late_us(self, commit_ts: int) -> int:
-        """Commit timestamps lead the clock: an acknowledgement before its timestamp has passed could be missed by a reader who trusts
-        closed time. A node that does not trust its own clock waits for the whole lead, by a timer."""
+        """Return how many microseconds to delay the acknowledgment of a commit (commit wait).
+
+        Commit timestamps run ahead of the clock. A reader that relies on the closed timestamp could miss a commit that
+        was acknowledged before its timestamp. A node that does not trust its clock waits for the whole lead on a timer.
+        """
         return commit_ts - self._wall_clock.wall_us() if self._clock_watch.trusted else self._lead_us + _TIMER_US
 
     def _answer_late(self, callbacks: list[Callback | None], verdict: Verdict) -> None:
-        """It has waited; perhaps a little too short, which a clock that is trusted tells."""
+        """Deliver a delayed verdict. If the clock is trusted, check again, because the timer may have fired early."""
         if self._clock_watch.trusted:
             self.answer(callbacks, verdict)
         else:
-            self._queue.tell((callback, verdict) for callback in callbacks)
+            self._queue.deliver_verdicts((callback, verdict) for callback in callbacks)
 
     # ---- the event log ----------------------------------------------------------------------------------------------
 
@@ -349,10 +372,10 @@ class Applier:
             self._lifetime.later(_BEHIND_SECONDS, self._write_behind)
 
     def _write_behind(self) -> None:
-        """The event log is written when the verdicts are out, and the clients that heard them have been served again."""
+        """Write buffered events to the event log, after the verdicts are out and their clients have been served."""
         self._writing_behind = self._events.write_some()
         if self._writing_behind:
             self._parts += 1
-            if self._parts % _PARTS_PER_SYNCHRONIZATION == 0:
-                self.relieve()
-            self._lifetime.at_leisure(self._write_behind)
+            if self._parts % _PARTS_PER_FSYNC == 0:
+                self.start_fsync()
+            self._lifetime.in_background(self._write_behind)

@@ -1,10 +1,11 @@
-"""Housekeeping: the event log is made durable now and then, and the Raft log is kept small.
+"""Log maintenance: periodically fsyncs the event log and compacts the Raft log.
 
-Compaction: when the Raft log has grown, the event log is synchronized, a snapshot is written, and whole Raft segments
-below the applied index are dropped, but none that a staged transaction or a (reasonably near) peer still needs.
+When the Raft log has grown too large, the event log is fsynced, a snapshot is written, and whole Raft segments below
+the applied index are deleted. Segments that a staged transaction or a moderately lagging peer still needs are kept.
 
-Old events are removed only when somebody asks for it (`remove_events`), who has what they have left. The disk's part runs in a thread, where there is a real disk; a simulated one is served at once, so that the order of events
-depends on nothing but the simulation's seed.
+Old events are removed only on request (`remove_events`), by a caller that retains their effects. On a real disk, the
+I/O runs in a thread. On a simulated disk it runs inline, so that the execution order depends only on the simulation's
+seed.
 """
 
 from __future__ import annotations
@@ -28,17 +29,20 @@ from journal.runtime.lifecycle import Lifetime
 from journal.settings import ReplicaSettings
 
 WINDOWS_KEPT = 3
-"""So many windows of events stay, by log time: the adjudicator may be asked for one (`Adjudicator.judge`), and a client for what became of its
-transaction for as long as the others last."""
-_PATIENCE = 4
-"""So many times larger than it should be the Raft log may become while large events are written behind."""
+"""Number of adjudication windows of events that are always retained, in log time.
+
+The adjudicator may need one window (`Adjudicator.judge`). The others let clients look up the status of their
+transactions.
+"""
+_OVERSIZE_FACTOR = 4
+"""Factor by which the Raft log may exceed `compact_bytes` while large events are still being written."""
 
 
 class Housekeeper:
-    """Of one replica.
+    """Fsyncs the event log, compacts the Raft log and removes old events for one replica.
 
     Args:
-        settle: called when entries may have been dropped: the log's memberships are others then.
+        on_log_changed: Called when entries may have been dropped, which changes the log's membership entries.
     """
 
     def __init__(
@@ -52,7 +56,7 @@ class Housekeeper:
         consensus: Consensus,
         membership: Membership,
         applier: Applier,
-        settle: Callable[[], None],
+        on_log_changed: Callable[[], None],
     ) -> None:
         self._lifetime = lifetime
         self._loop = lifetime.loop
@@ -64,37 +68,40 @@ class Housekeeper:
         self._consensus = consensus
         self._membership = membership
         self._applier = applier
-        self._settle = settle
+        self._on_log_changed = on_log_changed
         self._synced_at = self._loop.time()
         self._in_thread = log.file.fileno() >= 0
         self._busy = False
-        self._alone = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     @property
     def due(self) -> bool:
-        """Whether there is something to do."""
-        if self._events.large_behind and self._log.bytes_kept < _PATIENCE * self._settings.compact_bytes:
-            return False  # what is written in pieces now would have to be written at once
+        """Return whether the Raft log needs compaction or the event log needs an fsync."""
+        if self._events.large_behind and self._log.bytes_kept < _OVERSIZE_FACTOR * self._settings.compact_bytes:
+            return False  # a large event that is being written incrementally would have to be written in one go
         if self._log.bytes_kept > self._settings.compact_bytes:
             return True
         return self._events.dirty and self._loop.time() - self._synced_at > self._settings.event_log_sync_seconds
 
     def begin(self) -> None:
-        """Synchronize the event log, then drop what the Raft log need not keep, in the background; nothing if that is under way."""
+        """Start a background task that fsyncs the event log and compacts the Raft log, unless one is running."""
         if not self._busy:
             self._busy = True
             self._lifetime.spawn(self._run())
 
-    def relieve(self) -> None:
-        """Large events are being written: have the disk take what there is, so that little is left when a segment ends, for which everybody waits."""
+    def start_fsync(self) -> None:
+        """Start a background fsync of the event log while large events are being written.
+
+        This leaves little data for the fsync at the end of a segment, which blocks all clients.
+        """
         if not self._busy and self._in_thread:
             self._busy = True
             self._lifetime.spawn(self._synchronize())
 
     async def _synchronize(self) -> None:
         try:
-            async with self._alone:
-                await self._loop.run_in_executor(None, self._events.synchronize)
+            async with self._lock:
+                await self._loop.run_in_executor(None, self._events.fsync)
         except NodeFatal as error:
             self._lifetime.fail(error)
         finally:
@@ -102,17 +109,17 @@ class Housekeeper:
 
     async def _run(self) -> None:
         try:
-            async with self._alone:
-                await self._keep()
-            self._settle()
+            async with self._lock:
+                await self._fsync_and_compact()
+            self._on_log_changed()
         except (asyncio.CancelledError, GeneratorExit):
             raise
         except BaseException as error:
             self._lifetime.fail(error)
 
-    async def _keep(self) -> None:
+    async def _fsync_and_compact(self) -> None:
         try:
-            # What the snapshot calls applied must be in the event log.
+            # Everything that the snapshot records as applied must be in the event log.
             while self._events.large_behind:
                 began = self._loop.time()
                 self._events.write_some()
@@ -132,30 +139,30 @@ class Housekeeper:
 
     @property
     def removable_through(self) -> int:
-        """The journal needs no event up to this commit timestamp (µs)."""
+        """Return the commit timestamp (µs) up to which the journal no longer needs events."""
         return self._events.commit_ts - WINDOWS_KEPT * self._settings.window_us
 
     async def remove_events(self, beginning: Beginning) -> None:
-        """Let the event log begin there, one of its `beginnings`.
+        """Remove the events before `beginning`, which must be one of the event log's `beginnings`.
 
-        The log is made durable first. Otherwise a crash might take it back to a time when the adjudicator's window held events that are
-        removed here.
+        The event log is fsynced first. Otherwise a crash could roll it back to a point where the adjudicator's window
+        includes removed events.
 
         Raises:
-            ValueError: the journal itself needs some of them (`removable_through`).
-            NodeFatal: the disk fails.
+            ValueError: The journal still needs some of the events (`removable_through`).
+            NodeFatal: A disk operation failed.
         """
         if beginning.commit_ts > self.removable_through:
             raise ValueError(
-                f"events up to {beginning.commit_ts} are needed; the journal can do without those up to {self.removable_through}"
+                f"events up to {beginning.commit_ts} are needed; only those up to {self.removable_through} can be removed"
             )
-        async with self._alone:
+        async with self._lock:
             self._events.write_behind()
             await self._make_durable_in_thread(None)
             self._events.remove_before(beginning)
 
     def snapshot(self) -> Snapshot:
-        """What holds now."""
+        """Return a Raft snapshot of the currently applied state."""
         index = self._applier.index
         return self._snapshot_at(index, self._membership.at(index))
 
@@ -171,7 +178,7 @@ class Housekeeper:
         )
 
     async def make_durable(self, index: int, configuration: Configuration) -> None:
-        """Synchronize the event log, then write the snapshot that says that it has everything up to this Raft entry."""
+        """Fsync the event log, then write a snapshot recording that it covers all Raft entries up to `index`."""
         await self._make_durable_in_thread(self._snapshot_at(index, configuration))
 
     async def _make_durable_in_thread(self, state: Snapshot | None) -> None:
@@ -181,13 +188,17 @@ class Housekeeper:
             self._make_durable(state)
 
     def _make_durable(self, state: Snapshot | None) -> None:
-        self._events.synchronize()
+        self._events.fsync()
         self._log.prepare()
         if state is not None:
             save_snapshot(self._disk, self._settings.directory, state)
 
     def _compaction_index(self, applied: int, staged_from: int | None) -> int:
-        """Entries below may go. The one before the first staged stays: a member that is given a feed continues after it."""
+        """Return the index below which Raft entries may be deleted.
+
+        The entry before the first staged fragment is kept, because a member that catches up from a feed resumes after
+        it.
+        """
         needed = [applied]
         if staged_from is not None:
             needed.append(staged_from - 1)

@@ -1,14 +1,17 @@
-"""The driver takes a replica's turns. HOT PATH: two or three turns a block on every member.
+"""The driver: a replica's main loop, which delivers messages, ticks Raft, fsyncs the log and applies entries.
 
-    wake ─▶ turn: deliver inbound ─▶ tick: entries into the log ─▶ flush ─▶ synchronize ┄┄┄┄ (the disk works; meanwhile: apply the block before)
-                      ▲                                                          │
-                      └─────────────────── release outbound ◀────────────────────┘  then the next turn, if anything came meanwhile
+    wake ─▶ deliver inbound ─▶ tick: append entries ─▶ flush ─▶ fsync ┄┄┄ (meanwhile: apply the previous batch)
+                  ▲                                               │
+                  └─────────────── release outbound ◀─────────────┘  iterate again if more work has arrived
 
-There is one logical task, the chain of turns, and one invariant: **never tick while a synchronization is in flight**. So a tick sees
-only durable entries of its own, everything that it wants sent waits for the next synchronization (but for new entries to order, see
-`journal.raft.consensus`), and while the disk works whatever is proposed collects into the next block: group commit, without any timer.
-The chain is written as callbacks, not as a coroutine, because it is on the path of every commit; when nothing is to do it rests and
-costs nothing. A synchronization that was waited for in place (`journal.log.fsync`) is over within its turn.
+The chain of iterations is one logical task with one invariant: **never tick while an fsync is in flight**. A tick
+therefore sees only durable entries of its own, and the messages that it sends wait for the next fsync (except a
+leader's new entries, see `journal.raft.consensus`). Proposals that arrive during an fsync collect into the next batch,
+which gives group commit without a timer. The chain uses callbacks instead of a coroutine because it is on the path of
+every commit, and it costs nothing while idle. An inline fsync (`journal.log.fsync`) completes within its
+iteration.
+
+Hot path: two or three iterations per batch on every member.
 """
 
 from __future__ import annotations
@@ -37,23 +40,25 @@ from journal.runtime.reads import Reads
 from journal.settings import ReplicaSettings
 
 _AVERAGED_COUNT = 8
-"""Synchronizations."""
+"""Smoothing window of the average fsync latency, in fsyncs."""
 _RECENT_SECONDS = 2.0
-_REST_SECONDS = 0.001
+_RECHECK_SECONDS = 0.001
 _ALONE_SECONDS = 0.25
-"""Between looks at the time where a single voter leads: there is nothing to miss."""
+"""Timer interval on a single-member cluster, which has no heartbeats or elections to miss."""
 
 
 class Driver:
-    """Of one replica. It is made first, because all others may wake it, and is told later what it drives.
+    """Runs the main loop of one replica.
+
+    It is created first, because all other components may wake it. `drive` supplies those components later.
 
     Args:
-        monotonic: the clock, in seconds; the loop's may be no finer than a millisecond.
+        monotonic: A clock in seconds. The event loop's clock may have only millisecond resolution.
 
     Attributes:
-        synchronizer: has the disk take what the log has written.
-        is_synchronizing: the disk works, and there must be no tick.
-        synchronizations: how long each took.
+        synchronizer: Runs the fsyncs of the Raft log.
+        is_synchronizing: True while an fsync is in flight, when no tick may run.
+        synchronizations: Histogram of fsync latencies.
     """
 
     _log: RaftLog
@@ -78,10 +83,10 @@ class Driver:
         self._monotonic = monotonic
         self._is_scheduled = False
         self._woken = False
-        """While a synchronization was in flight."""
+        """Whether `wake` was called while an fsync was in flight."""
         self._tick_is_due = False
-        """No other writing before it."""
-        self._resting: asyncio.TimerHandle | None = None
+        """Whether a tick must run before the log is written again."""
+        self._recheck_timer: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._synchronization_ended: asyncio.Future[None] | None = None
         self.is_synchronizing = False
@@ -106,7 +111,7 @@ class Driver:
         proposer: Proposer,
         keeper: Housekeeper,
     ) -> None:
-        """These. `on_timer` begins."""
+        """Attach the components to drive. The first call of `on_timer` starts the loop."""
         self._log = log
         self.synchronizer = synchronizer
         self._transport = transport
@@ -123,41 +128,44 @@ class Driver:
         self._keeper = keeper
 
     def stop(self) -> None:
-        """No more timers; nothing wakes a replica that does not run."""
+        """Cancel the periodic timer. A replica that is not running also ignores `wake`."""
         if self._timer is not None:
             self._timer.cancel()
 
     async def close(self) -> None:
-        """Wait for the disk, then let go of it."""
+        """Wait for any fsync in flight, then close the synchronizer."""
         if self.is_synchronizing:
             self._synchronization_ended = self._loop.create_future()
             await self._synchronization_ended
         self.synchronizer.close()
 
-    # ---- when -------------------------------------------------------------------------------------------------------
+    # ---- scheduling -------------------------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Have a turn taken: in the loop's next one, or when the disk has ended."""
+        """Schedule a driver iteration: in the next event loop iteration, or after the fsync in flight."""
         if self.is_synchronizing:
             self._woken = True
         elif not self._is_scheduled and self._lifetime.running:
             self._is_scheduled = True
-            self._loop.call_soon(self.turn)
+            self._loop.call_soon(self.run_iteration)
 
     def arrived(self) -> None:
-        """Messages have arrived. If no proposal waits, take a turn now; otherwise wait for the next one, so that local and forwarded
-        proposals share a block. Only from a callback of the loop's that does nothing else after it."""
+        """Run or schedule an iteration after messages have arrived.
+
+        The iteration runs immediately if no proposal is queued. Otherwise it is scheduled, so that local and forwarded
+        proposals share a batch. Call this only as the last action of an event loop callback.
+        """
         if self._is_scheduled or self.is_synchronizing or self._queue.waiting or not self._lifetime.running:
             self.wake()
         else:
-            self.turn()
+            self.run_iteration()
 
     def on_timer(self) -> None:
-        """Elections and heartbeats need time to pass, waits end, and the logs are looked after."""
+        """Run the periodic work (elections, heartbeats, timeouts, log compaction) and reschedule the timer."""
         if not self._lifetime.running:
             return
         self.wake()
-        if self._applier.rests():
+        if self._applier.is_idle():
             self._apply_in_time()
             if not self._lifetime.running:
                 return
@@ -181,10 +189,10 @@ class Driver:
         except BaseException as error:
             self._lifetime.fail(error)
 
-    # ---- a turn -----------------------------------------------------------------------------------------------------
+    # ---- one iteration ----------------------------------------------------------------------------------------------
 
-    def turn(self) -> None:
-        """Deliver, tick, flush, synchronize, apply."""
+    def run_iteration(self) -> None:
+        """Run one iteration: deliver messages, tick Raft, flush and fsync the log, and apply entries."""
         self._is_scheduled = False
         if self.is_synchronizing:
             self._woken = True
@@ -195,42 +203,42 @@ class Driver:
         queue, applier = self._queue, self._applier
         queue.waits_for = Wait.NO
         if queue.group_commit is not None and queue.waiting and self._only_gathers(queue.group_commit):
-            self._rest_or_wake()
+            self._schedule_batch_recheck()
             return
         try:
             transport, log = self._transport, self._log
             if transport.waiting:
-                transport.deliver(self._members.settle)
-            queue.turn_bytes = 0
-            if log.dirty and not self._tick_is_due and applier.rests():
-                # The leader waits for this disk, and no client here for a tick.
+                transport.deliver(self._members.on_log_changed)
+            queue.iteration_bytes = 0
+            if log.dirty and not self._tick_is_due and applier.is_idle():
+                # Fsync first: the leader is waiting for this disk, and no local client is waiting for a tick.
                 self._write(may_block=True)
                 if self.is_synchronizing:
-                    self._tick_is_due = self._woken = True  # this turn goes on when the disk has ended
+                    self._tick_is_due = self._woken = True  # the iteration resumes after the fsync
                     return
             self._tick_is_due = False
             self._consensus.tick()
             if not self._membership.is_alone:
-                self._notification.told()
+                self._notification.end_round()
                 self._reads.barriers.check()
                 if self._transfer.holding:
                     self._transfer.step()
-            rests = applier.rests()
+            is_idle = applier.is_idle()
             if log.dirty:
-                self._write(may_block=rests)
+                self._write(may_block=is_idle)
             else:
                 transport.release()
-            if not rests:
+            if not is_idle:
                 applier.apply()
         except BaseException as error:
             self._lifetime.fail(error)
             return
-        if queue.room_waiters and not queue.fragments_wait:
-            queue.let_in()
+        if queue.capacity_waiters and not queue.fragments_wait:
+            queue.wake_capacity_waiter()
         may_order = queue.waiting and not self._transfer.holding
         if not self.is_synchronizing and (may_order or transport.waiting) and self._leads():
             if queue.waits_for and not transport.waiting:
-                self._rest_or_wake()
+                self._schedule_batch_recheck()
             else:
                 self.wake()
 
@@ -238,50 +246,52 @@ class Driver:
         return self._lifetime.running and self._consensus.is_leader
 
     def _only_gathers(self, group_commit: GroupCommit) -> bool:
-        """Decide whether the next block waits for more proposals; whether the turn has nothing else to do then."""
+        """Decide whether the next batch waits for more proposals; return True if so and there is no other work."""
         queue, applied = self._queue, self._applier.index
         durable = self._log.durable_index
-        # What a single voter has on its disk is as good as committed: the next tick says so.
+        # On a single voter, durable entries are effectively committed: the next tick will commit them.
         committed = durable if len(self._consensus.voters) < 2 else min(self._consensus.committed_index, durable)
-        # Decided anew every turn: nothing may be held back for good.
+        # Decided again in every iteration, so that no batch is held back indefinitely.
         queue.waits_for = group_commit.waits(len(queue.waiting), committed < self._log.last_index)
         return bool(queue.waits_for) and applied >= committed and not self._transport.waiting
 
-    def _rest_or_wake(self) -> None:
-        """A block waits: for the next turn, or for whatever comes next, which a millisecond bounds."""
+    def _schedule_batch_recheck(self) -> None:
+        """Schedule the next iteration for a waiting batch: right away, or within a millisecond if the loop is idle."""
         if self._queue.waits_for == Wait.TURN:
             self.wake()
-        elif self._resting is None:
-            self._resting = self._loop.call_later(_REST_SECONDS, self._rested)
+        elif self._recheck_timer is None:
+            self._recheck_timer = self._loop.call_later(_RECHECK_SECONDS, self._on_recheck_timer)
 
-    def _rested(self) -> None:
-        self._resting = None
+    def _on_recheck_timer(self) -> None:
+        self._recheck_timer = None
         self.wake()
 
-    # ---- the disk ---------------------------------------------------------------------------------------------------
+    # ---- fsync ------------------------------------------------------------------------------------------------------
 
     @property
     def disk_seconds(self) -> float:
-        """How long the last few synchronizations took on average, or the one under way, if that is longer. Those that were waited for in place are
-        quick, and do not count."""
+        """Return the recent average fsync latency, or the elapsed time of the fsync in flight if that is longer.
+
+        Inline fsyncs are fast and are not counted.
+        """
         running = self._monotonic() - self._synchronizing_since if self.is_synchronizing else 0.0
         return max(self._usual_seconds, running)
 
     @property
-    def disk_rests(self) -> bool:
-        """Whether nothing was written lately: `disk_seconds` is of before."""
+    def disk_is_idle(self) -> bool:
+        """Return whether nothing has been written recently, so that `disk_seconds` is stale."""
         return not self.is_synchronizing and self._monotonic() - self._synchronizing_since > _RECENT_SECONDS
 
     def _write(self, *, may_block: bool) -> None:
-        """Have the disk take what the log has; what waits for that goes when it is there, at once if the disk was waited for."""
+        """Flush the log and start an fsync. Queued messages are released when it completes, which may be inline."""
         self._log.flush()
         began = self._monotonic()
         if self.synchronizer.start(self._log.file, self._synchronized, may_block=may_block):
             self.synchronizations.observe(self._monotonic() - began)
-            # Before what can be applied: others wait for what this disk has.
+            # Release before applying, because peers are waiting for this node's messages.
             self._release()
             if len(self._consensus.voters) < 2:
-                self.wake()  # no peer's answer will cause the next turn
+                self.wake()  # no peer reply will trigger the next iteration
         else:
             self.is_synchronizing = True
             self._synchronizing_since = began
@@ -296,26 +306,26 @@ class Driver:
                 self._synchronization_ended.set_result(None)
             return
         if error is not None:
-            reason = f"Raft log: cannot synchronize {self._log.path}, what it holds is unknown: {error}"
+            reason = f"Raft log: cannot fsync {self._log.path}, so its contents are unknown: {error}"
             self._lifetime.fail(NodeFatal(reason))
             return
         try:
             self._release()
             others_answer = len(self._consensus.voters) > 1 and not self._settings.fast_commit
-            if others_answer and not (self._woken or self._queue.waiting or self._queue.room_waiters):
-                # Nothing has come meanwhile that a tick would see; only what others had sooner can be applied now.
-                if not self._applier.rests():
+            if others_answer and not (self._woken or self._queue.waiting or self._queue.capacity_waiters):
+                # Nothing has arrived that needs a tick. Only entries that peers persisted first can be applied now.
+                if not self._applier.is_idle():
                     self._applier.apply()
                 return
         except BaseException as failure:
             self._lifetime.fail(failure)
             return
-        self.turn()
+        self.run_iteration()
 
     def _release(self) -> None:
-        """What was written is durable: whatever is to be sent may rely on it."""
+        """Mark the written entries as durable and send the messages that depend on them."""
         queue = self._queue
-        self._log.synchronized()
+        self._log.mark_durable()
         if queue.group_commit is not None:
             committing = len(queue.waiting)
             for each in queue.ordered.values():

@@ -1,6 +1,6 @@
-"""Feeds, from both ends: this replica serves them, and catches up by another's when its next Raft entry is compacted away.
+"""Connects a replica to event feeds: it serves them, and catches up from one when needed entries are compacted.
 
-The feed itself is `journal.feeds.remote_feed`, the order of catching up `journal.feeds.catch_up`.
+The feed protocol is in `journal.feeds.remote_feed`, and the catch-up procedure in `journal.feeds.catch_up`.
 """
 
 from __future__ import annotations
@@ -44,16 +44,18 @@ from journal.settings import ReplicaSettings
 
 
 class Feeds:
-    """Of one replica: a source for others (`journal.feeds.remote_feed.FeedSource`), and a laggard at times
-    (`journal.feeds.catch_up.Laggard`).
+    """One replica's two roles in feeds: serving them to peers, and catching up from a peer.
+
+    The interfaces are `journal.feeds.remote_feed.FeedSource` and the one that `journal.feeds.catch_up` requires of a
+    lagging replica.
 
     Args:
-        tls: context for dialling peers; None: TCP.
-        wake: has the driver take a turn.
+        tls: Context for connecting to peers, or None for plain TCP.
+        wake: Schedules a driver iteration.
 
     Attributes:
-        events: the event log.
-        base: who has a base for others; None: nobody (a witness).
+        events: The event log.
+        base: Provides base snapshots to other members; None on a witness.
     """
 
     def __init__(
@@ -97,41 +99,45 @@ class Feeds:
         self.events = events
         self.base: BaseKeeper | None = None
 
-    # ---- for others -------------------------------------------------------------------------------------------------
+    # ---- serving feeds ----------------------------------------------------------------------------------------------
 
     @property
     def frontier(self) -> Frontier:
-        """The last event published."""
+        """Return the position and commit timestamp of the last published event."""
         return self._machine.frontier
 
     @property
     def closed_us(self) -> int:
-        """The closed timestamp."""
+        """Return the closed timestamp."""
         return self._reads.closed.closed_us
 
     @property
     def configuration(self) -> Configuration:
-        """Who belongs."""
+        """Return the current cluster configuration."""
         return self._membership.configuration
 
     @property
     def is_leader(self) -> bool:
-        """Whether proposals are ordered here."""
+        """Return whether this node is running and is the leader."""
         return self._lifetime.running and self._consensus.is_leader
 
     async def applied(self, position: int) -> None:
-        """Wait until subscribers have been given this position."""
+        """Wait until the event at `position` has been delivered to the subscribers."""
         await self._applier.reached(position)
 
     def cut(self) -> Cut:
-        """Where a member that has the event log's records up to it may continue by Raft."""
+        """Return the Raft entry after which a member that has this node's events can resume Raft replication.
+
+        Raises:
+            NotReady: This member is still catching up.
+        """
         applied = self._applier.index
         if self._applier.is_suspended or not applied:
-            raise NotReady("this member is catching up itself")
+            raise NotReady("this member is still catching up")
         staged_from = self._machine.staging.oldest_index()
         index = applied if staged_from is None else min(applied, staged_from - 1)
         configuration = self._membership.at(index)
-        # An entry of the leader's term follows whatever was committed in earlier ones.
+        # An entry of the current leader's term comes after everything committed in earlier terms.
         knows = (
             self._consensus.leader_name is not None and self._log.term_of(applied) == self._consensus.raftCurrentTerm
         )
@@ -140,27 +146,31 @@ class Feeds:
 
     @property
     def disk(self) -> Disk:
-        """The journal's."""
+        """Return the disk that holds the journal."""
         return self._environment.disk
 
-    def tell_behind(self, name: str) -> None:
-        """Leader only: this peer needs entries that are compacted away."""
+    def notify_behind(self, name: str) -> None:
+        """Notify a peer that the entries it needs have been compacted. Leader only."""
         self._transport.post(name, Behind(self._log.first_index))
 
     # ---- catching up ------------------------------------------------------------------------------------------------
 
     def catch_up(self, joins: bool) -> None:
-        """Get by a feed what the Raft log of the others has no more. `joins`: this directory was empty."""
+        """Suspend applying and start fetching, through a feed, the events that the peers' Raft logs no longer have.
+
+        Args:
+            joins: Whether this node started with an empty data directory.
+        """
         applier = self._applier
         if applier.is_suspended or not self._lifetime.running or applier.is_publishing_large:
-            return  # the leader says it again
+            return  # the leader will repeat its notification
         self.events.write_behind()
         applier.is_suspended = True
         self._joins = joins
         self._task = self._lifetime.spawn(self._catch_up())
 
     def stop(self) -> None:
-        """Do not go on catching up."""
+        """Cancel the catch-up in progress, if any."""
         if self._task is not None and self._task is not asyncio.current_task():
             self._task.cancel()
 
@@ -176,7 +186,10 @@ class Feeds:
             self._lifetime.fail(error)
 
     def sources(self) -> list[Peer]:
-        """Whom to ask for a feed, the best first: a follower before the leader, a connected peer, a witness, since it has no clients."""
+        """Return the peers to request a feed from, best first.
+
+        Followers come before the leader, then connected peers first, then witnesses first, since they have no clients.
+        """
         leader, transport = self._consensus.leader_name, self._transport
 
         def cost(peer: Peer) -> tuple[bool, bool, bool, str]:
@@ -186,15 +199,21 @@ class Feeds:
 
     @property
     def base_wanted(self) -> BaseWanted:
-        """A witness has no tables."""
+        """Return the kind of base snapshot that this member needs. A witness needs no table files."""
         return BaseWanted.BEGINNING if self._settings.witness else BaseWanted.FILES
 
     async def take_base(self, peer: Peer, stream: AsyncIterator[FeedMessage]) -> None:
-        """Write the base to the disk, and stop: the node goes on with it when it starts again."""
+        """Write a peer's base snapshot to disk and stop the node, which installs the snapshot when it restarts.
+
+        Raises:
+            BaseReceived: The snapshot is complete, and the node must restart.
+            FeedRefused: The snapshot is older than this node's event log.
+            NodeFatal: No directory is configured for base snapshots.
+        """
         disk, directory = self._environment.disk, self._settings.base_directory
         if not directory:
             raise NodeFatal(
-                f"{peer.name} has removed events that this member needs, and there is no place for its base"
+                f"{peer.name} has removed events that this member needs, and no directory is configured for a base snapshot"
             )
         writer = None if self._settings.witness else BaseWriter(disk, f"{directory}/{RECEIVED_FILES_NAME}")
         try:
@@ -207,20 +226,20 @@ class Feeds:
                 elif isinstance(message, BaseEnd):
                     position = message.beginning.next_position - 1
                     if position < self.events.position:
-                        raise FeedRefused(f"{peer.name} has what comes after position {self.events.position}")
+                        raise FeedRefused(f"{peer.name} still has the events after position {self.events.position}")
                     if writer is not None:
                         writer.finish()
                     write_received(disk, directory, message.beginning)
                     raise BaseReceived(
-                        f"the journal begins anew, after position {position}, with the base of {peer.name}"
+                        f"the journal restarts after position {position}, from the base snapshot of {peer.name}"
                     )
         finally:
             if writer is not None:
                 writer.close()
 
     def take_records(self, events: list[Event]) -> None:
-        """Publish what a feed has brought."""
-        self._machine.take_over(events)
+        """Publish events received from a feed, and deliver the verdicts of any proposals that this node forwarded."""
+        self._machine.publish_from_feed(events)
         last = events[-1]
         self._clock.observe(last.commit_ts)
         if self._forwarder.undecided:
@@ -230,12 +249,16 @@ class Feeds:
                     self._applier.answer(self._forwarder.take(event.txid), verdict)
 
     async def continue_after(self, cut: Cut) -> None:
-        """Everything up to the cut is in the event log: let the Raft log begin there."""
+        """Finish catch-up and resume Raft replication after `cut`. The event log must have all events up to it.
+
+        Raises:
+            StillVoter: This node started with an empty directory but is configured as a voter.
+        """
         own = cut.configuration.member(self._settings.name)
         if self._joins and own is not None and own.voter:
             raise StillVoter(
-                f"{self._settings.name} has a vote, but its directory was empty: what it voted and acknowledged is "
-                f"forgotten. Remove it from the cluster and add it again"
+                f"{self._settings.name} is a voting member, but its data directory was empty, so its Raft state is "
+                f"lost. Remove it from the cluster and add it again"
             )
         await self._keeper.make_durable(cut.raft_index, cut.configuration)
         installed = self._lifetime.loop.create_future()
@@ -244,7 +267,7 @@ class Feeds:
             self._begin_after(cut)
             installed.set_result(None)
 
-        self._transport.between_turns(install)
+        self._transport.run_before_next_tick(install)
         await installed
         remove_mark(self._environment.disk, self._settings.directory)
         self._applier.is_suspended = False
@@ -260,6 +283,6 @@ class Feeds:
         self._consensus.begin_after(index)
         self._machine.continue_with(adjudicator_for(self.events, self._settings))
         self._membership.rebase(cut.configuration)
-        self._members.identities.forget_others()  # who was removed and added in between is not known
+        self._members.identities.forget_others()  # members may have been removed and re-added meanwhile
         self._members.retime()
         self._applier.continue_after(index, cut.raft_term)

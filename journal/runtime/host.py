@@ -1,4 +1,4 @@
-"""The host's clocks, file system and network: what an `Environment` is made of outside of tests."""
+"""The production `Environment`: the host's real clocks, file system and network."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ class SystemClock:
     """The host's clocks."""
 
     monotonic = staticmethod(time.monotonic)
-    """Seconds, CLOCK_MONOTONIC. HOT: asked ten times a transaction, so it is the function itself."""
+    """CLOCK_MONOTONIC in seconds. Hot path: called ten times per transaction, so it has no wrapper."""
 
     def wall_us(self) -> int:
-        """Microseconds since the Unix epoch."""
+        """Return the time in microseconds since the Unix epoch."""
         return time.time_ns() // 1000
 
 
-_CLOSED = 1 << 30  # a descriptor that no file has; with -1 some calls raise ValueError
+_CLOSED = 1 << 30  # an invalid file descriptor; with -1, some calls raise ValueError
 
 
 class SystemFile:
-    """A file of the host, closed with `close`, or when nobody has it any more."""
+    """An open file on the host. It is closed by `close` or when it is garbage-collected."""
 
     __slots__ = ("_descriptor",)
 
@@ -42,7 +42,7 @@ class SystemFile:
         self._descriptor = descriptor
 
     def write(self, data: bytes | bytearray | memoryview, offset: int) -> None:
-        """pwrite until all is written."""
+        """Write all of `data` at `offset`, repeating pwrite after short writes."""
         written = os.pwrite(self._descriptor, data, offset)
         if written == len(data):
             return
@@ -53,7 +53,7 @@ class SystemFile:
             rest = rest[written:]
 
     def read(self, length: int, offset: int) -> bytes:
-        """pread until `length` or the end of the file."""
+        """Read `length` bytes at `offset` with pread. The result is shorter only at the end of the file."""
         data = os.pread(self._descriptor, length, offset)
         if len(data) == length or not data:
             return data
@@ -68,7 +68,11 @@ class SystemFile:
         return b"".join(pieces)
 
     def written(self, start: int, end: int) -> list[tuple[int, int]]:
-        """SEEK_DATA and SEEK_HOLE, which tell blocks that are only allocated from others; unless somebody has read them, so the cache forgets that."""
+        """Return the (start, end) byte ranges that hold written data, using SEEK_DATA and SEEK_HOLE.
+
+        These calls skip blocks that are only preallocated, unless the blocks have been read into the page cache. The
+        range is therefore evicted from the cache first.
+        """
         os.posix_fadvise(self._descriptor, start, end - start, os.POSIX_FADV_DONTNEED)
         parts = []
         try:
@@ -78,32 +82,35 @@ class SystemFile:
                 if begin < end:
                     parts.append((begin, min(start, end)))
         except OSError as error:
-            if error.errno == errno.EINVAL:  # a file system that cannot tell
+            if error.errno == errno.EINVAL:  # the file system does not support SEEK_DATA
                 return [(start, end)]
-            if error.errno != errno.ENXIO:  # there is nothing more
+            if error.errno != errno.ENXIO:  # ENXIO means that no more data follows
                 raise
         return parts
 
-    def synchronize(self) -> None:
-        """fdatasync; releases the GIL."""
+    def fsync(self) -> None:
+        """Make the file's data durable with fdatasync, which releases the GIL."""
         os.fdatasync(self._descriptor)
 
     def truncate(self, size: int) -> None:
-        """ftruncate."""
+        """Set the file size with ftruncate."""
         os.ftruncate(self._descriptor, size)
 
     def allocate(self, size: int) -> None:
-        """fallocate. What is written there for the first time is slower to synchronize than what replaces zeros that were written
-        (280 against 220 µs; 125 µs each on the machine before), and faster than an append."""
+        """Preallocate the file up to `size` bytes with fallocate.
+
+        The first write to preallocated space is slower to fsync than overwriting explicit zeros (280 versus 220 µs on
+        one machine; 125 µs for both on another), but faster than an append.
+        """
         if size > self.size():
             os.posix_fallocate(self._descriptor, 0, size)
 
     def size(self) -> int:
-        """st_size."""
+        """Return the file size in bytes."""
         return os.fstat(self._descriptor).st_size
 
     def close(self) -> None:
-        """close. Who still reads gets EBADF, and not what another file has under the same number."""
+        """Close the file. Later reads fail with EBADF instead of reading a file that reuses the descriptor."""
         descriptor, self._descriptor = self._descriptor, _CLOSED
         if descriptor != _CLOSED:
             os.close(descriptor)
@@ -112,12 +119,12 @@ class SystemFile:
         self.close()
 
     def fileno(self) -> int:
-        """The descriptor."""
+        """Return the file descriptor."""
         return self._descriptor
 
 
 def open_descriptor(path: str, *, create: bool) -> int:
-    """Open a file for reading and writing."""
+    """Open a file for reading and writing, and return its descriptor."""
     return os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0), 0o600)
 
 
@@ -125,30 +132,30 @@ class SystemDisk:
     """The host's file system."""
 
     def open(self, path: str, *, create: bool = False) -> SystemFile:
-        """Open for reading and writing."""
+        """Open a file for reading and writing."""
         return SystemFile(open_descriptor(path, create=create))
 
     def names(self, directory: str) -> list[str]:
-        """Sorted names."""
+        """Return the sorted names in `directory`, or an empty list if it does not exist."""
         try:
             return sorted(os.listdir(directory))
         except FileNotFoundError:
             return []
 
     def make_directory(self, directory: str) -> None:
-        """mkdir -p."""
+        """Create the directory and its parents if they do not exist."""
         Path(directory).mkdir(parents=True, exist_ok=True)
 
     def rename(self, source: str, target: str) -> None:
-        """rename(2)."""
+        """Rename a file atomically, replacing `target` if it exists."""
         os.replace(source, target)
 
     def remove(self, path: str) -> None:
-        """unlink(2)."""
+        """Delete a file."""
         os.remove(path)
 
-    def synchronize_directory(self, directory: str) -> None:
-        """fsync of the directory."""
+    def fsync_directory(self, directory: str) -> None:
+        """Fsync the directory, which makes its entries durable."""
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(descriptor)
@@ -157,7 +164,7 @@ class SystemDisk:
 
 
 class _Timex(ctypes.Structure):
-    """struct timex of <sys/timex.h>, as far as it is read; the rest is room for the kernel."""
+    """The leading fields of struct timex from <sys/timex.h>, padded for the fields that the kernel also writes."""
 
     _fields_ = (
         ("modes", ctypes.c_uint),
@@ -174,11 +181,12 @@ _CLOCK_ERROR_SECONDS = 0.05
 
 
 class KernelClockError:
-    """What the synchronization daemon (chronyd, ntpd) has told the kernel: adjtimex(2), asked once in `_CLOCK_ERROR_SECONDS`, in which
-    the bound grows by 25 ns.
+    """The clock error bound that the time daemon (chronyd, ntpd) has reported to the kernel.
 
-    The bound is `maxerror`, which includes the distance to the reference and grows by 500 ppm while nothing corrects the
-    clock. A kernel that says "not synchronized" knows nothing."""
+    The bound is `maxerror` from adjtimex(2). It includes the distance to the reference clock and grows by 500 ppm while
+    the clock is not corrected. The value is cached for `_CLOCK_ERROR_SECONDS`, during which it grows by 25 µs. There is
+    no bound if the kernel reports the clock as unsynchronized.
+    """
 
     _UNSYNCHRONIZED = 0x40
     _ERROR_STATE = 5
@@ -190,7 +198,7 @@ class KernelClockError:
         self._error_us: int | None = None
 
     def error_us(self) -> int | None:
-        """maxerror, or None."""
+        """Return the kernel's `maxerror` in microseconds, or None if no bound is known."""
         now = time.monotonic()
         if now >= self._known_until:
             self._known_until = now + _CLOCK_ERROR_SECONDS
@@ -212,8 +220,10 @@ _SILENCE_MS_MAX = 3000
 
 
 def _watch(writer: asyncio.StreamWriter) -> None:
-    """Let the kernel end connections whose other end is silent, instead of retrying ever more rarely: after a partition
-    they must be made anew quickly."""
+    """Set TCP keepalive and a user timeout, so that the kernel closes connections to unresponsive peers.
+
+    Otherwise TCP would retransmit with growing backoff, and connections would recover slowly after a partition.
+    """
     connection = writer.get_extra_info("socket")
     if connection is None or connection.family not in (socket.AF_INET, socket.AF_INET6):
         return
@@ -233,7 +243,7 @@ class SystemNetwork:
     async def listen(
         self, handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLContext | None
     ) -> listener.PeerListener:
-        """See journal.raft.listener."""
+        """Listen for peer connections, with TCP keepalive on each; see `journal.raft.listener`."""
 
         async def watched(reader: PeerReader, writer: asyncio.StreamWriter) -> None:
             _watch(writer)
@@ -244,17 +254,17 @@ class SystemNetwork:
     async def connect(
         self, host: str, port: int, tls: ssl.SSLContext | None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """asyncio.open_connection."""
+        """Open a connection with TCP keepalive enabled."""
         reader, writer = await asyncio.open_connection(host, port, ssl=tls)
         _watch(writer)
         return reader, writer
 
 
 def real_environment(clock_error: ClockErrorSource | None = None) -> Environment:
-    """The host's clock, randomness, file system and TCP.
+    """Return an `Environment` with the host's clock, random source, file system and TCP.
 
     Args:
-        clock_error: replaces what the kernel knows of its clock.
+        clock_error: Overrides the kernel's clock error bound.
     """
-    # A follower draws an election timeout for each message of its leader's: SystemRandom would ask the kernel each time.
+    # A follower draws an election timeout for every leader message; SystemRandom would make a system call each time.
     return Environment(SystemClock(), random.Random(), SystemDisk(), SystemNetwork(), clock_error or KernelClockError())

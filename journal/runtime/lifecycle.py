@@ -1,6 +1,7 @@
-"""Whether a replica runs, what it does beside its turns, and how it fails.
+"""A replica's lifecycle: its running state, its background work and its failure handling.
 
-Whatever is not a result stops the node: `fail` says why in `failed`, once, and nothing that was under way goes on.
+Any error that is not a deterministic result stops the node. `fail` records the cause in `failed`, once, and no
+scheduled work runs afterward.
 """
 
 from __future__ import annotations
@@ -11,23 +12,23 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 
 from journal.errors import NodeFatal, RestartWanted
-from journal.pacing import Leisure
+from journal.pacing import BackgroundPacer
 
 logger = logging.getLogger(__name__)
 
 
 class Lifetime:
-    """Of one replica, from `begin` on.
+    """The running state and background tasks of one replica. Usable after `begin`.
 
     Args:
-        monotonic: the clock, in seconds.
-        on_failure: called once, when it has failed and does not run any more.
+        monotonic: A clock in seconds.
+        on_failure: Called once, after the replica has failed and stopped running.
 
     Attributes:
-        running: it works. False before its start, after its end, and once it has failed.
-        draining: it takes nothing new, and finishes what it has.
-        ready: done when this node can serve for the first time.
-        failed: receives the NodeFatal which stopped the replica.
+        running: False before the start, after shutdown and after a failure.
+        draining: True while the replica rejects new work and finishes pending work.
+        ready: Completes when this node can first serve requests.
+        failed: Completes with the NodeFatal that stopped the replica.
     """
 
     loop: asyncio.AbstractEventLoop
@@ -42,30 +43,34 @@ class Lifetime:
         self.draining = False
 
     def begin(self) -> None:
-        """Belong to the running loop."""
+        """Bind to the running event loop and create the `ready` and `failed` futures."""
         self.loop = asyncio.get_running_loop()
-        self._leisure = Leisure(self.loop, self._monotonic)
+        self._pacer = BackgroundPacer(self.loop, self._monotonic)
         self.ready = self.loop.create_future()
         self.failed = self.loop.create_future()
 
     def spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        """Do something in the background; `ended` waits for it."""
+        """Run `work` as a background task, which `ended` waits for."""
         task = self.loop.create_task(work)
         self._background.add(task)
         task.add_done_callback(self._background.discard)
         return task
 
     def soon(self, work: Callable[[], None]) -> None:
-        """Do something in the loop's next turn, if the replica still runs then."""
+        """Call `work` in the next event loop iteration if the replica is still running. An exception stops the node."""
         self.loop.call_soon(self._do, work)
 
     def later(self, seconds: float, work: Callable[[], None]) -> None:
-        """The same after a while."""
+        """Call `work` after `seconds` if the replica is still running. An exception stops the node."""
         self.loop.call_later(seconds, self._do, work)
 
-    def at_leisure(self, work: Callable[[], None], *, is_first: bool = False) -> None:
-        """A step of work that nobody waits for, when others do not need the loop; `is_first`: before what waits for that already."""
-        self._leisure.soon(partial(self._do, work), is_first=is_first)
+    def in_background(self, work: Callable[[], None], *, is_first: bool = False) -> None:
+        """Schedule one step of low-priority work, paced so that foreground work gets the event loop first.
+
+        Args:
+            is_first: Run the step before the background steps that are already queued.
+        """
+        self._pacer.soon(partial(self._do, work), is_first=is_first)
 
     def _do(self, work: Callable[[], None]) -> None:
         if self.running:
@@ -75,7 +80,7 @@ class Lifetime:
                 self.fail(error)
 
     def fail(self, error: BaseException) -> None:
-        """Stop the node."""
+        """Stop the node because of `error`, wrapped in NodeFatal if necessary. Only the first failure counts."""
         if not isinstance(error, NodeFatal):
             wrapped = NodeFatal(f"journal: {type(error).__name__}: {error}")
             wrapped.__cause__ = error
@@ -91,6 +96,6 @@ class Lifetime:
         self._on_failure(error)
 
     async def ended(self) -> None:
-        """Wait for everything in the background but the caller."""
+        """Wait for all background tasks except the calling task."""
         others = [task for task in self._background if task is not asyncio.current_task()]
         await asyncio.gather(*others, return_exceptions=True)

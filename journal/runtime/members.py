@@ -1,6 +1,6 @@
-"""Who belongs, as this replica has to do with it: changes that were asked for, other members' directories, and its own place.
+"""A replica's membership handling: requested changes, peers' directory identities, and its own removal.
 
-The configuration itself, and the rules of its change, are `journal.raft.membership`.
+The configuration itself and the rules for changing it are in `journal.raft.membership`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from journal.raft.identity import Identities, another_directory
 from journal.raft.leadership_transfer import Transfer, TransferCallback
 from journal.raft.membership import Membership
 from journal.raft.replication import Timing
-from journal.raft.transport import PeerTransport, Standing, TurnedAway
+from journal.raft.transport import OwnMembership, PeerTransport, TurnedAway
 from journal.runtime.applier import Applier
 from journal.runtime.lifecycle import Lifetime
 from journal.settings import ReplicaSettings
@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class _Change:
-    """A change of the members that was asked for; `wanted` is what comes of it."""
+    """A requested membership change. `wanted` is the resulting configuration."""
 
     what: Change
     member: Member
@@ -41,21 +41,21 @@ class _Change:
 
 
 def timing_of(settings: ReplicaSettings, *, is_alone: bool) -> Timing:
-    """Heartbeats and elections. A single voter can only elect itself: no reason to wait."""
+    """Return the heartbeat and election timing. A single voter can only elect itself, so its timeouts are minimal."""
     if is_alone:
         return Timing(0.001, 0.004, 0.005)
     return Timing(settings.heartbeat_seconds, settings.election_seconds_min, settings.election_seconds_max)
 
 
 class Members:
-    """Of one replica.
+    """Runs membership changes and checks peer identities for one replica.
 
     Args:
-        wake: has the driver take a turn.
+        wake: Schedules a driver iteration.
 
     Attributes:
-        identities: which directory speaks for which member.
-        tick_seconds: how often the driver looks at the time.
+        identities: The data directory identity of each member.
+        tick_seconds: Interval of the driver's periodic timer.
     """
 
     def __init__(
@@ -90,18 +90,21 @@ class Members:
 
     @property
     def configuration(self) -> Configuration:
-        """Who belongs."""
+        """Return the current cluster configuration."""
         return self._membership.configuration
 
-    def settle(self) -> None:
-        """After each message that was delivered, and whatever else may have changed the log: use the configuration that it has now."""
-        self._log.settle()
+    def on_log_changed(self) -> None:
+        """Resolve provisional deletes in the Raft log and switch to its newest configuration.
+
+        Must be called after each delivered message, and after anything else that may have changed the log.
+        """
+        self._log.restore_hidden()
         if self._log.memberships_version != self._membership.version:
             self._membership.refresh()
             self.retime()
 
     def retime(self) -> None:
-        """The configuration may be another one: a single voter takes no time for elections, and has no heartbeats."""
+        """Adapt the Raft timing to the configuration. A single voter needs no election delay and no heartbeats."""
         is_alone = self._membership.is_alone
         self._consensus.retime(timing_of(self._settings, is_alone=is_alone))
         self.tick_seconds = 0.002 if is_alone else self._settings.heartbeat_seconds / 4
@@ -110,17 +113,19 @@ class Members:
 
     @property
     def change_refusal(self) -> str:
-        """Why no change can begin at this moment, or ""; at a leader it is a matter of time only."""
+        """Return the reason why a membership change cannot start now, or "". On a leader, the reason is temporary."""
         reason = self._membership.refusal() if self._lifetime.running else "this node is stopping"
-        return reason or ("another change is under way" if self._change is not None else "")
+        return reason or ("another membership change is in progress" if self._change is not None else "")
 
     def change(self, change: Change, member: Member, callback: Callback) -> None:
-        """Add a learner, promote one that has caught up, or remove a member; at the leader only, one change at a time.
+        """Add a learner, promote a learner that has caught up, or remove a member.
 
-        `callback(verdict)`: COMMITTED when the new configuration is; NOT_LEADER, with a reason, if there is no change;
-        UNKNOWN if the leadership was lost on the way."""
+        Only the leader can do this, one change at a time. `callback` receives COMMITTED once the new configuration is
+        committed, NOT_LEADER with a reason if nothing was changed, or UNKNOWN if the leadership was lost in the
+        meantime.
+        """
         reason = self.change_refusal
-        if not reason and change is Change.PROMOTE and not self._consensus.is_near(member.name):
+        if not reason and change is Change.PROMOTE and not self._consensus.is_caught_up(member.name):
             reason = f"{member.name} has not caught up"
         term = self._consensus.raftCurrentTerm
         wanted = changed(self._membership.configuration, change, member, self._settings.name, (term, 0))
@@ -133,7 +138,10 @@ class Members:
         self._wake()
 
     def entry_at(self, index: int) -> bytes | None:
-        """The entry of the change that is about to be ordered at this index; None if it cannot be, and the caller of `change` is told why."""
+        """Return the configuration entry for the pending change, which is about to be appended at `index`.
+
+        Return None if the change is no longer possible. The callback of `change` then receives the reason.
+        """
         change, term = self._change, self._consensus.raftCurrentTerm
         if change is None:
             return None
@@ -143,7 +151,7 @@ class Members:
         if change.term != term or self._membership.is_changing:
             wanted = "the leader changed"
         elif change.what is Change.PROMOTE and not directory:
-            wanted = f"{member.name} is not connected"  # it is not known which directory's the vote would be
+            wanted = f"{member.name} is not connected"  # the voter's directory identity is unknown
         else:
             wanted = changed(self._membership.configuration, change.what, member, name, (term, index), directory)
         if isinstance(wanted, str):
@@ -153,84 +161,104 @@ class Members:
         return encode_configuration(wanted)
 
     def ordered(self) -> None:
-        """The change is in this node's log, and so in force."""
-        self.settle()
+        """Activate the new configuration, which has just been appended to this node's log."""
+        self.on_log_changed()
 
     def end_change(self, verdict: Verdict) -> None:
-        """Tell the caller of `change`, if one is under way."""
+        """Finish the pending membership change, if any, and send `verdict` to its callback."""
         change, self._change = self._change, None
         if change is not None:
             change.callback(verdict)
 
     def on_applied(self, index: int) -> None:
-        """A configuration is committed."""
+        """Handle the committed configuration entry at `index`.
+
+        Raises:
+            MemberRemoved: The current configuration no longer includes this node.
+        """
         membership = self._membership
         if self._change is not None:
             won = membership.at(index) == self._change.wanted
-            reason = "" if won else "another leader's configuration took its place"
+            reason = "" if won else "the membership change was replaced by a new leader"
             self.end_change(Verdict(Outcome.COMMITTED if won else Outcome.NOT_LEADER, reason=reason))
         self.identities.forget_others(but=[member.name for member in membership.at(index).members])
         if index != membership.index:
             return
         if not membership.is_member:
             raise MemberRemoved(f"{self._settings.name} was removed from the cluster")
-        # A member that has left learns it with the next heartbeats.
+        # Keep the connection for now, so that a removed member learns of its removal from the next heartbeats.
         self._lifetime.loop.call_later(2 * self._settings.election_seconds_max, membership.drop_leavers, index)
 
     def on_timer(self) -> None:
-        """A change that a former leader has ordered may be committed or not."""
+        """Finish a pending change with UNKNOWN if this node has lost the leadership. The change may still commit."""
         if self._change is not None and not self._consensus.is_leader and not self._queue.waiting:
-            self.end_change(Verdict(Outcome.UNKNOWN, reason="the leader changed; look at the configuration"))
+            self.end_change(
+                Verdict(
+                    Outcome.UNKNOWN,
+                    reason="the leader changed; check the cluster membership to see whether the change took effect",
+                )
+            )
 
     def transfer(self, name: str | None = None, callback: TransferCallback | None = None) -> None:
-        """Hand the leadership to a voter, or to the best one. `callback(None)` when another member leads;
-        `callback(verdict)` if that did not happen within `transfer_seconds`."""
+        """Transfer the leadership to the voter `name`, or to the best candidate if `name` is None.
+
+        `callback` receives None once another member leads, or a verdict if that did not happen within
+        `transfer_seconds`.
+        """
         self._transfer.begin(name, callback)
         self._wake()
 
-    # ---- who speaks for a member ------------------------------------------------------------------------------------
+    # ---- peer identities --------------------------------------------------------------------------------------------
 
-    def standing(self) -> Standing | None:
-        """What this node's log says of it; None: nothing."""
+    def own_membership(self) -> OwnMembership | None:
+        """Return this node's membership record according to its log, or None if it is not a member."""
         own = self._membership.configuration.member(self._settings.name)
-        return None if own is None else Standing(own.added, own.peer)
+        return None if own is None else OwnMembership(own.added, own.peer)
 
     def identity_refusal(self, name: str, identity: int, added: Added) -> str:
-        """Why a directory does not speak for a member, or ""."""
+        """Return the reason why the directory `identity` is not accepted as the member `name`, or "" if it is."""
         if self._membership.configuration.member(name) is None:
-            return ""  # It is leaving, and gets the log until it knows; its directory is not that of the member that is added next.
-        if self.is_disowned(name, identity, added):
+            # The peer is being removed and receives the log until it learns that. Do not record its identity: the next
+            # member with this name has another directory.
+            return ""
+        if self.has_wrong_directory(name, identity, added):
             return another_directory(name)
         return self.identities.refusal(name, identity, added)
 
-    def is_disowned(self, name: str, identity: int, added: Added) -> bool:
-        """Whether the log says that the member's vote belongs to another directory; a later addition is another member."""
+    def has_wrong_directory(self, name: str, identity: int, added: Added) -> bool:
+        """Check whether the log assigns the member's vote to a directory other than `identity`.
+
+        A later addition under the same name is a different member, and gives False.
+        """
         member = self._membership.configuration.member(name)
         return member is not None and member.directory not in (0, identity) and added <= member.added
 
     def may_be_added(self, added: Added) -> bool:
-        """Whether a member of this addition may be one that this node has not heard of yet."""
+        """Check whether the addition `added` comes after the last entry that this node has applied."""
         return added[1] > self._applier.index
 
-    # ---- whether this node belongs ----------------------------------------------------------------------------------
+    # ---- this node's own membership ---------------------------------------------------------------------------------
 
     def on_turned_away(self, name: str, answer: TurnedAway) -> None:
-        """A peer says that this node does not belong. It may only be behind itself; or this node has yet to be added."""
+        """Handle a peer's rejection of this node. Stop the node if it was removed or its directory was replaced.
+
+        A rejection alone proves nothing: the peer may be lagging, or this node may not have been added yet.
+        """
         if not self._lifetime.running or self._consensus.abstains or answer.index <= self._applier.index:
             return
         if name not in self._turned_away:
-            logger.error("%s says, as of Raft entry %d: %s", name, answer.index, answer.reason)
+            logger.error("%s rejected this node as of Raft entry %d: %s", name, answer.index, answer.reason)
         self._turned_away[name] = answer
         if answer.is_member:
-            self._lifetime.fail(NodeFatal(f"{name} says: {answer.reason}"))
+            self._lifetime.fail(NodeFatal(f"{name} rejected this node: {answer.reason}"))
             return
-        # Of two majorities of successive configurations one member is in both: so it cannot have been added again unknown to them.
-        # But a node that joins may have caught up before it is added.
+        # Majorities of successive configurations overlap, so this node cannot have been added again without one of
+        # these voters knowing. A joining node, however, may have caught up before it is added.
         voters = self._consensus.voters
         if self._membership.is_member and sum(each in voters for each in self.turned_away_by) > len(voters) // 2:
             self._lifetime.fail(MemberRemoved(f"{self._settings.name} was removed from the cluster while it was away"))
 
     @property
     def turned_away_by(self) -> list[str]:
-        """Who says so, and knows more than this node."""
+        """Return the peers that have rejected this node and have applied more of the log than it has."""
         return [name for name, answer in self._turned_away.items() if answer.index > self._applier.index]

@@ -1,10 +1,10 @@
-"""Where a proposal goes: into this node's queue if it leads, to the leader if another does, in fragments if it is large.
+"""Routes each proposal: to the local queue on the leader, otherwise to the leader, in fragments if it is large.
 
-    propose ─▶ leads? ──yes─▶ ProposalQueue
+    propose ─▶ leader? ──yes─▶ ProposalQueue
                  └─ no ─▶ Forwarder ─▶ the leader's `on_forward` ─▶ its ProposalQueue
-               larger than an entry ─▶ LargeTransaction ─▶ fragments, then the proposal, by either way
+               larger than an entry ─▶ LargeTransaction ─▶ fragments, then the proposal, by either route
 
-HOT PATH: `propose`, once per transaction.
+Hot path: `propose` runs once per transaction.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from journal.settings import ReplicaSettings
 logger = logging.getLogger(__name__)
 
 _ELECTIONS = 2
-"""After so many of the longest election timeouts without a leader this node is cut off."""
+"""Number of maximum election timeouts without a leader after which this node considers itself partitioned."""
 
 _FRAGMENTS_NUMBER_BYTES_MAX = 8
 
 
 class Proposer:
-    """Of one replica.
+    """The entry point for the proposals of one replica, both local and forwarded.
 
     Args:
-        wake: has the driver take a turn.
+        wake: Schedules a driver iteration.
     """
 
     def __init__(
@@ -77,10 +77,11 @@ class Proposer:
         self._is_cut_off = False
 
     def propose(self, proposal: Proposal, callback: Callback) -> None:
-        """Order a proposal; `callback(verdict)` follows in the loop's thread, never from within this call.
+        """Submit a proposal. `callback(verdict)` runs later on the event loop, never from within this call.
 
-        The proposal and its lists belong to the journal from now on: they become the event. Larger ones than one entry
-        are cut into fragments."""
+        The journal takes ownership of the proposal and its lists, which become the event. A proposal larger than one
+        Raft entry is split into fragments.
+        """
         data = encode_proposal(proposal)
         refusal = self._refusal()
         if refusal is not None:
@@ -93,13 +94,13 @@ class Proposer:
             self._lifetime.spawn(self._propose_in_fragments(proposal, callback))
             return
         waiting = Waiting(data, proposal, callback)
-        if self._contended and not self._transfer.holding and self._queue.fairness.holds(waiting, proposal):
+        if self._contended and not self._transfer.holding and self._queue.fairness.try_delay(waiting, proposal):
             return
         self._queue.add(waiting)
         self._wake()
 
     async def submit(self, proposal: Proposal) -> Verdict:
-        """`propose` for coroutines."""
+        """Submit a proposal as `propose` does, and wait for its verdict."""
         future: asyncio.Future[Verdict] = self._loop.create_future()
 
         def answer(verdict: Verdict) -> None:
@@ -110,7 +111,7 @@ class Proposer:
         return await future
 
     def _refusal(self) -> Verdict | None:
-        """Why nothing can be ordered here now."""
+        """Return a rejection verdict if this node cannot order proposals now, otherwise None."""
         settings, queue = self._settings, self._queue
         if not self._lifetime.running or self._lifetime.draining:
             return Verdict(Outcome.NOT_LEADER, reason="this node is stopping")
@@ -120,12 +121,12 @@ class Proposer:
             return Verdict(Outcome.OVERLOADED, reason=f"{len(queue.waiting)} proposals are waiting")
         return None
 
-    # ---- by the leader ----------------------------------------------------------------------------------------------
+    # ---- forwarding to the leader -----------------------------------------------------------------------------------
 
     def _propose_elsewhere(self, data: bytes, proposal: Proposal, callback: Callback) -> None:
-        self._applier.stay_awake()
+        self._applier.mark_active()
         if self._is_cut_off:
-            # A connection may still take what is sent, and its outcome would never be known here.
+            # A connection might still accept the proposal, but this node would never learn its outcome.
             self._loop.call_soon(callback, Verdict(Outcome.NOT_LEADER, reason="this node is cut off from the majority"))
         elif len(data) > self._settings.entry_bytes_max:
             self._lifetime.spawn(self._propose_in_fragments(proposal, callback))
@@ -133,17 +134,17 @@ class Proposer:
             self._forwarder.propose(proposal.txid, data, callback)
 
     def on_forward(self, name: str, message: Forward) -> None:
-        """A peer takes this node for the leader."""
+        """Queue the items that a peer has forwarded, and reject those that this node cannot order."""
         queue = self._queue
         for txid, is_proposal, data in ((each.txid, each.is_proposal, each.data) for each in message.parcels):
             refusal = self._refusal()
             if message.term != self._consensus.raftCurrentTerm:
-                refusal = Verdict(Outcome.NOT_LEADER, reason="sent for another term")
+                refusal = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
             if refusal is None:
                 try:
                     proposal = unpack(txid, is_proposal, data)
                 except ValueError as error:
-                    logger.error("%s forwarded what cannot be ordered: %s", name, error)
+                    logger.error("%s forwarded an invalid proposal or entry: %s", name, error)
                     refusal = Verdict(Outcome.NOT_LEADER, reason=str(error))
                 else:
                     if self._contended and proposal is not None:
@@ -154,23 +155,26 @@ class Proposer:
         self._wake()
 
     def horizon(self, tick_seconds: float) -> float:
-        """What was sent or ordered before this (loop time) and is not decided is given up: `unknown_after_seconds` ago, or now where
-        a majority would have elected a leader by this time: this node is cut off from it. That is counted in
-        ticks, so that a process which was stopped looks at what has arrived first; so it is to be asked once a tick, which take `tick_seconds`."""
+        """Return the event loop time before which undecided proposals expire, and update partition detection.
+
+        The result is `unknown_after_seconds` ago. If a majority would have elected a leader by now, this node is
+        partitioned, and the result is the current time. Leader silence is counted in timer ticks, so that a process
+        that was suspended reads its pending messages first. Call this exactly once per tick of `tick_seconds`.
+        """
         consensus, settings = self._consensus, self._settings
-        hears = consensus.is_leader or consensus.silence_seconds < settings.election_seconds_min
-        self._silent_ticks = 0 if hears else self._silent_ticks + 1
+        has_leader_contact = consensus.is_leader or consensus.silence_seconds < settings.election_seconds_min
+        self._silent_ticks = 0 if has_leader_contact else self._silent_ticks + 1
         self._is_cut_off = self._silent_ticks * tick_seconds > _ELECTIONS * settings.election_seconds_max
         return self._loop.time() - (0.0 if self._is_cut_off else settings.unknown_after_seconds)
 
     # ---- large transactions -----------------------------------------------------------------------------------------
 
     async def propose_large(self, header: Proposal, chunks: Iterable[Chunk] | AsyncIterable[Chunk]) -> Verdict:
-        """Commit a transaction whose writes come piece by piece and are never all in memory.
+        """Commit a transaction whose writes are streamed in chunks and are never all in memory.
 
         Args:
-            header: everything but the writes; its own writes, if any, are applied last.
-            chunks: the writes. A chunk is cut where it exceeds an entry.
+            header: The proposal without the streamed writes. Its own writes, if any, are applied last.
+            chunks: The writes. A chunk that exceeds one Raft entry is split.
         """
         large = self.begin_large(header.txid, header.snapshot)
         try:
@@ -188,43 +192,48 @@ class Proposer:
             raise
 
     def begin_large(self, txid: int, snapshot: int) -> LargeTransaction:
-        """A transaction that sends its writes ahead of its proposal."""
+        """Start a large transaction, which sends its writes in fragments before its proposal."""
         settings = self._settings
         return LargeTransaction(self, txid, snapshot, settings.transaction_bytes_max, settings.bulk_keys_max)
 
     async def _propose_in_fragments(self, proposal: Proposal, callback: Callback) -> None:
         header = msgspec.structs.replace(proposal, writes=[], locks=[])
         if len(encode_proposal(header)) > self._settings.entry_bytes_max - _FRAGMENTS_NUMBER_BYTES_MAX:
-            callback(Verdict(Outcome.TOO_LARGE, reason="what the transaction relies on does not fit into one entry"))
+            callback(
+                Verdict(
+                    Outcome.TOO_LARGE,
+                    reason="the transaction's read set and dependencies do not fit into one journal entry",
+                )
+            )
             return
         large = self.begin_large(proposal.txid, proposal.snapshot)
         await large.add(proposal.writes, proposal.locks)
         callback(await large.commit(header))
 
-    # What `LargeTransaction` asks for (`journal.proposals.large_transaction.Orderer`).
+    # Implementation of `journal.proposals.large_transaction.Orderer`, used by `LargeTransaction`.
 
     @property
     def entry_bytes_max(self) -> int:
-        """Size of a fragment's writes."""
+        """Return the maximum size of a fragment's writes, in bytes."""
         return self._settings.entry_bytes_max
 
     def now_us(self) -> int:
-        """A timestamp of the hybrid clock."""
+        """Return a timestamp from the hybrid clock."""
         return self._clock.now_us()
 
     def route(self) -> object:
-        """The way to the leader: what was sent by another one may be missing before what is sent by this."""
+        """Return (leader, term, connection number). If this changes, fragments sent earlier may have been lost."""
         leader = self._consensus.leader_name
         return leader, self._consensus.raftCurrentTerm, self._transport.connection_number(leader or "")
 
     async def enqueue_fragment(self, fragment: Fragment, refused: Callback) -> Verdict | None:
-        """Queue one fragment when there is room; a verdict if it is refused."""
+        """Wait for queue capacity, then queue one fragment. Return a verdict if it is rejected now, otherwise None."""
         while self._lifetime.running and self._queue.fragments_wait:
-            await self._queue.room()
+            await self._queue.wait_for_capacity()
         if not self._lifetime.running or self._lifetime.draining:
             return self._refusal()
         if self._machine.staging.bytes_count > self._settings.staged_bytes_max:
-            return Verdict(Outcome.OVERLOADED, reason="too many large transactions at once")
+            return Verdict(Outcome.OVERLOADED, reason="too many concurrent large transactions")
         data = encode_fragment(fragment)
         if not self._consensus.is_leader:
             self._forwarder.send_fragment(fragment, data, refused)
@@ -234,13 +243,18 @@ class Proposer:
         return None
 
     def has_staged(self, txid: int, fragments_count: int) -> bool:
-        """Whether the view here has the rows of so many of the transaction's fragments, or takes none before the COMMIT."""
+        """Check whether the local storage view has staged the transaction's first `fragments_count` fragments.
+
+        Also True if the storage view does not accept rows before COMMIT.
+        """
         ahead = self._machine.staging.ahead
         return not self._lifetime.running or ahead is None or ahead.is_staged(txid, fragments_count)
 
     async def renewed(self, header: Proposal) -> int:
-        """The newest snapshot at which the transaction would be judged as at its own (`Adjudicator.renewed`)."""
-        steps = self._machine.adjudicator.renewed(header, self._machine.staging.get(header.txid))
+        """Return the newest snapshot that gives the same verdict as `header.snapshot`
+        (`Adjudicator.renew_snapshot`).
+        """
+        steps = self._machine.adjudicator.renew_snapshot(header, self._machine.staging.get(header.txid))
         while True:
             try:
                 next(steps)
@@ -249,7 +263,7 @@ class Proposer:
             await asyncio.sleep(0)
 
     def abandon(self, txid: int) -> None:
-        """Queue an entry, behind the fragments that wait already, which has them dropped."""
+        """Queue an entry, after the fragments already queued, that discards the transaction's fragments."""
         data = encode_block(self._settings.node, self._clock.now_us(), [], [txid], conclusion=True)
         if not self._consensus.is_leader:
             self._forwarder.send_entry(txid, data)

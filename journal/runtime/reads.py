@@ -1,7 +1,9 @@
-"""What a client of this member may rely on, and what a leader promises the others for that.
+"""Read consistency for one replica: strong reads, clock-based reads and the leader's closed timestamps.
 
-strong read     is_current? ─▶ at once; else barrier ─▶ the leader says how far ─▶ applied here     (`journal.reads.barriers`)
-by the clock    wait_closed ─▶ the leader has closed that time ─▶ what it closed is applied here     (`journal.reads.closed_timestamp`)
+    strong read   is_current? ─▶ proceed; else barrier ─▶ the leader returns an index ─▶ applied locally
+    clock-based   wait_closed ─▶ the leader closes that timestamp ─▶ its entries are applied locally
+
+See `journal.reads.barriers` and `journal.reads.closed_timestamp`, respectively.
 """
 
 from __future__ import annotations
@@ -27,16 +29,17 @@ from journal.settings import ReplicaSettings
 
 
 class Reads:
-    """Of one replica.
+    """Tells readers on one replica when its state is recent enough, and publishes closed timestamps as leader.
 
     Args:
-        wake: has the driver take a turn.
+        wake: Schedules a driver iteration.
 
     Attributes:
-        barriers: strong reads, this node's and those that others ask about.
-        closed: the closed timestamp, and who waits for it.
-        clock_watch: what the others' clocks say of this one.
-        lag: how long after its commit timestamp the newest event was applied here, by this host's clock; once for what is applied together.
+        barriers: Handles strong reads, both local ones and ReadIndex requests from peers.
+        closed: The closed timestamp and the reads that wait for it.
+        clock_watch: Checks this node's clock against the peers' clocks.
+        lag: Histogram of the delay from an event's commit timestamp until it is applied on this node, by this host's
+            clock. Events that are applied together give one sample, for the newest.
     """
 
     def __init__(
@@ -84,15 +87,21 @@ class Reads:
 
     @property
     def has_lease(self) -> bool:
-        """Whether this node has certainly applied all that a client can have been told of: no other node can lead, and all that
-        earlier leaders committed has been applied, since an entry of this term has."""
+        """Return whether this node holds the leader lease and has applied an entry of its own term.
+
+        It has then applied every commit that may have been acknowledged to a client: no other node can be the leader,
+        and everything that earlier leaders committed precedes that entry.
+        """
         consensus = self._consensus
         return self._lifetime.running and consensus.has_lease and self._applier.term == consensus.raftCurrentTerm
 
     @property
     def is_current(self) -> bool:
-        """Whether a `barrier` would be passed at once: nothing that a client can have been told of is missing here. HOT: asked for
-        every message of a client that may begin a transaction."""
+        """Return whether this node has applied every commit that may have been acknowledged to a client.
+
+        If so, a `barrier` would complete immediately. Hot path: called for every client message that may start a
+        transaction.
+        """
         consensus = self._consensus
         return (
             self._lifetime.running
@@ -101,71 +110,87 @@ class Reads:
         )
 
     def barrier(self, callback: ReadCallback, *, for_client: bool = True) -> None:
-        """Call back once this node has applied everything that a client can have been told of before this call.
+        """Call `callback` once this node has applied every commit that may have been acknowledged before this call.
 
-        `callback(None)` may come from within this call: on a leader with a lease that has applied all. Elsewhere it costs a
-        round trip to the leader, shared by all who wait. `callback(verdict)`, a refusal with SQLSTATE 57P03, comes within
-        `read_timeout_seconds` if no leader with a majority can be reached. `for_client`: not merely to see whether it is so."""
+        On a leader that holds the lease and has applied everything, `callback(None)` may run within this call.
+        Elsewhere it costs one round trip to the leader, shared by all waiting reads. If no leader with a quorum is
+        reachable, the callback receives a rejection verdict (SQLSTATE 57P03) within `read_timeout_seconds`.
+
+        Args:
+            for_client: False if the caller only checks whether strong reads are possible.
+        """
         if not self._lifetime.running:
             callback(Verdict(Outcome.NOT_LEADER, reason="this node is stopping"))
         else:
             if for_client:
-                self._applier.stay_awake()
+                self._applier.mark_active()
             self.barriers.request(callback, for_client=for_client)
 
     def _target(self) -> int:
-        """What a strong read must see. With fast commit, a follower's client may be told of an entry before the leader knows
-        that it is committed."""
+        """Return the Raft index that a strong read must see.
+
+        With fast commit, a follower may acknowledge an entry to its client before the leader knows that it is
+        committed, so the target is the last appended entry.
+        """
         return self._log.last_index if self._settings.fast_commit else self._consensus.committed_index
 
-    # ---- reads by the clock -----------------------------------------------------------------------------------------
+    # ---- clock-based reads ------------------------------------------------------------------------------------------
 
     @property
     def closed_us(self) -> int:
-        """No event with a commit timestamp at or below this will be published here any more."""
+        """Return the closed timestamp: this node will publish no further event at or below it."""
         return self.closed.closed_us
 
     def closed_now_us(self) -> int | None:
-        """The time (µs since the Unix epoch) up to which subscribers have been given every event there will ever be, as far as
-        this node knows; None when it has stopped. A leader with a lease knows by its own clock, a follower by promises."""
+        """Return the timestamp up to which subscribers are known to have every event, or None if the node has stopped.
+
+        The unit is microseconds since the Unix epoch. A leader that holds the lease uses its own clock; a follower uses
+        the leader's closed timestamps.
+        """
         if not self._lifetime.running:
             return None
         applier = self._applier
         if not self.has_lease or (self._settings.fast_commit and not self._membership.is_alone):
-            applier.stay_awake()
+            applier.mark_active()
             return self.closed.closed_us
         if applier.index < self._log.last_index or applier.is_publishing_large:
             return self._machine.frontier.commit_ts
         return self._clock.now_us()
 
     def wait_closed(self, timestamp_us: int, callback: ReadCallback, timeout_seconds: float) -> None:
-        """Call back once `closed_us` has reached a timestamp; with a refusal (57P03) if it does not in time."""
+        """Call `callback(None)` once `closed_us` reaches `timestamp_us`, or pass a rejection (57P03) on timeout."""
         if not self._lifetime.running:
             callback(Verdict(Outcome.NOT_LEADER, reason="this node is stopping"))
         else:
-            self._applier.stay_awake()
+            self._applier.mark_active()
             self.closed.wait(timestamp_us, callback, timeout_seconds)
 
     @property
     def clock_error_us(self) -> int | None:
-        """How far this host's clock may be from true time, in µs; None while that is not known."""
+        """Return the error bound of this host's clock in microseconds, or None if it is unknown."""
         return self._clock_error.error_us()
 
     @property
     def clock_trusted(self) -> bool:
-        """Whether this host's clock is as good as it says, as far as the others' clocks tell."""
+        """Return whether this host's clock is within its error bound, judging by the other members' clocks."""
         return self.clock_watch.trusted
 
     @property
     def may_read_by_clock(self) -> bool:
-        """Whether this node's clock, the leader's and closed time can be relied on, as far as the members can tell (`journal.reads.clock_skew`)."""
+        """Return whether the local clock, the leader's clock and the closed timestamp allow a clock-based read.
+
+        See `journal.reads.clock_skew`.
+        """
         leader = "" if self._consensus.is_leader else self._consensus.leader_name
         return self._lifetime.running and self.clock_watch.may_read(leader, self.closed.closed_us)
 
-    # ---- promises ---------------------------------------------------------------------------------------------------
+    # ---- publishing closed timestamps -------------------------------------------------------------------------------
 
     def close_time(self) -> int:
-        """Leader only: a promise for followers, as long as no other node can lead; and for this node. 0: none."""
+        """Close the current time on this leader and return the closed timestamp to send to followers.
+
+        Return 0 if this node does not hold the lease or may not rely on its clock.
+        """
         if not self._consensus.has_lease or not self.clock_watch.may_promise:
             return 0
         closed_us = self._clock.now_us()
@@ -173,7 +198,7 @@ class Reads:
         return closed_us
 
     def promise(self) -> None:
-        """Close time more often than heartbeats do, from now on."""
+        """Broadcast a closed timestamp now and then every `closed_seconds`, in addition to those in heartbeats."""
         if not self._lifetime.running:
             return
         if not self._membership.is_alone and (closed_us := self.close_time()):
@@ -183,14 +208,14 @@ class Reads:
         self._lifetime.loop.call_later(self._settings.closed_seconds, self.promise)
 
     def on_closed(self, index: int, closed_us: int) -> None:
-        """The present leader's promise."""
-        self._clock.observe(closed_us)  # should this node lead one day, it is bound, too
+        """Record a closed timestamp from the current leader."""
+        self._clock.observe(closed_us)  # this node must honor it too if it becomes the leader
         self.closed.promised(index, closed_us)
 
-    # ---- what the replica says --------------------------------------------------------------------------------------
+    # ---- notifications from the replica -----------------------------------------------------------------------------
 
     def on_progress(self) -> None:
-        """More is applied. HOT."""
+        """Record the apply lag and wake waiting reads after more entries have been applied. Hot path."""
         newest_us = self._machine.frontier.commit_ts
         if newest_us != self._seen_us:
             self._seen_us = newest_us
@@ -199,11 +224,11 @@ class Reads:
         self.closed.progressed()
 
     def on_timer(self) -> None:
-        """Refuse what has waited too long."""
+        """Reject the reads that have timed out."""
         self.barriers.on_timer()
         self.closed.on_timer()
 
     def stop(self, reason: str) -> None:
-        """Refuse everything."""
+        """Reject all waiting reads with `reason`."""
         self.barriers.stop(reason)
         self.closed.stop(reason)

@@ -1,8 +1,9 @@
-"""What a replica finds on its disk, and how it goes on from there.
+"""Startup recovery: opens a replica's on-disk state and determines where to resume.
 
-The event log says which Raft entry it has applied; a snapshot file, written before the Raft log is compacted, says the
-same with certainty. Entries after that are judged again, with the same result, because judging is a function of the log
-and the adjudicator recalls from the event log what it needs.
+The event log records the last Raft entry that was applied. The snapshot file, which is written before the Raft log is
+compacted, gives a guaranteed lower bound for it. Later entries are adjudicated again with the same result, because
+adjudication is a deterministic function of the log and the adjudicator reloads the state that it needs from the event
+log.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ from journal.settings import ReplicaSettings
 
 @dataclass
 class Recovered:
-    """The state on disk, opened.
+    """A replica's on-disk state, opened and checked.
 
     Attributes:
-        applied: the last Raft entry whose events are all in the event log.
-        mark: whether the node stopped while it was catching up by a feed, and has to go on with that: the event log may be
+        applied: The last Raft entry whose events are all in the event log.
+        mark: Whether the node stopped during catch-up from a feed and must resume it. In that case the event log may be
             ahead of the Raft log.
-        is_empty: nothing was ever written here.
+        is_empty: True if nothing has ever been written to this directory.
     """
 
     snapshot: Snapshot
@@ -42,10 +43,10 @@ class Recovered:
 
 
 def recover(disk: Disk, settings: ReplicaSettings) -> Recovered:
-    """Open everything in the replica's directory and check that the parts join.
+    """Open the snapshot and both logs in the replica's directory, and check that they are consistent.
 
     Raises:
-        CorruptData: they do not.
+        CorruptData: The files are damaged or inconsistent with each other.
     """
     directory = settings.directory
     disk.make_directory(directory)
@@ -80,7 +81,7 @@ def recover(disk: Disk, settings: ReplicaSettings) -> Recovered:
 
 
 def adjudicator_for(events: EventLog, settings: ReplicaSettings) -> Adjudicator:
-    """One that stands at the event log's end, and recalls from it what it must know."""
+    """Create an adjudicator positioned at the end of the event log, from which it reloads state on demand."""
     return Adjudicator(
         position=events.position,
         commit_ts=events.commit_ts,
@@ -92,7 +93,7 @@ def adjudicator_for(events: EventLog, settings: ReplicaSettings) -> Adjudicator:
 
 
 def restage(machine: StateMachine, log: RaftLog, applied: int) -> None:
-    """Find again the fragments, among the applied entries, whose transaction is not concluded."""
+    """Stage again the fragments, among the applied entries, of transactions that have not ended."""
     indices = log.indices_of_kind(EntryKind.FRAGMENT, applied)
     if not indices:
         return
@@ -107,7 +108,7 @@ def restage(machine: StateMachine, log: RaftLog, applied: int) -> None:
 
 
 def load_fragment(log: RaftLog, index: int) -> Fragment:
-    """The fragment in this Raft entry."""
+    """Return the fragment in the Raft entry `index`. Raises NodeFatal if the entry is not a fragment."""
     fragment = decode_entry(log.entry(index)[0])
     if not isinstance(fragment, Fragment):
         raise NodeFatal(f"Raft entry {index} should be a fragment")

@@ -1,26 +1,27 @@
-"""The replica: one member of the journal, put together from parts.
+"""The replica: one journal member, assembled from its components.
 
-    propose ─▶ Proposer ─▶ ProposalQueue ─▶ block ─▶ Consensus ─▶ a majority's disks ─▶ Applier ─▶ subscribers, then the verdict
-                                                         ▲                                ▲
-                                                         └──── Driver: turn by turn ──────┘
+    propose ─▶ Proposer ─▶ ProposalQueue ─▶ batch ─▶ Consensus ─▶ quorum fsync ─▶ Applier ─▶ subscribers, verdict
+                                                         ▲                           ▲
+                                                         └───── Driver iterations ───┘
 
-Each part keeps its own state and knows only those above it in this list. All may wake the driver. Whatever else a part has to tell one below it
-in the list goes through an attribute that `Replica._listen` sets.
+Each component owns its state and depends only on those above it in this table. Any of them may wake the driver. All
+other calls to a component further down go through callback attributes that `Replica._wire_callbacks` sets.
 
-| part            | keeps                                                                           | module                         |
-| --------------- | ------------------------------------------------------------------------------- | ------------------------------ |
-| `Lifetime`      | whether it runs, drains, has failed; background tasks                           | `journal.runtime.lifecycle`     |
-| `Consensus`     | Raft's state, over log and transport; beside it membership, transfer, forwarder | `journal.raft`                 |
-| `ProposalQueue` | what waits to be ordered, and what is ordered and not applied                   | `journal.proposals.queue`      |
-| `Applier`       | the applied index and term, a large event under way                             | `journal.runtime.applier`      |
-| `Reads`         | strong reads, the closed timestamp, what clocks are good for                    | `journal.runtime.reads`      |
-| `Members`       | changes of the members, their directories                                       | `journal.runtime.members`      |
-| `Proposer`      | whether this node is cut off; it finds each proposal's way                      | `journal.runtime.proposer`    |
-| `Housekeeper`   | when the logs were looked after                                                 | `journal.runtime.compaction` |
-| `Feeds`         | catching up by another member's event log, and serving this one                 | `journal.runtime.feeds`      |
-| `Driver`        | whether a turn is due, whether the disk works                                   | `journal.runtime.driver`       |
+| component       | state                                                     | module                         |
+| --------------- | --------------------------------------------------------- | ------------------------------ |
+| `Lifetime`      | running, draining or failed; background tasks             | `journal.runtime.lifecycle`     |
+| `Consensus`     | Raft state; with it membership, transfer and forwarder    | `journal.raft`                 |
+| `ProposalQueue` | queued proposals; ordered proposals not yet applied       | `journal.proposals.queue`      |
+| `Applier`       | applied index and term; the large event being published   | `journal.runtime.applier`      |
+| `Reads`         | strong reads, closed timestamp, clock trust               | `journal.runtime.reads`      |
+| `Members`       | membership changes, directory identities                  | `journal.runtime.members`      |
+| `Proposer`      | partition detection; routes each proposal                 | `journal.runtime.proposer`    |
+| `Housekeeper`   | event log fsync and Raft log compaction schedule          | `journal.runtime.compaction` |
+| `Feeds`         | catch-up from a peer's event log; serving the local one   | `journal.runtime.feeds`      |
+| `Driver`        | whether an iteration is due or an fsync is in flight      | `journal.runtime.driver`       |
 
-Restart: `journal.runtime.recovery`. Measured (tests/journal/bench_commit.py, 2-core virtual machine): see DESIGN.md.
+For restarts, see `journal.runtime.recovery`. DESIGN.md has measurements from tests/journal/bench_commit.py on a 2-core
+virtual machine.
 """
 
 from __future__ import annotations
@@ -78,26 +79,26 @@ from journal.settings import ReplicaSettings as ReplicaSettings
 
 
 class Replica:
-    """One member of the journal. All but the first four attributes are there from `start` on.
+    """One member of the journal. Only the first four attributes below exist before `start`.
 
     Args:
-        environment: time, randomness, disk, network.
-        settings: bounds and timing.
-        address: where to listen for peers; unused by a single voter.
-        peers: the other founding voters; later the journal knows who belongs, and these say where they listen.
-        server_tls, client_tls: contexts for accepting from and dialling peers, with mutual authentication; None: TCP.
+        environment: Provides the clock, random source, disk and network.
+        settings: Limits and timing.
+        address: The address on which to listen for peers; unused by a single voter.
+        peers: The other founding voters. Once the journal has its own configuration, these only supply addresses.
+        server_tls, client_tls: Mutual TLS contexts for accepting and opening peer connections; None for plain TCP.
 
     Attributes:
-        name: this node's.
-        clock: the hybrid clock.
-        on_note: called with what another member was given to `tell`.
-        lifetime: whether it runs; `lifetime.failed` receives the NodeFatal which stopped it.
-        transaction_ids: ids for the transactions that begin at this node.
-        log, events: the Raft log and the event log.
-        machine: judges, and publishes events.
-        transport, consensus, membership, notification, disks, transfer, forwarder: Raft's side (`journal.raft`).
-        queue, applier, reads, members, proposer, keeper, feeds, driver: the parts.
-        propose, submit, propose_large, begin_large: the proposer's, handed on.
+        name: This node's name.
+        clock: The hybrid clock.
+        on_note: Called with each note that another member sent with `broadcast_note`.
+        lifetime: The running state. `lifetime.failed` completes with the NodeFatal that stopped the replica.
+        transaction_ids: Allocates ids for the transactions that start on this node.
+        log, events: The Raft log and the event log.
+        machine: The state machine, which adjudicates proposals and publishes events.
+        transport, consensus, membership, notification, disks, transfer, forwarder: The Raft layer (`journal.raft`).
+        queue, applier, reads, members, proposer, keeper, feeds, driver: The components in the module docstring.
+        propose, submit, propose_large, begin_large: Shortcuts to the methods of `proposer`.
     """
 
     transaction_ids: TransactionIds
@@ -141,13 +142,15 @@ class Replica:
         self.on_note: Callable[[bytes], None] = lambda data: None
         self.lifetime = Lifetime(environment.clock.monotonic, self._on_failure)
 
-    # ---- beginning --------------------------------------------------------------------------------------------------
+    # ---- startup ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Recover, connect, and return when this node can serve: a single voter when it leads and has applied all.
+        """Recover from disk, connect to the peers, and return once this node can serve requests.
+
+        A single voter can serve once it is the leader and has applied its whole log.
 
         Raises:
-            NodeFatal, CorruptData: what is on disk cannot be trusted.
+            NodeFatal, CorruptData: The on-disk state cannot be trusted.
         """
         lifetime, settings = self.lifetime, self.settings
         lifetime.begin()
@@ -156,8 +159,8 @@ class Replica:
         joins = (settings.joining and found.is_empty) or found.mark is Mark.JOINING
         self._connect(found.snapshot.configuration, joins)
         self._build(found.applied)
-        self._build_upkeep()
-        self._listen()
+        self._build_maintenance()
+        self._wire_callbacks()
         await self.transport.start()
         lifetime.running = True
         self.consensus.abstains = joins
@@ -169,18 +172,18 @@ class Replica:
         await lifetime.ready
 
     def _open(self, found: Recovered) -> None:
-        """What is on the disk."""
+        """Adopt the recovered logs and state machine, and set up transaction id allocation."""
         disk, settings = self.environment.disk, self.settings
         self.log, self.events, self.machine = found.log, found.events, found.machine
         self.clock.observe(self.events.commit_ts)
         self._id_mark = IdMark(disk, settings.directory)
-        used_us = self._id_mark.us or self.events.commit_ts  # directories of before there was a mark
+        used_us = self._id_mark.us or self.events.commit_ts  # older data directories have no mark
         self.transaction_ids = TransactionIds(
             self.environment.clock, settings.node, after_us=used_us, reserve=self._reserve_ids
         )
 
     def _connect(self, base: Configuration, joins: bool) -> None:
-        """Raft, and what it needs to know of others. `base`: the configuration before the log's first entry."""
+        """Create the driver and the Raft layer. `base` is the configuration before the log's first entry."""
         environment, settings, loop = self.environment, self.settings, self.lifetime.loop
         own = Peer(settings.name, *self._address, settings.witness)
         self.driver = Driver(self.lifetime, settings, environment.clock.monotonic)
@@ -209,7 +212,7 @@ class Replica:
         self.membership = Membership(own, base, self._peers, self.log, self.transport, self.consensus)
         self.notification = CommitNotification(loop, self.consensus.replication, self._announce)
         driver = self.driver
-        self.disks = Disks(loop, settings.name, lambda: driver.disk_seconds, lambda: driver.disk_rests)
+        self.disks = Disks(loop, settings.name, lambda: driver.disk_seconds, lambda: driver.disk_is_idle)
         self.transfer = Transfer(
             loop,
             self.consensus,
@@ -229,7 +232,7 @@ class Replica:
         )
 
     def _build(self, applied: int) -> None:
-        """The parts, each from those above it."""
+        """Create the components for proposing, applying, reading and membership, in dependency order."""
         environment, settings, lifetime, clock = self.environment, self.settings, self.lifetime, self.clock
         log, events, machine, wake = self.log, self.events, self.machine, self.driver.wake
         transport, consensus, membership = self.transport, self.consensus, self.membership
@@ -283,8 +286,8 @@ class Replica:
         self.propose, self.submit = proposer.propose, proposer.submit
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large
 
-    def _build_upkeep(self) -> None:
-        """What keeps the logs small, helps members that lack what is gone from them, and drives everything."""
+    def _build_maintenance(self) -> None:
+        """Create the components for compaction and feeds, and attach all components to the driver."""
         environment, settings, lifetime, log = self.environment, self.settings, self.lifetime, self.log
         self.keeper = Housekeeper(
             lifetime,
@@ -296,7 +299,7 @@ class Replica:
             self.consensus,
             self.membership,
             self.applier,
-            self.members.settle,
+            self.members.on_log_changed,
         )
         self.feeds = Feeds(
             lifetime,
@@ -334,20 +337,20 @@ class Replica:
             keeper=self.keeper,
         )
 
-    def _listen(self) -> None:
-        """What lower parts tell higher ones."""
+    def _wire_callbacks(self) -> None:
+        """Set the callbacks through which components notify the components that depend on them."""
         consensus, transport, applier, members = self.consensus, self.transport, self.applier, self.members
         consensus.next_entry = self.queue.next_entry
         consensus.on_ordered = self.queue.on_ordered
         consensus.close_time = self.reads.close_time
         consensus.on_closed = self.reads.on_closed
-        consensus.replication.on_behind = self.feeds.tell_behind
-        consensus.replication.awaits_news = self.notification.is_awaited_by
-        consensus.replication.on_waiting = self.notification.waits
+        consensus.replication.on_behind = self.feeds.notify_behind
+        consensus.replication.awaits_commit_index = self.notification.is_awaited_by
+        consensus.replication.on_waiting = self.notification.schedule
         transport.identity = members.identities.own
-        transport.standing = members.standing
+        transport.own_membership = members.own_membership
         transport.identity_refusal = members.identity_refusal
-        transport.is_disowned = members.is_disowned
+        transport.has_wrong_directory = members.has_wrong_directory
         transport.may_be_added = members.may_be_added
         transport.applied = lambda: applier.index
         transport.on_turned_away = members.on_turned_away
@@ -355,8 +358,8 @@ class Replica:
         transport.on_feed = FeedServer(self.lifetime.loop, self.feeds, self.environment.clock).serve
         applier.on_membership = members.on_applied
         applier.on_progress = self.reads.on_progress
-        applier.keep_house = self.keeper.begin
-        applier.relieve = self.keeper.relieve
+        applier.start_compaction = self.keeper.begin
+        applier.start_fsync = self.keeper.start_fsync
 
     def _reserve_ids(self, through_us: int) -> None:
         try:
@@ -365,11 +368,13 @@ class Replica:
             self.lifetime.fail(error)
             raise
 
-    # ---- ending -----------------------------------------------------------------------------------------------------
+    # ---- shutdown ---------------------------------------------------------------------------------------------------
 
     async def stop(self) -> None:
-        """Finish what was proposed, hand over the leadership, make everything durable, close. The first two take no
-        longer than `drain_seconds`."""
+        """Shut down gracefully: finish pending proposals, transfer the leadership, fsync and close the logs.
+
+        The first two steps together take at most `drain_seconds`.
+        """
         lifetime, queue = self.lifetime, self.queue
         if not lifetime.running:
             return
@@ -391,12 +396,12 @@ class Replica:
             await asyncio.sleep(0.002)
         await self.close("this node is stopping")
         if not lifetime.failed.done():
-            self.events.close()  # what is written behind is made of what the other log has
+            self.events.close()  # close first: its buffered writes are built from the Raft log
             self.log.close()
             self._id_mark.close()
 
     async def close(self, reason: str) -> None:
-        """End at once: answer everybody, stop whatever is under way. What was written stays as it is."""
+        """Stop immediately: answer all waiting callers and stop all work. Data already written is left unchanged."""
         self.lifetime.running = False
         self.driver.stop()
         self._answer_all(reason)
@@ -416,7 +421,7 @@ class Replica:
         self.lifetime.spawn(self.close(reason))
 
     def _answer_all(self, reason: str) -> None:
-        """Every proposer and reader gets an answer: not ordered means refused, ordered means unknown."""
+        """Answer every waiting proposer and reader. Queued proposals get NOT_LEADER, ordered or forwarded UNKNOWN."""
         queue, unknown = self.queue, Verdict(Outcome.UNKNOWN, reason=reason)
         queue.fairness.release()
         queue.refuse(Verdict(Outcome.NOT_LEADER, reason=reason))
@@ -425,37 +430,40 @@ class Replica:
         self.notification.stop()
         self.members.end_change(unknown)
         queue.give_up(float("inf"), unknown)
-        while queue.room_waiters:
-            queue.let_in()
+        while queue.capacity_waiters:
+            queue.wake_capacity_waiter()
         self.machine.stop(BorealError(reason))
 
-    # ---- what others ask --------------------------------------------------------------------------------------------
+    # ---- public interface -------------------------------------------------------------------------------------------
 
     @property
     def is_leader(self) -> bool:
-        """Whether proposals can be ordered here."""
+        """Return whether this node is running and is the leader, so that it can order proposals."""
         return self.lifetime.running and self.consensus.is_leader
 
     @property
     def leader_name(self) -> str | None:
-        """The leader, if known."""
+        """Return the leader's name, or None if no leader is known."""
         return self.consensus.leader_name
 
     @property
     def frontier(self) -> Frontier:
-        """The last event that subscribers have been given."""
+        """Return the position and commit timestamp of the last event delivered to the subscribers."""
         return self.machine.frontier
 
     def subscribe(self, subscriber: Subscriber, after: int | None = None, early: EarlyView | None = None) -> None:
-        """See `journal.runtime.applier.Applier.subscribe`."""
+        """Subscribe to events; see `journal.runtime.applier.Applier.subscribe`."""
         self.applier.subscribe(subscriber, after, early)
 
     async def resolve(self, txid: int) -> TransactionStatus:
-        """What became of a transaction; the question decides it, if nothing else has (`journal.proposals.transaction_status`)."""
+        """Return the outcome of a transaction. If it is undecided, fence it so that it can no longer commit.
+
+        See `journal.proposals.transaction_status`.
+        """
         return await resolve(self, txid)
 
     def report(self) -> ReplicaReport:
-        """How this member and, if it leads, the others are; for operators."""
+        """Return a status report for operators. On the leader it includes the other members' replication state."""
         consensus, transport, now = self.consensus, self.transport, self.environment.clock.monotonic()
         leads, reads = self.is_leader, self.reads
         members = []
@@ -498,40 +506,40 @@ class Replica:
             turned_away_by=tuple(self.members.turned_away_by),
         )
 
-    # ---- beside Raft ------------------------------------------------------------------------------------------------
+    # ---- non-Raft messages ------------------------------------------------------------------------------------------
 
-    def tell(self, note: bytes) -> None:
-        """Send a best-effort message to the gateways of the other members (`on_note`), as far as they can be reached now."""
+    def broadcast_note(self, note: bytes) -> None:
+        """Send a best-effort message to the gateways of all currently reachable members (`on_note`)."""
         for peer in self.transport.peers:
             if not peer.witness:
                 self.transport.post(peer.name, Note(note))
 
     def _on_side_message(self, name: str, message: SideMessage) -> None:
-        """What is not Raft's is handled when it comes: nothing of it depends on the disk."""
+        """Dispatch a non-Raft message on arrival. These messages do not depend on durable state."""
         if not self.lifetime.running:
             return
         if isinstance(message, Forward) or (isinstance(message, ReadRequest) and message.for_clients):
-            self.notification.works(name)
+            self.notification.mark_active(name)
         if isinstance(message, Forward):
             self.proposer.on_forward(name, message)
         elif isinstance(message, Refusal):
             self.forwarder.refuse(message.txids, Verdict(Outcome(message.outcome), reason=message.reason))
         elif isinstance(message, ReadRequest):
-            self.reads.barriers.asked(name, message)
+            self.reads.barriers.on_request(name, message)
         elif isinstance(message, ReadAnswer):
-            self.reads.barriers.answered(message)
+            self.reads.barriers.on_response(message)
         elif isinstance(message, Behind):
             if name == self.consensus.leader_name and message.first_index > self.applier.index:
                 self.feeds.catch_up(False)
         elif isinstance(message, Closed):
             self.consensus.closed_by(name, message.term, message.index, message.closed_us)
         elif isinstance(message, ClockQuestion):
-            self.reads.clock_watch.asked(name, message, int(self.driver.disk_seconds * 1e6))
+            self.reads.clock_watch.on_probe(name, message, int(self.driver.disk_seconds * 1e6))
         elif isinstance(message, ClockAnswer):
-            self.reads.clock_watch.answered(name, message)
-            self.disks.told(name, message.disk_us)
+            self.reads.clock_watch.on_reply(name, message)
+            self.disks.record(name, message.disk_us)
         elif isinstance(message, Note):
-            # Whatever goes wrong there is not the connection's fault.
+            # Use a separate callback, so that an error in the handler does not close the peer connection.
             self.lifetime.loop.call_soon(self.on_note, message.data)
 
     def _announce(self) -> None:

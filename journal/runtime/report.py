@@ -1,4 +1,4 @@
-"""What a replica tells operators of itself and of the others: a moment's picture, made when it is asked for."""
+"""Point-in-time status reports about a replica and its peers, built on request for operators."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ from journal.reads.clock_skew import ClockOffset
 
 @dataclass(frozen=True)
 class MemberReport:
-    """One member, as this replica sees it.
+    """The status of one member, as seen by this replica.
 
     Attributes:
-        connected: whether this node can send to it.
-        entries_behind: entries of the leader's log that it is not known to have; None unless this node leads.
-        heard_ms_ago: age of the newest heartbeat that it has acknowledged; None unless this node leads and has heard it.
-        clock_offset: how its clock differs from this node's; None while that is not known.
-        disk_seconds: how long its disk takes to make the log durable; None while that is not known.
+        connected: Whether this node can send to the member.
+        entries_behind: Number of the leader's entries that the member is not known to have; None on a follower.
+        heard_ms_ago: Age of the newest heartbeat that the member has acknowledged; None on a follower, or if it has
+            acknowledged none.
+        clock_offset: Offset of the member's clock from this node's; None if unknown.
+        disk_seconds: The member's fsync latency; None if unknown.
     """
 
     member: Member
@@ -30,17 +31,17 @@ class MemberReport:
 
 @dataclass(frozen=True)
 class ReplicaReport:
-    """One replica.
+    """The status of one replica.
 
     Attributes:
-        leader: name of the leader, if known.
-        lease_ms: how long the lease still lasts; None unless this node leads others.
-        last_index, committed_index, applied_index: ends of the Raft log, of what is known to be committed, of what is applied.
-        position, commit_ts: of the last event published here.
-        closed_us: no event at or below this timestamp will be published here any more.
-        turned_away_by: peers which say that this node is not a member, and know more than it does.
-        clock_error_us: how far this host's clock may be from true time; None while that is not known.
-        clock_trusted: whether it is as good as that, as far as the others' clocks tell (`journal.reads.clock_skew`).
+        leader: The leader's name, or None if unknown.
+        lease_ms: Remaining duration of the leader lease; None unless this node leads a cluster of several members.
+        last_index, committed_index, applied_index: The last Raft entry appended, known to be committed, and applied.
+        position, commit_ts: Position and commit timestamp of the last event published on this node.
+        closed_us: This node will publish no further event at or below this timestamp.
+        turned_away_by: Peers that have rejected this node as a non-member and have applied more of the log than it has.
+        clock_error_us: Error bound of this host's clock; None if unknown.
+        clock_trusted: Whether the other members' clocks confirm that bound (`journal.reads.clock_skew`).
     """
 
     name: str

@@ -1,10 +1,12 @@
-"""A cluster that begins with the events of another one: with those that a backup had.
+"""Bootstraps a new cluster from the events in another cluster's backup.
 
-Its Raft log is new. So that nobody takes it for one that begins with nothing, it begins behind an entry that stands for all these events. Who has them not, as a
-member that is added later, is behind, and gets them by a feed.
+The new Raft log starts after a placeholder entry that represents all restored events, so that it is not mistaken for
+the log of an empty cluster. A member without these events, such as one added later, counts as lagging and receives them
+through a feed.
 
-Every founder is made by itself, from the same backup. The configuration names the directory of each, by a number that is made of the history and the member's name: so one
-that has other events, or none, does not speak for that member, and neither does one of the cluster that was backed up.
+Each founding member is restored independently from the same backup. The configuration records each member's directory
+identity, which is derived from the event history and the member's name. A directory with different events or none is
+therefore not accepted as that member, and neither is a directory from the original cluster.
 """
 
 from __future__ import annotations
@@ -23,8 +25,11 @@ from journal.proposals.transaction_ids import IdMark
 from journal.raft.identity import Identities
 
 FIRST_INDEX = 1 << 32
-"""The Raft entry that stands for the events. So members that were not restored, and begin a log of their own, know less than this one has applied, and believe it that they do
-not belong (`journal.runtime.members`)."""
+"""Raft index of the placeholder entry for the restored events.
+
+Members that were not restored start their own log at a far lower index, so they believe a restored member that rejects
+them (`journal.runtime.members`).
+"""
 _FIRST_TERM = 1
 _IDENTITY_BYTES = 7
 
@@ -39,19 +44,21 @@ def begin_cluster(
     own: str,
     used_us: int,
 ) -> None:
-    """Make the rest of a replica's directory beside its event log, which is complete and durable, and holds `FIRST_INDEX` as its last Raft entry.
+    """Create the Raft log, identity, transaction id mark and snapshot for a restored event log.
+
+    The event log must be complete and durable, and must record `FIRST_INDEX` as its last Raft entry.
 
     Args:
-        directory: the replica's.
-        timelines: of the database that was backed up. The event log starts the next one.
-        founders: all of them, the replica included; []: it is alone.
-        own: the replica's name.
-        used_us: ids of transactions up to this moment may have been used.
+        directory: The replica's data directory.
+        timelines: The timelines of the database that was backed up. The event log starts the next one.
+        founders: All founding members, including this replica; empty for a single node.
+        own: This replica's name.
+        used_us: Transaction ids up to this timestamp may have been used.
 
     Raises:
-        NodeFatal, OSError: the disk fails.
+        NodeFatal, OSError: A disk operation failed.
     """
-    # The founders are restored independently of each other, so they derive the timeline from what they share.
+    # The founding members are restored independently, so they derive the timeline from data that they share.
     seed = events.hash + cluster.encode() if founders else used_us.to_bytes(8, "big")
     events.set_timelines(timelines.branch(events.written_lsn, seed))
     configuration = Configuration()

@@ -1,13 +1,13 @@
-"""A disk and a clock in memory, for tests and for the simulation of whole clusters.
+"""An in-memory disk and clock for tests and whole-cluster simulation.
 
-`SimulatedDisk` keeps, for every file, what is durable and what was written since the last synchronization. `crash`
-decides by a given source of chance what becomes of the latter: nothing, everything, or any subset of its 512-byte
-sectors (which is what tears a write). Names are treated alike. It can also refuse: `fail` makes the n-th coming
-operation of a kind raise an errno, `capacity_bytes` makes the disk full, `flip` damages a durable bit.
+For every file, `SimulatedDisk` tracks the durable contents and the writes since the last fsync. `crash` uses a given
+random source to decide which of those writes survive: none, all, or any subset of their 512-byte sectors, which
+produces torn writes. Directory entries are treated the same way. The disk also injects faults: `fail` makes the n-th
+future operation of a kind raise an errno, `capacity_bytes` simulates a full disk, and `flip` corrupts a durable bit.
 
-A machine may also stop in the middle of a piece of work: `stop_after` names the operation after which it does, and
-`after_crash` gives the disk that the next start finds, while whatever still runs of the old one writes into the void.
-`SimulatedSynchronizer` lets a synchronization take its time, during which the machine may stop, too.
+A machine can also crash in the middle of an operation sequence. `stop_after` sets the number of operations before the
+crash, and `after_crash` returns the disk that the next start will find. Code that is still running keeps writing to the
+old disk, without effect. `SimulatedSynchronizer` gives an fsync a duration, during which the machine may crash too.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ SECTOR_BYTES = 512
 
 
 class Loss(Enum):
-    """What a crash does to writes that were not synchronized."""
+    """The effect of a crash on writes that have not been fsynced."""
 
     NOTHING = "nothing"
-    """Process death: the operating system lives and writes everything."""
+    """A process crash: the operating system survives and writes everything."""
     EVERYTHING = "everything"
-    """Power failure with an empty write queue."""
+    """A power failure before any of the writes has reached the disk."""
     SOME = "some"
-    """Power failure in the middle: any subset of sectors survives."""
+    """A power failure during writeback: any subset of the sectors survives."""
 
 
 class _Inode:
@@ -43,7 +43,7 @@ class _Inode:
         self.durable = bytearray()
         self.pending: list[tuple[int, bytes]] = []
         self.writes_count = 0
-        """Writes ever made; the pending ones are the last of them."""
+        """Total number of writes so far. `pending` holds the most recent of them."""
 
 
 class SimulatedFile:
@@ -57,7 +57,7 @@ class SimulatedFile:
         self._inode = inode
 
     def write(self, data: bytes | bytearray | memoryview, offset: int) -> None:
-        """Into the cache."""
+        """Write to the simulated page cache."""
         self._disk.check("write", self._path)
         content = self._inode.content
         end = offset + len(data)
@@ -69,27 +69,27 @@ class SimulatedFile:
         self._inode.writes_count += 1
 
     def read(self, length: int, offset: int) -> bytes:
-        """From the cache."""
+        """Read from the simulated page cache."""
         self._disk.check("read", self._path)
         return bytes(self._inode.content[offset : offset + length])
 
     def written(self, start: int, end: int) -> list[tuple[int, int]]:
-        """All of it."""
+        """Report the whole range as written."""
         return [(start, end)]
 
-    def synchronize(self) -> None:
-        """Make everything durable, or raise and leave it in doubt, as a real fsync does."""
+    def fsync(self) -> None:
+        """Make all writes durable, or raise an injected error and leave their state uncertain, like a real fsync."""
         self._disk.check("synchronize", self._path)
         self._harden(self._inode.writes_count)
 
     def begin_synchronize(self) -> Callable[[], None]:
-        """`synchronize` in two halves: call the result when it ends. What is written in between is not covered."""
+        """Start an fsync and return a function that completes it. Writes made in between are not covered."""
         self._disk.check("synchronize", self._path)
         writes_count = self._inode.writes_count
         return lambda: self._harden(writes_count)
 
     def _harden(self, writes_count: int) -> None:
-        """Make everything durable up to this write."""
+        """Make the file's first `writes_count` writes durable."""
         inode = self._inode
         if len(inode.content) > len(inode.durable):
             inode.durable.extend(bytes(len(inode.content) - len(inode.durable)))
@@ -99,18 +99,21 @@ class SimulatedFile:
         del inode.pending[:done]
 
     def truncate(self, size: int) -> None:
-        """Cut or grow; durable at once (journaling file systems order it before later synchronizations)."""
+        """Shrink or extend the file, durably at the time of the call.
+
+        Journaling file systems order a size change before later fsyncs.
+        """
         self._disk.check("write", self._path)
         for content in (self._inode.content, self._inode.durable):
             if len(content) > size:
                 del content[size:]
             else:
                 content.extend(bytes(size - len(content)))
-        # Writes beyond the end stay in the list as empty ones, so that counting them from its end works.
+        # Writes past the new end stay in the list as empty writes, so that counting from the list's end still works.
         self._inode.pending = [(offset, data[: max(0, size - offset)]) for offset, data in self._inode.pending]
 
     def allocate(self, size: int) -> None:
-        """Zeros up to `size`, or ENOSPC."""
+        """Extend the file with zeros up to `size`. Raises OSError (ENOSPC) if the disk is full."""
         self._disk.check("allocate", self._path)
         missing = size - len(self._inode.content)
         if missing > 0:
@@ -118,19 +121,19 @@ class SimulatedFile:
             self._inode.content.extend(bytes(missing))
 
     def size(self) -> int:
-        """Size in the cache."""
+        """Return the file size, including writes that are not durable yet."""
         return len(self._inode.content)
 
     def close(self) -> None:
-        """Nothing to do."""
+        """Do nothing."""
 
     def fileno(self) -> int:
-        """There is none."""
+        """Return -1, because a simulated file has no descriptor."""
         return -1
 
 
 class SimulatedDisk:
-    """A directory tree in memory."""
+    """An in-memory file system with crash simulation and fault injection."""
 
     def __init__(self, capacity_bytes: int | None = None) -> None:
         self.capacity_bytes = capacity_bytes
@@ -142,7 +145,7 @@ class SimulatedDisk:
     # ---- the Disk protocol ----
 
     def open(self, path: str, *, create: bool = False) -> SimulatedFile:
-        """Open or create."""
+        """Open a file, creating it if `create` is set. Raises FileNotFoundError otherwise."""
         inode = self._names.get(path)
         if inode is None:
             if not create:
@@ -152,31 +155,31 @@ class SimulatedDisk:
         return SimulatedFile(self, path, inode)
 
     def names(self, directory: str) -> list[str]:
-        """Names directly in `directory`."""
+        """Return the sorted names of the files directly in `directory`."""
         prefix = directory.rstrip("/") + "/"
         return sorted(
             path[len(prefix) :] for path in self._names if path.startswith(prefix) and "/" not in path[len(prefix) :]
         )
 
     def make_directory(self, directory: str) -> None:
-        """Directories need not be made."""
+        """Do nothing, because simulated directories exist implicitly."""
 
     def rename(self, source: str, target: str) -> None:
-        """Atomic."""
+        """Rename a file atomically."""
         self.check("rename", source)
         if source not in self._names:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), source)
         self._names[target] = self._names.pop(source)
 
     def remove(self, path: str) -> None:
-        """Remove a name."""
+        """Remove a file's directory entry."""
         self.check("remove", path)
         if path not in self._names:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
         del self._names[path]
 
-    def synchronize_directory(self, directory: str) -> None:
-        """Make names durable."""
+    def fsync_directory(self, directory: str) -> None:
+        """Make the directory entries under `directory` durable."""
         self.check("synchronize_directory", directory)
         prefix = directory.rstrip("/") + "/"
         kept = {path: inode for path, inode in self._durable_names.items() if not path.startswith(prefix)}
@@ -186,11 +189,14 @@ class SimulatedDisk:
     # ---- faults ----
 
     def fail(self, operation: str, code: int, *, after: int = 0, path: str = "") -> None:
-        """Let the coming `operation` on a path containing `path` raise `code`, once `after` more have succeeded."""
+        """Make a future `operation` on a path that contains `path` fail once with the errno `code`.
+
+        The first `after` matching operations still succeed.
+        """
         self._failures[operation] = (after, code, path)
 
     def check(self, operation: str, path: str) -> None:
-        """Raise the failure that is due; stop the machine, if it is to stop before this operation."""
+        """Trigger the crash or raise the injected error that is due at this operation, if any."""
         if self._stop is not None and operation != "read":
             remaining, stop = self._stop
             self._stop = (remaining - 1, stop) if remaining else None
@@ -207,36 +213,40 @@ class SimulatedDisk:
         raise OSError(code, os.strerror(code), path)
 
     def stop_after(self, operations: int, stop: Callable[[], None]) -> None:
-        """Call `stop` just before the operation (reads do not count) that comes after so many more: it is for the caller
-        to take `after_crash` there, and to see to it that nothing which runs on is noticed."""
+        """Call `stop` just before the operation that follows `operations` more operations. Reads are not counted.
+
+        `stop` should capture the disk with `after_crash` and ensure that code that keeps running has no visible effect.
+        """
         self._stop = (operations, stop)
 
     def grow(self, size: int, path: str) -> None:
-        """Account for new bytes."""
+        """Raise OSError (ENOSPC) if `size` more bytes would exceed the disk's capacity."""
         if self.capacity_bytes is None:
             return
         if self.used_bytes() + size > self.capacity_bytes:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
 
     def used_bytes(self) -> int:
-        """Bytes in all files."""
+        """Return the total size of all files."""
         return sum(len(inode.content) for inode in self._names.values())
 
     def flip(self, path: str, offset: int, bit: int = 0) -> None:
-        """Damage one bit, in the cache and on the medium."""
+        """Flip one bit in both the cached and the durable contents of a file."""
         inode = self._names[path]
         for content in (inode.content, inode.durable):
             if offset < len(content):
                 content[offset] ^= 1 << bit
 
     def crash(self, chance: Random, loss: Loss) -> None:
-        """The machine stops; files and names are what a restart would find. Open files must not be used again."""
+        """Simulate a crash in place, leaving what a restart would find. Open files must not be used afterward."""
         survivor = self.after_crash(chance, loss)
         self._names, self._durable_names = survivor._names, survivor._durable_names
 
     def after_crash(self, chance: Random, loss: Loss) -> SimulatedDisk:
-        """The disk that a restart would find if the machine stopped now. This one is left as it is, and open files go on
-        writing to it."""
+        """Return the disk that a restart would find if the machine crashed now.
+
+        This disk is unchanged, and its open files keep writing to it.
+        """
         names = dict(self._names if loss is Loss.NOTHING else self._durable_names)
         if loss is Loss.SOME:
             for path in sorted(set(self._names) | set(names)):
@@ -246,7 +256,7 @@ class SimulatedDisk:
                     else:
                         del names[path]
         survivor = SimulatedDisk(self.capacity_bytes)
-        # Two names of one file (a rename of which only half is durable) stay two names of one file.
+        # Two names of one file, from a rename that is only half durable, keep sharing one inode.
         inodes: dict[int, _Inode] = {}
         for path in sorted(names):
             inode = names[path]
@@ -262,7 +272,7 @@ class SimulatedDisk:
         if len(inode.content) > len(survivor):
             survivor.extend(bytes(len(inode.content) - len(survivor)))
         if loss is Loss.SOME:
-            # A sector goes to the medium whole, as the cache had it at some moment: it holds the first so many writes.
+            # A sector is written atomically, in a state that the cache once had, so it holds a prefix of the writes.
             writes_kept: dict[int, int] = {}
             for number, (offset, data) in enumerate(inode.pending):
                 position = 0
@@ -283,11 +293,11 @@ class SimulatedDisk:
 
 
 class SimulatedSynchronizer:
-    """A `journal.log.fsync.Synchronizer` that takes its time.
+    """A `journal.log.fsync.Synchronizer` with simulated fsync latency.
 
     Args:
-        loop: virtual time.
-        seconds: asked for each synchronization.
+        loop: The event loop, which runs in virtual time.
+        seconds: Returns the latency of the next fsync.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, seconds: Callable[[], float]) -> None:
@@ -295,7 +305,7 @@ class SimulatedSynchronizer:
         self._seconds = seconds
 
     def start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> bool:
-        """What is written by now is durable when `done` is called, and not before."""
+        """Start an fsync. The writes made so far become durable when `done` is called, and not earlier."""
         assert isinstance(file, SimulatedFile)
         try:
             finish = file.begin_synchronize()
@@ -311,23 +321,23 @@ class SimulatedSynchronizer:
         return False
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing."""
 
 
 class ManualClock:
-    """Time that passes only when told to."""
+    """A clock that advances only when `advance` is called."""
 
     def __init__(self, wall_us: int = 1_700_000_000_000_000) -> None:
         self.now_us = wall_us
 
     def wall_us(self) -> int:
-        """Microseconds since the Unix epoch."""
+        """Return the time in microseconds since the Unix epoch."""
         return self.now_us
 
     def monotonic(self) -> float:
-        """Seconds."""
+        """Return the time in seconds."""
         return self.now_us / 1_000_000
 
     def advance(self, microseconds: int) -> None:
-        """Let time pass."""
+        """Move the clock forward."""
         self.now_us += microseconds

@@ -1,17 +1,21 @@
-"""Who waits for whom: point reads and one-row UPDATEs of others, beside statements that are hostile or heavy.
+"""Noisy-neighbor benchmark: latency of point reads and single-row UPDATEs while a hostile or heavy statement runs.
 
-    python -m loadtest.noisy_neighbor                     all statements, on one node                    (10 to 20 minutes)
-    python -m loadtest.noisy_neighbor --nodes 3           on the leader of three
-    python -m loadtest.noisy_neighbor --quick             smaller tables, less patience                  (3 minutes)
-    python -m loadtest.noisy_neighbor --only regex        statements whose name contains it; may be repeated
-    python -m loadtest.noisy_neighbor --nodes postgresql  what PostgreSQL does, and that the expected answers are its own
+    python -m loadtest.noisy_neighbor                     all statements, on one node (10 to 20 minutes)
+    python -m loadtest.noisy_neighbor --nodes 3           on the leader of a three-node cluster
+    python -m loadtest.noisy_neighbor --quick             smaller tables and shorter time limits (3 minutes)
+    python -m loadtest.noisy_neighbor --only regex        statements whose names contain this text; repeatable
+    python -m loadtest.noisy_neighbor --nodes postgresql  on PostgreSQL, which also validates the expected results
 
-For each statement: the longest wait and the 99th percentile of reads and of writes, in ms, and how long the machine itself stood still; the node's highest memory, its
-children included; how many seconds after a cancel request, after its statement_timeout, after pg_terminate_backend and after its
-client had gone it ended; its own seconds; what came back.
+For each statement, the table shows:
 
-The exit status is 1 where a bound was missed or an answer was wrong, and every such case is listed at the end. A statement that takes
-the node down does not end the run: the node is started again, and the row says so.
+- the maximum and p99 latency of reads and of writes, and the longest stall of the machine itself, in ms;
+- the peak memory of the node and its child processes;
+- the seconds until the statement ended after a cancel request, its statement_timeout, pg_terminate_backend and a client
+  disconnect;
+- the statement's own duration and its result.
+
+The exit status is 1 if a limit was exceeded or a result was wrong, and all such cases are listed at the end. If a
+statement crashes the node, its row says so, and the run continues with a restarted node.
 """
 
 from __future__ import annotations
@@ -37,7 +41,7 @@ def _seconds(value: float | None, width: int) -> str:
 
 
 def shown(row: Row) -> str:
-    """A line of the table."""
+    """Format one row of the results table."""
     return (
         f"{row.name:24} {row.reads.highest_ms:9.1f} {row.reads.p99_ms:7.1f} {row.writes.highest_ms:10.1f} {row.writes.p99_ms:7.1f} "
         f"{row.machine_ms:8.1f} {row.memory_mib:6} {_seconds(row.endings.get('cancel'), 7)} {_seconds(row.endings.get('timeout'), 8)} "
@@ -54,20 +58,25 @@ def _fill(tested: Node, scale: statements.Scale) -> None:
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python -m loadtest.noisy_neighbor", description="what others wait beside hostile and heavy statements"
+        prog="python -m loadtest.noisy_neighbor",
+        description="latency of other sessions during hostile and heavy statements",
     )
     parser.add_argument("--nodes", choices=["1", "3", "postgresql"], default="1")
-    parser.add_argument("--only", action="append", metavar="NAME", help="statements whose name contains it")
+    parser.add_argument("--only", action="append", metavar="NAME", help="run only statements whose names contain NAME")
     parser.add_argument("--quick", action="store_true", help="smaller tables, 3 s for a statement instead of 20")
-    parser.add_argument("--wait-ms", type=float, default=250.0, help="bound: longest wait of a read or a write")
-    parser.add_argument("--end-seconds", type=float, default=1.0, help="bound: until a cancelled statement has ended")
-    parser.add_argument("--memory-mib", type=int, default=4096, help="bound: memory of the node and its children")
+    parser.add_argument("--wait-ms", type=float, default=250.0, help="limit for the latency of a read or write")
+    parser.add_argument(
+        "--end-seconds", type=float, default=1.0, help="limit for the time until a canceled statement ends"
+    )
+    parser.add_argument(
+        "--memory-mib", type=int, default=4096, help="limit for the memory of the node and its children"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to this file")
     return parser.parse_args()
 
 
 def main() -> int:
-    """Command line."""
+    """Run the benchmark from the command line and return the exit status."""
     given = _arguments()
     chosen = [
         hostile
@@ -87,7 +96,7 @@ def main() -> int:
         with probe.Probes(tested.target) as probes:
             measurement = Measurement(tested, probes, scale, limits)
             print(_HEADINGS, flush=True)
-            print(shown(measurement.nothing()), flush=True)
+            print(shown(measurement.baseline()), flush=True)
             for hostile in chosen:
                 row = measurement.measure(hostile)
                 rows.append(row)

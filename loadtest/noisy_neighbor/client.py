@@ -1,6 +1,7 @@
-"""The client that is no good neighbour: sends one statement, reads the answer or does not, and ends it when told to.
+"""The noisy client: sends one statement, reads or ignores its results, and ends it on request.
 
-libpq without blocking, by way of psycopg: a statement of 10 MB to a node that has stopped reading must not stop this client, too.
+It uses psycopg's non-blocking libpq interface, so that sending a 10 MB statement to a node that has stopped reading
+does not block the client as well.
 """
 
 from __future__ import annotations
@@ -26,12 +27,13 @@ LOST = "connection lost"
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """How a statement ended.
+    """The outcome of a statement.
 
     Attributes:
-        answer: the first value, else the command's tag; the SQLSTATE of an error; `NO_END`, `LOST`.
-        seconds: from sending it to its end.
-        ending_seconds: from the request to end it until the end; None where it ended by itself.
+        answer: The first result value, the command tag if there are no rows, the SQLSTATE of an error, `NO_END` or
+            `LOST`.
+        seconds: Time from sending the statement until it ended.
+        ending_seconds: Time from the request to end it until it ended, or None if it finished before that request.
     """
 
     answer: str
@@ -49,14 +51,14 @@ def run(
     end_after_seconds: float,
     give_up_after_seconds: float,
 ) -> Ended:
-    """Run a statement to its end, and read all it sends.
+    """Run a statement until it ends, reading all of its results.
 
     Args:
-        parameters: of the extended protocol; None: the simple one.
-        copied: what COPY FROM STDIN gets.
-        end: asks the server to end it, without waiting for the answer.
-        end_after_seconds: when that is called.
-        give_up_after_seconds: how long after that request to wait for the end.
+        parameters: Parameters for the extended query protocol, or None to use the simple protocol.
+        copied: The data for COPY FROM STDIN.
+        end: Asks the server to end the statement, without waiting for it to end.
+        end_after_seconds: Time after which `end` is called.
+        give_up_after_seconds: How long to wait for the statement to end after that request.
     """
     pgconn = connection.pgconn
     pgconn.nonblocking = 1
@@ -85,15 +87,15 @@ def run(
 
 
 def cancel(connection: Connection) -> None:
-    """A cancel request, as Ctrl-C in psql."""
+    """Send a cancel request, as Ctrl-C does in psql."""
     try:
         connection.cancel_safe(timeout=_CANCEL_SECONDS_MAX)
     except psycopg.Error:
-        return  # a node that does not take it: the statement's end, which is measured, tells
+        return  # a failed request shows up in the measured time until the statement ends
 
 
 class _Answer:
-    """Everything that comes back for one statement, of which little is kept."""
+    """Consumes all results of one statement and keeps only a short summary."""
 
     def __init__(self, pgconn: pq.abc.PGconn, copied: Iterator[bytes]) -> None:
         self._pgconn = pgconn
@@ -103,7 +105,7 @@ class _Answer:
         self.complete = False
 
     def proceed(self) -> None:
-        """Send and take what can be sent and taken now; wait a moment if that is nothing."""
+        """Send and receive as much as possible without blocking, waiting up to `_STEP_SECONDS` for the socket."""
         pgconn = self._pgconn
         unsent = pgconn.flush()
         writes = [pgconn.socket] if unsent or self._copying else []
@@ -123,7 +125,7 @@ class _Answer:
                 self._pgconn.put_copy_end()
             else:
                 self._pgconn.put_copy_data(chunk)
-        except psycopg.OperationalError:  # the server has ended the COPY, and its error is the next result
+        except psycopg.OperationalError:  # the server aborted the COPY; its error is the next result
             self._copying = False
 
     def _take(self, result: pq.abc.PGresult | None) -> None:
@@ -142,7 +144,7 @@ class _Answer:
 
 
 def send_without_reading(connection: Connection, text: str, parameters: tuple[bytes, ...] | None = None) -> None:
-    """Send a statement, with parameters by the extended protocol; nobody reads the answer."""
+    """Send a statement without reading its results. With `parameters`, use the extended query protocol."""
     pgconn = connection.pgconn
     pgconn.nonblocking = 1
     if parameters is None:

@@ -1,10 +1,11 @@
-"""One row of the table: a hostile statement, what its neighbours felt meanwhile, and how fast it could be ended.
+"""Measures one hostile statement: its effect on the latency of other sessions, and how quickly it can be ended.
 
-Each statement runs several times beside the probes: once for each way to end it (`ENDINGS`), asked for after 0.3 s, and once to its
-end or for as long as a row may take. One that needs less than 0.3 s needs no ending: it is repeated for a second instead, so that
-the probes meet it.
+Each statement runs several times while the probes are active. It runs once for each way of ending it (`ENDINGS`),
+requested after 0.3 s, and once to completion or to the time limit. A statement that takes less than 0.3 s is not
+interrupted. It is repeated for one second instead, so that the probes overlap with it.
 
-Other people's load can make the whole machine stand still. A row that misses its bound while that happened says nothing, and is measured again.
+Unrelated load can stall the whole machine. A measurement that exceeds its latency limit during such a stall is
+inconclusive and is repeated.
 """
 
 from __future__ import annotations
@@ -27,27 +28,27 @@ END_AFTER_SECONDS = 0.3
 REPEAT_SECONDS = 1.0
 UNREAD_SECONDS = 5.0
 ENDINGS = ("cancel", "timeout", "terminate", "disconnect")
-"""A cancel request, `statement_timeout`, `pg_terminate_backend`, and a client that closes its connection."""
+"""The ways to end a statement: cancel request, `statement_timeout`, `pg_terminate_backend` and client disconnect."""
 _ENDED_BY_REQUEST = ("57014", "57P01")
 _RESTORE_TRIES_MAX = 5
 _MACHINE_SHARE = 0.25
-"""A row counts if the machine stood still for less than this part of the longest wait."""
+"""A measurement is conclusive if the machine's longest stall is below this fraction of the highest latency."""
 _TRIES_MAX = 3
 
 
 @dataclass(slots=True)
 class Row:
-    """What was measured; None where it did not apply.
+    """The measurements for one statement. A value is None if it does not apply.
 
     Attributes:
-        reads, writes: of the probes, all runs together.
-        machine_ms: the longest time that the machine itself stood still.
-        memory_mib: the node's highest, its children included.
-        seconds: what the statement took when nobody ended it.
-        endings: how long after the request, or the time limit, the statement ended, by `ENDINGS`, in seconds. For "disconnect" that is
-            how long the node kept the session.
-        answers: what came, without repetition.
-        faults: what is not as it should be, in words.
+        reads, writes: The probes' latencies over all runs.
+        machine_ms: The longest stall of the machine itself.
+        memory_mib: Peak memory of the node and its child processes.
+        seconds: Duration of the statement when it was left to run.
+        endings: For each of `ENDINGS`, the seconds from the request or timeout until the statement ended. For
+            "disconnect", this is how long the node kept the session.
+        answers: The distinct results.
+        faults: Descriptions of exceeded limits and other problems.
     """
 
     name: str
@@ -63,7 +64,7 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What a row may take, and what it must keep to."""
+    """The time allowed for measuring a statement, and the limits that the node must meet."""
 
     run_seconds: float
     give_up_seconds: float
@@ -73,7 +74,7 @@ class Limits:
 
 
 class Measurement:
-    """Runs statements on a node beside its probes."""
+    """Runs hostile statements on a node while the probes measure latency."""
 
     def __init__(self, node: Node, probes: Probes, scale: Scale, limits: Limits) -> None:
         self._node = node
@@ -85,7 +86,7 @@ class Measurement:
         self._machine = 0.0
 
     def measure(self, hostile: Hostile) -> Row:
-        """All runs of a statement, a second time if the machine stood still. A node that it takes down is started again."""
+        """Perform all runs of a statement, and repeat them if the machine stalled. Restart the node if it fails."""
         for _ in range(_TRIES_MAX):
             row = self._measure(hostile)
             highest_ms = max(row.reads.highest_ms, row.writes.highest_ms)
@@ -102,11 +103,11 @@ class Measurement:
                 if hostile.reads:
                     self._run_and_end(hostile, row)
                 else:
-                    row.endings["disconnect"] = self._leave(hostile, UNREAD_SECONDS)
-            except psycopg.OperationalError:  # the node is down, or takes nobody: that is said below
+                    row.endings["disconnect"] = self._disconnect(hostile, UNREAD_SECONDS)
+            except psycopg.OperationalError:  # the node is down or refuses connections; reported below
                 self._gather()
         row.memory_mib = guard.highest_mib
-        row.reads, row.writes, row.machine_ms = self._felt()
+        row.reads, row.writes, row.machine_ms = self._latencies()
         if guard.ended_because:
             row.faults.append(guard.ended_because)
         if self._node.term != term:
@@ -115,19 +116,19 @@ class Measurement:
         self._judge(hostile, row)
         return row
 
-    def nothing(self) -> Row:
-        """The probes alone: what the machine itself does to them."""
+    def baseline(self) -> Row:
+        """Run the probes without a hostile statement, to measure the machine's baseline."""
         self._forget()
         with self._guard() as guard:
             self._probes.begin()
             time.sleep(3 * REPEAT_SECONDS)
             self._gather()
-        return Row("nothing", *self._felt(), guard.highest_mib)
+        return Row("nothing", *self._latencies(), guard.highest_mib)
 
     def _forget(self) -> None:
         self._reads, self._writes, self._machine = [], [], 0.0
 
-    def _felt(self) -> tuple[Waits, Waits, float]:
+    def _latencies(self) -> tuple[Waits, Waits, float]:
         return Waits.of(self._reads), Waits.of(self._writes), round(1000 * self._machine, 1)
 
     def _guard(self) -> Guard:
@@ -137,7 +138,7 @@ class Measurement:
         )
         return Guard(self._node.process, 2 * limits.memory_mib_max, seconds_max)
 
-    # ── the runs ───────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Runs ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _run_and_end(self, hostile: Hostile, row: Row) -> None:
         began = time.perf_counter()
@@ -160,7 +161,7 @@ class Measurement:
         with closing(connect(self._node.target)) as administrator:
             terminated = self._run(hostile, END_AFTER_SECONDS, administrator=administrator)
         row.endings["terminate"] = terminated.ending_seconds or 0.0
-        row.endings["disconnect"] = self._leave(hostile, END_AFTER_SECONDS)
+        row.endings["disconnect"] = self._disconnect(hostile, END_AFTER_SECONDS)
         whole = self._run(hostile, self._limits.run_seconds)
         row.seconds = whole.seconds
         row.answers.append(whole.answer)
@@ -175,11 +176,11 @@ class Measurement:
         administrator: Connection | None = None,
         timeout_ms: int = 0,
     ) -> Ended:
-        """In all its sessions at once; the one that ended last.
+        """Run the statement concurrently in all its sessions and return the outcome that took longest to end.
 
         Args:
-            end_after_seconds: when it is ended, by a cancel request.
-            administrator: ends it by `pg_terminate_backend` instead.
+            end_after_seconds: Time after which the statement is canceled.
+            administrator: If set, this connection ends the statement with `pg_terminate_backend` instead.
         """
         text = hostile.sql(self._scale)
         connections = self._connect(hostile.sessions, timeout_ms)
@@ -213,8 +214,11 @@ class Measurement:
             self._restore(hostile)
         return last
 
-    def _leave(self, hostile: Hostile, after_seconds: float) -> float:
-        """Ask, do not read, and go; then see how many seconds the node keeps the sessions."""
+    def _disconnect(self, hostile: Hostile, after_seconds: float) -> float:
+        """Send the statement, never read its results, and disconnect after `after_seconds`.
+
+        Return the number of seconds for which the node then keeps the sessions.
+        """
         connections = self._connect(hostile.sessions, 0)
         processes = ",".join(str(connection.info.backend_pid) for connection in connections)
         text = hostile.sql(self._scale)
@@ -240,7 +244,7 @@ class Measurement:
                 time.sleep(0.01)
         seconds = time.perf_counter() - went
         self._gather()
-        if hostile.undo:  # it may have been done before the client went
+        if hostile.undo:  # the statement may have committed before the disconnect
             self._restore(hostile)
         return seconds
 
@@ -258,7 +262,7 @@ class Measurement:
                     try:
                         connection.execute(statement.encode())
                         break
-                    except psycopg.errors.SerializationFailure:  # what was left behind has committed just now
+                    except psycopg.errors.SerializationFailure:  # an abandoned statement has just committed
                         continue
 
     def _gather(self) -> None:
@@ -267,7 +271,7 @@ class Measurement:
         self._writes += writes
         self._machine = max(self._machine, machine)
 
-    # ── afterwards ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Evaluation ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _restart_if_down(self, row: Row) -> None:
         answered = threading.Event()
@@ -302,7 +306,10 @@ class Measurement:
 
 
 def _terminating(connections: Sequence[Connection], administrator: Connection) -> Callable[[Connection], None]:
-    """Ends the sessions by `pg_terminate_backend`, all at the first call, from a connection that was there before them."""
+    """Return a callback whose first call ends all of `connections` with `pg_terminate_backend`.
+
+    It uses the `administrator` connection, which was opened before them.
+    """
     processes = ",".join(str(connection.info.backend_pid) for connection in connections)
     first = threading.Lock()
 

@@ -1,6 +1,7 @@
-"""The node under test: alone, or the leader of three, or a PostgreSQL that says what the right answers are.
+"""The server under test: a single node, the leader of three nodes, or a PostgreSQL that provides the expected results.
 
-A hostile statement may take it down or freeze it for good. `restart` then ends it by SIGKILL and starts it on the same data.
+A hostile statement may crash the node or hang it permanently. `restart` then kills it with SIGKILL and starts it again
+on the same data.
 """
 
 from __future__ import annotations
@@ -29,24 +30,24 @@ _PRIVATE = re.compile(r"^Private_(?:Clean|Dirty): +(\d+) kB$", re.MULTILINE)
 
 
 class Node(Protocol):
-    """What a measurement needs of a node."""
+    """The interface that a measurement needs from the server under test."""
 
     target: Target
 
     @property
     def process(self) -> int:
-        """Its process id now."""
+        """Return the server's current process ID."""
 
     @property
     def term(self) -> int:
-        """It grows whenever the members elect a leader."""
+        """Return the Raft term, which increases with every leader election."""
 
     def restart(self) -> None:
-        """End it at once and start it again; returns when it serves."""
+        """Kill the server, start it again and wait until it accepts clients."""
 
 
 class SingleNode:
-    """`boreal start` with its defaults."""
+    """A single node, run by `boreal start` with its defaults."""
 
     def __init__(self, directory: str) -> None:
         self._port, self._http_port = free_port(), free_port()
@@ -80,30 +81,30 @@ class SingleNode:
         self._process = self._start()
 
     def stop(self) -> None:
-        """By SIGKILL: a node that a statement has frozen hears nothing else."""
+        """Stop the node with SIGKILL, because a hung node does not respond to other signals."""
         self._process.kill()
         self._process.wait()
 
 
 class Leader:
-    """The leader of `boreal cluster start`: two full nodes and a witness on this machine, without a wide area."""
+    """The leader of a local `boreal cluster start` cluster: two full nodes and a witness, without WAN delays."""
 
     name = "n1"
 
     def __init__(self, cluster: Regions) -> None:
         self._cluster = cluster
-        self.target = cluster.places[self.name].target
+        self.target = cluster.nodes[self.name].target
 
     @property
     def process(self) -> int:
-        """The process that has the node's configuration, not a copy that it has made of itself."""
+        """Return the PID of the node's main process, as opposed to one of its forked workers."""
         wanted = str(self._cluster.directory / self.name / "boreal.toml").encode()
         found = {}
         for entry in Path("/proc").iterdir():
             try:
                 if entry.name.isdigit() and wanted in (entry / "cmdline").read_bytes().split(b"\0"):
                     found[int(entry.name)] = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
-            except OSError:  # it has ended meanwhile
+            except OSError:  # the process has exited
                 continue
         for process, parent in found.items():
             if parent not in found:
@@ -125,7 +126,7 @@ class Leader:
 
 
 class Reference:
-    """A PostgreSQL, to see its answers beside the ones that are expected."""
+    """A PostgreSQL server, for checking the expected results."""
 
     def __init__(self, server: PostgresServer, port: int) -> None:
         self._server = server
@@ -143,7 +144,10 @@ class Reference:
 
 @contextmanager
 def node(kind: str) -> Iterator[Node]:
-    """A node on an empty directory, until the block ends: "1" alone, "3" the leader of three, "postgresql"."""
+    """Run a server on an empty directory for the duration of the `with` block.
+
+    `kind` is "1" for a single node, "3" for the leader of three nodes, or "postgresql".
+    """
     if kind == "3":
         with Regions(wan="") as cluster:
             yield Leader(cluster)
@@ -161,15 +165,14 @@ def node(kind: str) -> Iterator[Node]:
 
 
 class Guard:
-    """Watches a node while the `with` block runs: the most memory that it and the processes it has started take, and that neither
-    memory nor time has no end. A node that passes a limit is killed, which ends whatever waits for it.
+    """A watchdog that records a node's peak memory and enforces memory and time limits during a `with` block.
 
-    The node's own part is the kernel's high-water mark. Of its children only what they do not share with it counts, sampled every
-    50 ms.
+    A node that exceeds a limit is killed, which also unblocks any client that is waiting for it. The node's own memory
+    is the kernel's high-water mark. For its child processes, only private memory counts, sampled every 50 ms.
 
     Attributes:
-        highest_mib: memory up to now.
-        ended_because: why the node was killed; "" if it was not.
+        highest_mib: Peak memory so far.
+        ended_because: The reason why the node was killed, or "" if it was not.
     """
 
     def __init__(self, process: int, memory_mib_max: int, seconds_max: float) -> None:
@@ -183,8 +186,8 @@ class Guard:
 
     def __enter__(self) -> Guard:
         try:
-            Path(f"/proc/{self._process}/clear_refs").write_text("5")  # the high-water mark begins again
-        except OSError:  # the node is down, or belongs to somebody else: then the mark is that of its whole life
+            Path(f"/proc/{self._process}/clear_refs").write_text("5")  # resets the high-water mark
+        except OSError:  # the node is down or owned by another user, so the mark covers its whole lifetime
             pass
         self._thread.start()
         return self
@@ -204,7 +207,7 @@ class Guard:
                     self._kill(f"killed at {now >> 20} MiB")
                 elif time.monotonic() > deadline:
                     self._kill(f"killed after {self._seconds_max:.0f} s")
-            except (OSError, RuntimeError):  # it is down
+            except (OSError, RuntimeError):  # the node is down
                 continue
 
     def _kill(self, why: str) -> None:
@@ -226,5 +229,5 @@ def _descendants(process: int) -> Iterator[int]:
 def _private_bytes(process: int) -> int:
     try:
         return sum(int(found) << 10 for found in _PRIVATE.findall(Path(f"/proc/{process}/smaps_rollup").read_text()))
-    except OSError:  # it has ended
+    except OSError:  # the process has exited
         return 0

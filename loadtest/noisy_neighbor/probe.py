@@ -1,10 +1,12 @@
-"""What the neighbours feel: a point read and a one-row UPDATE, each on a connection of its own, every 5 ms.
+"""Latency probes: a point read and a single-row UPDATE, each sent every 5 ms on its own connection.
 
-The probes run in a process of their own, so that nothing the hostile client does (it reads gigabytes) delays them. A probe that
-has to wait misses its next turns; each of them counts with the time that it would have waited, so that one stall of a
-second weighs as much as it does for two hundred clients, and percentiles mean what they say.
+The probes run in a separate process, so that the hostile client, which reads gigabytes, cannot delay them. They correct
+for coordinated omission: a blocked probe misses its next scheduled requests, and each of those is recorded with the
+time that it would have waited. A one-second stall therefore counts as two hundred delayed requests, which keeps the
+percentiles accurate.
 
-A third probe asks nobody: it sleeps and writes to the disk. What it waits is the machine's doing.
+A third probe does not use the database. It only sleeps and writes to the disk, so its delays show stalls of the machine
+itself.
 """
 
 from __future__ import annotations
@@ -38,20 +40,20 @@ _CONNECT_SECONDS_MAX = 10
 
 @dataclass(frozen=True, slots=True)
 class Waits:
-    """How long a kind of statement took, in ms."""
+    """The maximum and p99 latency of one kind of statement, in ms."""
 
     highest_ms: float
     p99_ms: float
 
     @classmethod
     def of(cls, seconds: Sequence[float]) -> Waits:
-        """Of any number of times; none gives zeros."""
+        """Summarize latencies given in seconds. An empty sequence gives zeros."""
         ordered = sorted(seconds) or [0.0]
         return cls(round(1000 * ordered[-1], 1), round(1000 * ordered[len(ordered) * 99 // 100], 1))
 
 
 class _Prober(threading.Thread):
-    """One connection that runs one statement every 5 ms, and connects again when it is lost."""
+    """A thread that runs one statement every 5 ms on its own connection, and reconnects if it is lost."""
 
     def __init__(self, target: Target, statement: str) -> None:
         super().__init__(daemon=True)
@@ -67,7 +69,7 @@ class _Prober(threading.Thread):
                 with connect(self._target) as connection:
                     while True:
                         self._probe(connection)
-            except psycopg.Error:  # the wait goes on until a statement succeeds
+            except psycopg.Error:  # latency keeps accumulating until a statement succeeds
                 time.sleep(_RECONNECT_SECONDS)
 
     def _probe(self, connection: psycopg.Connection[tuple[object, ...]]) -> None:
@@ -80,19 +82,19 @@ class _Prober(threading.Thread):
             self._due += INTERVAL_SECONDS
 
     def begin(self) -> None:
-        """Forget what was, and count turns from now on."""
+        """Discard the recorded latencies and start a new measurement."""
         self._waited = []
         self._since = time.perf_counter()
 
     def end(self) -> list[float]:
-        """What turns since `begin` have waited, those that still wait included, in seconds."""
+        """Return the latencies in seconds since `begin`, including that of a request that is still waiting."""
         now = time.perf_counter()
         waiting = now - max(self._due, self._since)
         return [*self._waited, waiting] if waiting > INTERVAL_SECONDS else list(self._waited)
 
 
 class _Machine(threading.Thread):
-    """Sleeps, and writes a byte to the disk, again and again."""
+    """A thread that detects machine stalls by repeatedly sleeping and then writing and fsyncing one byte."""
 
     def __init__(self) -> None:
         super().__init__(daemon=True)
@@ -112,16 +114,16 @@ class _Machine(threading.Thread):
         return time.perf_counter() - self._since - _MACHINE_INTERVAL_SECONDS
 
     def begin(self) -> None:
-        """Forget what was."""
+        """Reset the longest stall."""
         self._highest_seconds = 0.0
 
     def end(self) -> float:
-        """The longest time that a sleep and a write took too long since `begin`, in seconds."""
+        """Return the longest delay of a sleep and write since `begin`, in seconds."""
         return max(self._highest_seconds, self._late_seconds())
 
 
 def connect(target: Target) -> psycopg.Connection[tuple[object, ...]]:
-    """An autocommit session without encryption, whose statements are prepared."""
+    """Open an unencrypted autocommit connection that prepares every statement."""
     return psycopg.connect(
         host=target.host,
         port=target.port,
@@ -135,7 +137,7 @@ def connect(target: Target) -> psycopg.Connection[tuple[object, ...]]:
 
 
 def _serve(pipe: Pipe, target: Target) -> None:
-    """The process: answers `begin` and `end` until the other end is gone."""
+    """Run the probe process, answering "begin" and "end" requests until the pipe is closed."""
     machine = _Machine()
     probers = [_Prober(target, READ), _Prober(target, WRITE)]
     for thread in (machine, *probers):
@@ -155,7 +157,7 @@ def _serve(pipe: Pipe, target: Target) -> None:
 
 
 class Probes:
-    """The probes' process; gone when the `with` block ends. `begin`, then `end` as often as wanted."""
+    """The probe process, which runs until the `with` block ends. Call `begin`, then `end` any number of times."""
 
     def __init__(self, target: Target) -> None:
         context = multiprocessing.get_context("spawn")
@@ -175,12 +177,12 @@ class Probes:
             self._process.kill()
 
     def begin(self) -> None:
-        """Count from now on."""
+        """Start a new measurement."""
         self._pipe.send("begin")
         self._pipe.recv()
 
     def end(self) -> tuple[list[float], list[float], float]:
-        """Seconds that (reads, writes) have taken since `begin`, and the longest that the machine itself stood still."""
+        """Return (read latencies, write latencies, longest machine stall) since `begin`, all in seconds."""
         self._pipe.send("end")
         reads, writes, machine = self._pipe.recv()
         return reads, writes, machine

@@ -1,7 +1,8 @@
-"""Fifty statements and more that a good neighbour does not send, and the answer that each must get all the same.
+"""More than fifty hostile or heavy statements, and the results that they must nevertheless return.
 
-The answers are PostgreSQL's: `python -m loadtest.noisy_neighbor --nodes postgresql` shows them. Where both a result and a refusal
-are right (a limit that PostgreSQL leaves to the installation: depth of nesting, memory of a statement), both stand there.
+The expected results are PostgreSQL's, as `python -m loadtest.noisy_neighbor --nodes postgresql` shows. Both a result and an
+error are listed where the outcome depends on a limit that PostgreSQL leaves to the installation, such as nesting depth
+or statement memory.
 """
 
 from __future__ import annotations
@@ -10,12 +11,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 TOO_DEEP = "54001"
-OVERTAKEN = "40001"
-"""The run before, whose client has gone, was committed after all, and in the middle of this one."""
+SERIALIZATION_FAILURE = "40001"
+"""The SQLSTATE if the previous run, whose client disconnected, committed during this run."""
 OUT_OF_MEMORY = "53200"
-"""What a statement that needs more than `copy_bytes_max` is told; PostgreSQL has no such bound."""
+"""The SQLSTATE if a statement needs more memory than `copy_bytes_max`. PostgreSQL has no such limit."""
 ENDLESS: tuple[str, ...] = ()
-"""No answer is expected: the statement runs until it is ended."""
+"""No result is expected: the statement runs until it is interrupted."""
 
 _DOCUMENTS = 60
 _DOCUMENT_BYTES = 2_000_000
@@ -23,7 +24,7 @@ _DOCUMENT_BYTES = 2_000_000
 
 @dataclass(frozen=True, slots=True)
 class Scale:
-    """How many rows the large tables have: `big` for reading, `half` for writing."""
+    """Row counts of the large tables: `big` is used for reads and `half` for writes."""
 
     big: int
     half: int
@@ -35,7 +36,7 @@ STEP_ROWS = 250_000
 
 
 def tables(scale: Scale) -> Iterator[str]:
-    """What the statements read and write, filled in transactions of a bearable size."""
+    """Yield the SQL that creates the test tables and fills them in moderately sized transactions."""
     yield "CREATE TABLE big (id int PRIMARY KEY, value int NOT NULL, note text)"
     for start in range(1, scale.big + 1, STEP_ROWS):
         end = min(start + STEP_ROWS - 1, scale.big)
@@ -54,7 +55,7 @@ def tables(scale: Scale) -> Iterator[str]:
 
 
 def fill_half(scale: Scale) -> Iterator[str]:
-    """The rows of `half`, and no others."""
+    """Yield the SQL that resets table `half` to its initial rows."""
     yield "TRUNCATE half"
     for start in range(1, scale.half + 1, STEP_ROWS):
         yield f"INSERT INTO half SELECT i, i FROM generate_series({start}, {min(start + STEP_ROWS - 1, scale.half)}) AS i(i)"
@@ -62,17 +63,17 @@ def fill_half(scale: Scale) -> Iterator[str]:
 
 @dataclass(frozen=True, slots=True)
 class Hostile:
-    """One statement.
+    """A hostile or heavy statement.
 
     Attributes:
-        text: the SQL; a function where it is long, or depends on the tables' size.
-        answers: what may come: first value of the result, command tag, or SQLSTATE.
-        sessions: how many run it at once.
-        reads: whether the client reads the answer; one that does not is gone after a while.
-        parameters: sent by the extended protocol.
-        copied: lines for COPY FROM STDIN.
-        undo: brings the tables back to what they were, whether the statement has been done or not.
-        simple_only: the extended protocol does not take it.
+        text: The SQL, or a function that builds it if it is long or depends on the table sizes.
+        answers: The acceptable results, each a first result value, a command tag or a SQLSTATE.
+        sessions: Number of sessions that run it concurrently.
+        reads: Whether the client reads the results. A client that does not read disconnects after a while.
+        parameters: Returns the parameters to send with the extended query protocol.
+        copied: Yields the data for COPY FROM STDIN.
+        undo: SQL that restores the tables, whether or not the statement committed.
+        simple_only: True if the statement cannot be sent with the extended query protocol.
     """
 
     name: str
@@ -86,16 +87,16 @@ class Hostile:
     simple_only: bool = False
 
     def sql(self, scale: Scale) -> str:
-        """The text."""
+        """Return the statement's SQL text."""
         return self.text if isinstance(self.text, str) else self.text(scale)
 
     def expected(self, scale: Scale) -> tuple[str, ...]:
-        """The answers that are right."""
+        """Return the acceptable results. They include 40001 for a statement that writes."""
         answers = (self.answers(scale),) if callable(self.answers) else self.answers
-        return (*answers, OVERTAKEN) if self.undo else answers
+        return (*answers, SERIALIZATION_FAILURE) if self.undo else answers
 
     def restoring(self, scale: Scale) -> Iterator[str]:
-        """Statements for `undo`."""
+        """Yield the statements that restore the tables (see `undo`)."""
         if callable(self.undo):
             yield from self.undo(scale)
         elif self.undo:
@@ -138,7 +139,7 @@ REGULAR_EXPRESSIONS = (
         "regex, prepared", "SELECT $1::text ~ $2::text", ("f",), parameters=lambda: (b"a" * 200, b"(a*)*a*a*a*a*b")
     ),
     Hostile("LIKE %a%a%", "SELECT repeat('a', 20000) LIKE '%a%a%a%a%a%a%b'", ("f",)),
-    Hostile("20 regexes at once", f"SELECT {_A200} ~ 'a*a*a*a*a*b'", ("f",), sessions=20),
+    Hostile("20 concurrent regexes", f"SELECT {_A200} ~ 'a*a*a*a*a*b'", ("f",), sessions=20),
 )
 
 HUGE_TEXTS = (
@@ -308,7 +309,7 @@ CHANGES = (
     ),
 )
 
-CATALOGUE = (
+CATALOG_QUERIES = (
     Hostile(
         "columns of 500 tables",
         "SELECT count(*) >= 1500 FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid JOIN pg_type t ON t.oid = a.atttypid "
@@ -324,4 +325,4 @@ CATALOGUE = (
     Hostile("pg_attribute × itself", "SELECT count(*) FROM pg_attribute a, pg_attribute b, pg_attribute c", ENDLESS),
 )
 
-ALL = (*REGULAR_EXPRESSIONS, *HUGE_TEXTS, *LARGE_VALUES, *MANY_ROWS, *CHANGES, *CATALOGUE)
+ALL = (*REGULAR_EXPRESSIONS, *HUGE_TEXTS, *LARGE_VALUES, *MANY_ROWS, *CHANGES, *CATALOG_QUERIES)

@@ -1,11 +1,11 @@
-"""Figures of three regions on one machine: two full ones and a witness, with the round trips of a wide area.
+"""Multi-region benchmarks on one machine: two full regions and a witness, with simulated WAN round trips.
 
-    python -m loadtest.regions latency     COMMIT in both regions, three settings, beside theory       (1.5 minutes)
-    python -m loadtest.regions reads       strong reads under a write load, on each path, any stale?   (2 minutes)
-    python -m loadtest.regions join        a member with an empty disk joins under load, and votes     (minutes)
-    python -m loadtest.regions hot         both regions write the same hundred rows                    (half a minute)
+    python -m loadtest.regions latency     COMMIT latency in both regions for three settings, versus theory (1.5 min)
+    python -m loadtest.regions reads       strong reads under write load on each read path; finds stale reads (2 min)
+    python -m loadtest.regions join        a member with an empty disk joins under load and becomes a voter (minutes)
+    python -m loadtest.regions hot         both regions write the same hundred rows (30 s)
 
-Each prints a table; --json FILE writes the same for machines.
+Each command prints a table. With --json FILE, it also writes the results as JSON.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from loadtest.regions.measure import ROWS
 
 
 def main() -> None:
-    """Command line."""
+    """Run a benchmark from the command line."""
     parser = argparse.ArgumentParser(prog="python -m loadtest.regions", description=__doc__.splitlines()[0])
     commands = parser.add_subparsers(dest="command", required=True)
-    command = commands.add_parser("latency", help="COMMIT in both regions, beside theory")
+    command = commands.add_parser("latency", help="COMMIT latency in both regions, compared with theory")
     command.add_argument("--settings", nargs="+", choices=list(ROWS), default=list(ROWS))
-    command.add_argument("--count", type=int, default=300, help="transactions of each cell")
+    command.add_argument("--count", type=int, default=300, help="transactions per measurement")
     command.set_defaults(run=lambda given: latency.run(given.settings, given.count))
     command = commands.add_parser("reads", help="strong reads under a write load")
     command.add_argument("--settings", nargs="+", choices=list(reads.SETTINGS), default=list(reads.SETTINGS))
-    command.add_argument("--count", type=int, default=1000, help="reads of each cell")
-    command.add_argument("--skewed-ms", type=float, default=-100.0, help="how wrong a clock is set; 0: it is not")
+    command.add_argument("--count", type=int, default=1000, help="reads per measurement")
+    command.add_argument("--skewed-ms", type=float, default=-100.0, help="clock skew to inject; 0 for none")
     command.set_defaults(run=lambda given: reads.run(given.settings, given.count, given.skewed_ms))
     command = commands.add_parser("join", help="a member with an empty disk joins under load")
     command.add_argument("--events", type=int, default=2_000_000)
-    command.add_argument("--rate", type=int, default=100, help="transactions a second beside it")
+    command.add_argument("--rate", type=int, default=100, help="background load, in transactions per second")
     command.add_argument("--before", type=float, default=20.0, help="seconds of the same load before it joins")
     command.add_argument(
         "--nice",
@@ -41,7 +41,7 @@ def main() -> None:
         choices=range(20),
         metavar="N",
         default=19,
-        help="of the new member: 19 stands for its own host",
+        help="niceness of the new member; 19 approximates a separate host",
     )
     command.add_argument("--directory", type=Path, help="keep the cluster there, or use the one that is there")
     command.set_defaults(

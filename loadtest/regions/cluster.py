@@ -1,6 +1,6 @@
-"""A cluster of real processes on this machine, as its operator has it: `boreal cluster start`, and its other verbs.
+"""A local cluster of real processes, operated with `boreal cluster start` and the related commands.
 
-Everything goes by the command line, SQL and HTTP: what is measured is what is shipped.
+It is controlled only through the command line, SQL and HTTP, so benchmarks measure exactly what is shipped.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from loadtest.target import Target, foreign_environment
 
 HOST = "127.0.0.1"
 WAN = "12ms,62ms,60ms"
-"""Round trips between n1 and n2 (full regions), n1 and n3, n2 and n3 (a witness)."""
+"""Round-trip times for n1-n2 (the full regions), n1-n3 and n2-n3, where n3 is the witness."""
 ONE_WAY_MS = 6.0
-"""d of the architecture's table: between the two full regions."""
+"""One-way delay between the two full regions: d in the architecture document's latency table."""
 READY_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 60.0
 _PROGRAM = [sys.executable, "-m", "deploy.cli"]
@@ -37,8 +37,8 @@ Connection = psycopg.Connection[tuple[Any, ...]]
 
 
 @dataclass(frozen=True)
-class Place:
-    """A node: its name, and where it listens."""
+class NodeAddress:
+    """A node's name and ports."""
 
     name: str
     pg_port: int
@@ -47,17 +47,17 @@ class Place:
 
     @property
     def target(self) -> Target:
-        """For pgbench and psql."""
+        """Return the node's address for pgbench and psql."""
         return Target(f"Boreal {self.name}", HOST, self.pg_port)
 
 
 class Regions:
-    """Two full regions n1 and n2, of which n1 leads, and a witness n3; gone when the `with` block ends.
+    """A cluster that runs for the duration of a `with` block: full regions n1 (the leader) and n2, and witness n3.
 
     Args:
-        settings: of every node.
-        wan: round trips between the pairs; "" for none.
-        directory: where it is; None: a temporary one. An existing cluster there is started again.
+        settings: Settings for every node.
+        wan: Round-trip times between the pairs of nodes, or "" for no added delay.
+        directory: The cluster's directory, or None for a temporary one. An existing cluster in it is restarted.
     """
 
     def __init__(
@@ -123,24 +123,24 @@ class Regions:
             shutil.rmtree(self.directory, ignore_errors=True)
 
     @property
-    def places(self) -> dict[str, Place]:
-        """The nodes that there are now, by name."""
+    def nodes(self) -> dict[str, NodeAddress]:
+        """Return the cluster's current nodes by name."""
         state = json.loads((self.directory / "cluster.json").read_text())
         return {
-            node["name"]: Place(node["name"], node["pg_port"], node["http_port"], node["witness"])
+            node["name"]: NodeAddress(node["name"], node["pg_port"], node["http_port"], node["witness"])
             for node in state["nodes"]
         }
 
     def verb(self, *arguments: str, nice: int = 0) -> str:
-        """`boreal cluster …`; its output. Raises RuntimeError with it when it fails.
+        """Run a `boreal cluster` subcommand and return its output. Raise RuntimeError if it fails.
 
         Args:
-            nice: of the command, and so of every node that it starts.
+            nice: Niceness of the command and of every node that it starts.
         """
         return self._boreal("cluster", *arguments, "--data", str(self.directory), nice=nice)
 
     def member(self, node: str, *arguments: str) -> str:
-        """`boreal member …` on a node's host."""
+        """Run a `boreal member` subcommand on a node's data directory and return its output."""
         return self._boreal("member", *arguments, "--data", str(self.directory / node / "data"))
 
     def _boreal(self, *arguments: str, nice: int = 0) -> str:
@@ -159,19 +159,19 @@ class Regions:
         return output
 
     def status(self, name: str) -> dict[str, Any]:
-        """What a node says of itself; {} if it says nothing."""
+        """Return a node's /status response, or {} if it does not respond."""
         try:
-            with urllib.request.urlopen(f"http://{HOST}:{self.places[name].http_port}/status", timeout=30) as answer:
+            with urllib.request.urlopen(f"http://{HOST}:{self.nodes[name].http_port}/status", timeout=30) as answer:
                 found: dict[str, Any] = json.loads(answer.read())
                 return found
         except (OSError, urllib.error.URLError):
             return {}
 
     def connect(self, name: str) -> Connection:
-        """An autocommit session at a node."""
+        """Open an autocommit connection to a node."""
         return psycopg.connect(
             host=HOST,
-            port=self.places[name].pg_port,
+            port=self.nodes[name].pg_port,
             user="postgres",
             dbname="postgres",
             autocommit=True,
@@ -180,8 +180,11 @@ class Regions:
 
 
 def _renice_sessions_of_children(process: int, nice: int) -> None:
-    """A node is a session of its own. Where the kernel schedules by session (autogroup), a process's niceness says nothing to those
-    of other sessions: the session has one itself."""
+    """Set the autogroup niceness of each child of `process` that leads its own process session.
+
+    Each node runs in its own session. With the kernel's autogroup scheduling, a process's niceness has no effect
+    relative to other sessions, so the session's niceness must be set as well.
+    """
     try:
         for child in Path(f"/proc/{process}/task/{process}/children").read_text().split():
             file = Path(f"/proc/{child}/autogroup")
@@ -189,4 +192,4 @@ def _renice_sessions_of_children(process: int, nice: int) -> None:
             if is_own_session and not file.read_text().endswith(f" nice {nice}\n"):
                 file.write_text(str(nice))
     except (FileNotFoundError, ProcessLookupError):
-        return  # it has ended, or this kernel has no autogroups
+        return  # the process has exited, or the kernel has no autogroups

@@ -1,8 +1,9 @@
-"""Both full regions write the same hot rows: who wins, who is told to try again, and whether anything is lost.
+"""Contention benchmark: both full regions write the same hot rows. Measures abort rates and checks for lost updates.
 
-Sessions in both regions move one unit between two random rows of a hundred, in one transaction, without trying again. Every
-outcome must be a commit, 40001, or 40P01 where two sessions of a region lock the same two rows in the other order; the rows must add up to what they were, and the numbers
-of changes to what was acknowledged.
+Sessions in both regions transfer one unit between two random rows out of a hundred, in one transaction and without
+retries. Every outcome must be a commit, 40001 or 40P01. The last occurs when two sessions in one region lock the same
+two rows in opposite order. The sum of the rows must be unchanged, and their change counts must match the acknowledged
+commits.
 """
 
 from __future__ import annotations
@@ -23,7 +24,11 @@ START = 1000
 
 @dataclass
 class Outcomes:
-    """Of one region's transactions; `others` are SQLSTATEs that should not be, `seconds` what those took that committed."""
+    """The outcomes of one region's transactions.
+
+    `refused` counts 40001 errors, `others` lists unexpected SQLSTATEs, and `seconds` has the latencies of committed
+    transactions.
+    """
 
     node: str
     committed: int = 0
@@ -34,19 +39,19 @@ class Outcomes:
 
     @property
     def abort_rate(self) -> float:
-        """Share of transactions that got 40001."""
+        """Return the fraction of transactions that failed with 40001."""
         return self.refused / max(1, self.committed + self.refused)
 
 
 def transfer(connection: psycopg.Connection[tuple[object, ...]], source: int, sink: int) -> None:
-    """One unit, and a count of changes in each row."""
+    """Move one unit from row `source` to row `sink`, and increment the change count of both."""
     with connection.transaction():
         connection.execute("UPDATE hot SET n = n - 1, changes = changes + 1 WHERE id = %s", (source,))
         connection.execute("UPDATE hot SET n = n + 1, changes = changes + 1 WHERE id = %s", (sink,))
 
 
 def session(cluster: Regions, node: str, seed: int, until: float, outcomes: Outcomes, lock: threading.Lock) -> None:
-    """One client, until a monotonic moment."""
+    """Run one client's transfers until `time.monotonic()` reaches `until`, recording them in `outcomes`."""
     chance = random.Random(seed)
     with cluster.connect(node) as connection:
         while time.monotonic() < until:
@@ -71,7 +76,11 @@ def session(cluster: Regions, node: str, seed: int, until: float, outcomes: Outc
 
 
 def run(setting: str, sessions: int, seconds: float) -> dict[str, object]:
-    """Measure, print, check, and return everything. Raises RuntimeError when something does not hold."""
+    """Run the benchmark, print the results and return them.
+
+    Raises:
+        RuntimeError: A transaction had an unexpected outcome, or the totals are wrong.
+    """
     with Regions(ROWS[setting].settings) as cluster:
         with cluster.connect("n1") as connection:
             connection.execute("CREATE TABLE hot (id int PRIMARY KEY, n bigint NOT NULL, changes bigint NOT NULL)")

@@ -1,11 +1,12 @@
-"""A member with an empty disk joins a cluster that holds many events, under load, and becomes a voter.
+"""Benchmarks a member with an empty disk that joins a loaded cluster with a long journal and becomes a voter.
 
-The events are transactions of one row each, made by pgbench through SQL. Then, beside a steady load, one session times its COMMITs:
-for a while before, and for as long as `boreal cluster join` takes, which ends when the new member has a vote. There is no wide area:
-what is to be seen is what catching up costs the others.
+pgbench first fills the journal with single-row transactions. Then, under a steady load, one session measures its COMMIT
+latency, both before and during `boreal cluster join`. That command ends when the new member is a voter. There are no
+WAN delays, because the goal is to measure what catch-up costs the other members.
 
-The new member has a host of its own wherever this matters; here it takes its processor time from the others. With `nice` (19 unless
-told otherwise) it gets what they leave, which stands for that; 0 shows the whole cost on this machine.
+In production, the new member has its own host, but here it competes with the others for CPU time. With `nice` at its
+default of 19, it gets only the CPU time that they leave, which approximates a separate host. A value of 0 shows the
+full cost on this machine.
 """
 
 from __future__ import annotations
@@ -33,7 +34,11 @@ NEW = "n4"
 
 @dataclass(frozen=True)
 class Joined:
-    """`vote_seconds`: from the order to join until the new member had a vote; `nice`: the new member's."""
+    """The results of a join.
+
+    `vote_seconds` is the time from the join command until the new member was a voter. `nice` is the new member's
+    niceness.
+    """
 
     events: int
     nice: int
@@ -44,10 +49,10 @@ class Joined:
 
 
 class Committer:
-    """Changes a row again and again, until it is stopped.
+    """A thread that updates one row repeatedly and measures COMMIT latency until it is stopped.
 
     Attributes:
-        times: (when it ended, how long COMMIT took), monotonic seconds.
+        times: (monotonic end time, duration) of each COMMIT, in seconds.
     """
 
     def __init__(self, cluster: Regions, node: str) -> None:
@@ -59,7 +64,7 @@ class Committer:
         self._thread.start()
 
     def stop(self) -> None:
-        """Returns when it has ended; raises what ended it early."""
+        """Stop the thread and wait for it. Raise the database error that ended it early, if any."""
         self._stopped.set()
         self._thread.join()
         self._connection.close()
@@ -67,7 +72,7 @@ class Committer:
             raise self._error
 
     def between(self, since: float, until: float) -> Times:
-        """COMMITs that ended then."""
+        """Summarize the latency of the COMMITs that ended between two monotonic times."""
         return Times.of([seconds for ended, seconds in self.times if since <= ended <= until])
 
     def _run(self) -> None:
@@ -103,9 +108,9 @@ def fill(cluster: Regions, target: Target, events: int) -> None:
 
 
 def run(events: int, rate: int, before_seconds: float, nice: int, directory: Path | None) -> dict[str, object]:
-    """Measure, print, and return everything."""
+    """Run the benchmark, print the results and return them."""
     with Regions(wan="", directory=directory) as cluster:
-        target = cluster.places["n1"].target
+        target = cluster.nodes["n1"].target
         if int(cluster.status("n1")["journal_position"]) < 10:
             make_tables(cluster)
             with cluster.connect("n1") as connection:

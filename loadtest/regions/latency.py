@@ -1,7 +1,7 @@
-"""COMMIT across regions, beside its theory.
+"""Measures cross-region COMMIT latency and compares it with the theoretical value.
 
-One session at a time changes a row; what is timed is COMMIT alone. Also timed, because it is what the settings trade against each
-other: the first read of the transaction, which is strong.
+One session at a time updates a row, and only the COMMIT is timed. The transaction's first read, which is a strong read,
+is timed separately, because the settings trade its latency against that of COMMIT.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ WARM_UP = 20
 
 @dataclass(frozen=True)
 class Cell:
-    """One setting, one region."""
+    """The results for one setting in one region."""
 
     setting: str
     node: str
@@ -28,12 +28,12 @@ class Cell:
 
     @property
     def above_ms(self) -> float:
-        """p50 of COMMIT above its theory."""
+        """Return the amount by which the median COMMIT latency exceeds the theoretical value."""
         return self.commit.p50_ms - self.theory_ms
 
 
 def measure(cluster: Regions, node: str, number: int, count: int) -> tuple[Times, Times]:
-    """(COMMIT, first read) of `count` transactions at a node that change the counter `number`."""
+    """Run `count` transactions on counter `number` at `node`. Return the (COMMIT, first read) latencies."""
     commits, reads = [], []
     with cluster.connect(node) as connection:
         for _ in range(count + WARM_UP):
@@ -49,7 +49,7 @@ def measure(cluster: Regions, node: str, number: int, count: int) -> tuple[Times
 
 
 def run(settings: Sequence[str], count: int) -> list[dict[str, object]]:
-    """Measure, print, and return the cells."""
+    """Run the benchmark, print the results and return one entry per setting and region."""
     print(f"COMMIT, {count} each, round trips {WAN} (n1 leads, n3 is a witness), in ms")
     cells = []
     for key in settings:

@@ -1,4 +1,4 @@
-"""What the measurements of a cluster have in common: the settings that are compared, load beside, percentiles, tables."""
+"""Shared parts of the cluster benchmarks: the settings under comparison, background load, percentiles and tables."""
 
 from __future__ import annotations
 
@@ -25,7 +25,11 @@ _UPDATE = f"\\set id random(1, {ROWS_OF_LOAD})\nUPDATE load SET n = n + 1 WHERE 
 
 @dataclass(frozen=True)
 class Row:
-    """One row of the architecture's table (§4): settings, and its theory in one-way delays d between the full regions."""
+    """One row of the latency table in section 4 of the architecture document.
+
+    It has the node settings and the theoretical COMMIT latency in each region, in one-way delays d between the full
+    regions.
+    """
 
     name: str
     settings: dict[str, str]
@@ -33,12 +37,12 @@ class Row:
     other_delays: int
 
     def theory_ms(self, node: str) -> float:
-        """Of COMMIT at a node; n1 leads."""
+        """Return the theoretical COMMIT latency at `node`, where n1 is the leader."""
         return ONE_WAY_MS * (self.leader_delays if node == "n1" else self.other_delays)
 
 
 CLOCKS = {"clock_error_us": "500", "closed_ms": "2"}
-"""Nodes on one machine share a clock: a bound of half a millisecond is generous."""
+"""Nodes on one machine share a clock, so an error bound of half a millisecond is generous."""
 
 ROWS = {
     "plain": Row("plain Raft", {}, 2, 4),
@@ -54,7 +58,7 @@ ROWS = {
 
 @dataclass(frozen=True)
 class Times:
-    """Percentiles of a list of times, in ms."""
+    """Percentiles of a set of latencies, in ms."""
 
     count: int
     p50_ms: float
@@ -63,7 +67,7 @@ class Times:
 
     @classmethod
     def of(cls, seconds: Sequence[float]) -> Times:
-        """At least one is needed."""
+        """Summarize a non-empty sequence of latencies given in seconds."""
         ordered = sorted(seconds)
         return cls(
             len(ordered),
@@ -74,7 +78,7 @@ class Times:
 
 
 def make_tables(cluster: Regions) -> None:
-    """What the load and the counters need."""
+    """Create the `counters` and `load` tables."""
     with cluster.connect("n1") as connection:
         for statement in TABLES:
             connection.execute(statement)
@@ -82,7 +86,11 @@ def make_tables(cluster: Regions) -> None:
 
 @contextmanager
 def steady_load(target: Target, rate: int, clients: int) -> Iterator[None]:
-    """pgbench updates random rows of `load`, `rate` times a second, while the block runs. Raises RuntimeError if it failed."""
+    """Have pgbench update random rows of `load`, `rate` times per second, during the `with` block.
+
+    Raises:
+        RuntimeError: pgbench exited before the end of the block.
+    """
     with tempfile.TemporaryDirectory(prefix="boreal-load-") as directory:
         script = Path(directory) / "update.sql"
         script.write_text(_UPDATE)
@@ -106,7 +114,7 @@ def steady_load(target: Target, rate: int, clients: int) -> Iterator[None]:
 
 
 def print_table(headings: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-    """Columns as wide as they need."""
+    """Print a table whose columns are sized to fit their contents."""
     shown = [
         list(headings),
         *([f"{cell:.2f}" if isinstance(cell, float) else str(cell) for cell in row] for row in rows),

@@ -1,12 +1,14 @@
-"""Strong reads in both regions under a write load, on each read path, and whether any of them was stale.
+"""Measures strong reads in both regions under a write load, on each read path, and checks that none is stale.
 
-Beside the load, a writer in each region counts one row up, a transaction each; what was acknowledged is known here, in this
-process, before the reader begins its next read. A read that returns less than what was acknowledged before it began is stale.
-The reader's session writes nothing: it sees its own commits in any case.
+In addition to the background load, a writer in each region increments one row, once per transaction. The writers run in
+this process, so the last acknowledged values are known before each read starts. A read is stale if it returns less than
+a value acknowledged before it started. The reading session does not write, because a session always sees its own
+commits.
 
-With `skewed_ms` the clock at the reader's node is made wrong by more than the bound it was told, once while it runs and once before it
-starts. The node has to find out, by the other members' clocks, and to ask the leader instead (`journal/reads/clock_skew.py`); when the clock
-is right again it has to trust it again. No read may be stale.
+With `skewed_ms`, the clock of the reader's node is skewed beyond its configured error bound, once while the node is
+running and once before it starts. The node must detect this from the other members' clocks and ask the leader instead
+(`journal/reads/clock_skew.py`). Once the clock is corrected, the node must trust it again. No read may be stale at any
+time.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ SETTINGS = {
 
 @dataclass(frozen=True)
 class Cell:
-    """Reads at one node."""
+    """The read latency and the number of stale reads for one setting at one node."""
 
     setting: str
     node: str
@@ -49,12 +51,12 @@ class Cell:
 
 @dataclass(frozen=True)
 class Detection:
-    """A clock that was set wrong, at a node that reads by it.
+    """How quickly a node on the `clock` read path reacted to clock skew.
 
     Attributes:
-        distrusted_ms: from the order to set it until the node did not read by it any more.
-        trusted_ms: from the order to set it right until the node read by it again.
-        reads, stale: between the order and the node's finding.
+        distrusted_ms: Time from the command that skewed the clock until the node stopped using it for reads.
+        trusted_ms: Time from the command that corrected the clock until the node used it again.
+        reads, stale: Total and stale reads between the first command and the detection.
     """
 
     distrusted_ms: float
@@ -64,11 +66,11 @@ class Detection:
 
 
 class Writer:
-    """Counts its row up, at its node, until it is stopped.
+    """A thread that increments one counter row at one node until it is stopped.
 
     Attributes:
-        acknowledged: the last value that was committed and acknowledged.
-        error: what ended it early.
+        acknowledged: The last value that was committed and acknowledged.
+        error: The database error that ended the thread early, if any.
     """
 
     def __init__(self, cluster: Regions, node: str, number: int) -> None:
@@ -83,7 +85,7 @@ class Writer:
         self._thread.start()
 
     def stop(self) -> None:
-        """Returns when it has ended; raises what ended it early."""
+        """Stop the thread and wait for it. Raise the database error that ended it early, if any."""
         self._stopped.set()
         self._thread.join()
         self._connection.close()
@@ -102,7 +104,7 @@ class Writer:
 
 @contextmanager
 def writers(cluster: Regions) -> Iterator[list[Writer]]:
-    """One at each node."""
+    """Run one `Writer` at each full node during the `with` block."""
     running = [Writer(cluster, node, number) for number, node in enumerate(NODES, 1)]
     try:
         yield running
@@ -112,7 +114,7 @@ def writers(cluster: Regions) -> Iterator[list[Writer]]:
 
 
 def read(cluster: Regions, node: str, running: list[Writer], count: int) -> tuple[Times, int]:
-    """(times, how many were stale) of single-statement reads at a node."""
+    """Run `count` single-statement reads at `node`. Return (latencies, number of stale reads)."""
     times = []
     stale = 0
     with cluster.connect(node) as connection:
@@ -127,7 +129,7 @@ def read(cluster: Regions, node: str, running: list[Writer], count: int) -> tupl
 
 
 def read_path(cluster: Regions, node: str) -> str:
-    """What serves there now."""
+    """Return the read path that `node` is currently using."""
     with cluster.connect(node) as connection:
         found = connection.execute("SHOW boreal.read_path").fetchone()
     return str(found[0]) if found else ""
@@ -135,15 +137,15 @@ def read_path(cluster: Regions, node: str) -> str:
 
 @contextmanager
 def load(cluster: Regions) -> Iterator[list[Writer]]:
-    """Updates at both nodes, and the writers, which it gives."""
+    """Run background updates and a `Writer` at both nodes during the `with` block, and yield the writers."""
     with ExitStack() as stack:
         for node in NODES:
-            stack.enter_context(steady_load(cluster.places[node].target, RATES[node], CLIENTS))
+            stack.enter_context(steady_load(cluster.nodes[node].target, RATES[node], CLIENTS))
         yield stack.enter_context(writers(cluster))
 
 
 def measure(cluster: Regions, name: str, count: int, nodes: Sequence[str] = NODES) -> list[Cell]:
-    """Reads at these nodes, under load at both."""
+    """Measure reads at each of `nodes` while both regions are under load."""
     cells = []
     with load(cluster) as running:
         time.sleep(1)
@@ -154,7 +156,7 @@ def measure(cluster: Regions, name: str, count: int, nodes: Sequence[str] = NODE
 
 
 def measure_skewed(cluster: Regions, name: str, count: int, skewed_ms: float) -> tuple[Detection, list[Cell]]:
-    """n2's clock is set wrong while it serves, then right, then wrong before it starts."""
+    """Measure reads with n2's clock skewed at run time and, after correcting it, skewed from startup."""
     skew = f"{skewed_ms:g}ms"
     with load(cluster) as running:
         time.sleep(1)
@@ -170,7 +172,10 @@ def measure_skewed(cluster: Regions, name: str, count: int, skewed_ms: float) ->
 
 
 def set_clock(cluster: Regions, running: list[Writer], skew: str, path: str) -> tuple[float, int, int]:
-    """(ms until n2 reads by this path, reads meanwhile, how many of them were stale) from when n2's clock is set."""
+    """Skew n2's clock by `skew` and read until n2 switches to read path `path`.
+
+    Return (elapsed ms, number of reads, number of stale reads).
+    """
     began = time.perf_counter()
     order = threading.Thread(target=cluster.verb, args=("skew", "n2", "--by", skew), name="skew")
     order.start()
@@ -186,13 +191,13 @@ def set_clock(cluster: Regions, running: list[Writer], skew: str, path: str) -> 
 
 
 def run(settings: Sequence[str], count: int, skewed_ms: float) -> dict[str, object]:
-    """Measure, print, and return everything.
+    """Run the benchmark, print the results and return them.
 
     Raises:
-        RuntimeError: a read was stale, or a clock that is wrong was not found out.
+        RuntimeError: A read was stale, or a skewed clock was not detected.
     """
-    beside = " and ".join(f"{rate} updates/s at {node}" for node, rate in RATES.items())
-    print(f"strong reads, {count} each, beside {beside} and two writers; round trips {WAN}; in ms")
+    background = " and ".join(f"{rate} updates/s at {node}" for node, rate in RATES.items())
+    print(f"strong reads, {count} each, with {background} and two writers; round trips {WAN}; in ms")
     cells: list[Cell] = []
     detection: Detection | None = None
     skewed: list[Cell] = []
@@ -217,8 +222,8 @@ def run(settings: Sequence[str], count: int, skewed_ms: float) -> dict[str, obje
     )
     if detection is not None:
         print(
-            f"n2 read by its wrong clock for at most {detection.distrusted_ms} ms from the order to set it, {detection.stale} of "
-            f"{detection.reads} reads stale; and by the right one again {detection.trusted_ms} ms after the order"
+            f"n2 read by its wrong clock for at most {detection.distrusted_ms} ms after it was skewed, {detection.stale} of "
+            f"{detection.reads} reads stale; and by the right one again {detection.trusted_ms} ms after it was corrected"
         )
         if any(cell.path == "clock" for cell in skewed):
             raise RuntimeError("a node read by a clock that is wrong")

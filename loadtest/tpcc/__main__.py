@@ -1,12 +1,13 @@
-"""TPC-C on PostgreSQL and Boreal side by side: Locust's users are terminals that do not think.
+"""Runs TPC-C on PostgreSQL and Boreal, with Locust users as terminals without think times.
 
     python -m loadtest.tpcc                 one warehouse, 1 and 8 clients, 3 rounds of 10 s each
-    python -m loadtest.tpcc --each          each of the five transactions alone, with one client
-    python -m loadtest.tpcc --quick         small tables, one short round: does everything work?
+    python -m loadtest.tpcc --each          each of the five transaction types separately, with one client
+    python -m loadtest.tpcc --quick         a smoke test with small tables and one short round
 
-Both servers are measured in turn, and the round with the median ratio counts. For each: new orders a minute, all transactions a second, and the processor time
-of the server's processes per transaction. Attempts that were lost (40001, 40P01) are counted and made again. At the end the specification's consistency
-conditions are checked on both; the exit status is 1 where one does not hold, or a transaction failed.
+The servers are measured alternately, and the round with the median ratio is reported. The results are new orders per
+minute, total transactions per second, and the server's CPU time per transaction. Attempts that fail with 40001 or 40P01
+are counted and retried. Finally, the specification's consistency conditions are checked on both servers. The exit
+status is 1 if a condition is violated or a transaction failed.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from pathlib import Path
 import psycopg
 
 from loadtest.compare import boreal_server
-from loadtest.cpu_time import processor_seconds
+from loadtest.cpu_time import cpu_time_seconds
 from loadtest.postgresql import PostgresServer
 from loadtest.target import Target, foreign_environment, free_port
 from loadtest.tpcc.conditions import violated
@@ -37,13 +38,14 @@ QUICK = Scale(customers=100, items=2000)
 
 @dataclass(frozen=True)
 class Run:
-    """What clients and server did in one run.
+    """The results of one run on one server.
 
     Attributes:
-        new_orders: a minute.
-        transactions: a second, of all kinds.
-        processor_ms: of the server, per transaction.
-        retried, failed: attempts that were lost and made again; transactions that were given up.
+        new_orders: New-Order transactions per minute.
+        transactions: Transactions of all types per second.
+        processor_ms: The server's CPU time per transaction.
+        retried: Number of attempts that conflicted and were retried.
+        failed: Number of transactions that finally failed.
     """
 
     new_orders: float
@@ -55,7 +57,7 @@ class Run:
 
 @dataclass(frozen=True)
 class Cell:
-    """A line of the table."""
+    """The results for one workload and client count on both servers: a row of the output table."""
 
     kind: str
     clients: int
@@ -64,7 +66,7 @@ class Cell:
 
     @property
     def ratio(self) -> float:
-        """Of the rates."""
+        """Return Boreal's throughput divided by PostgreSQL's."""
         return self.boreal.transactions / self.postgresql.transactions
 
     def __str__(self) -> str:
@@ -77,20 +79,20 @@ class Cell:
 
 
 HEADER = (
-    f"{'':21} {'new orders a minute':>19} {'transactions a second':>19} {'':4} {'processor time, ms':>19} {'':6} {'retried':>16}\n"
+    f"{'':21} {'new orders a minute':>19} {'transactions a second':>19} {'':4} {'CPU time, ms':>19} {'':6} {'retried':>16}\n"
     f"{'transactions':13} {'clients':>7} {'PostgreSQL':>10} {'Boreal':>8} {'PostgreSQL':>10} {'Boreal':>8} {'ratio':>6} "
     f"{'PostgreSQL':>10} {'Boreal':>8} {'ratio':>6} {'PostgreSQL':>9} {'Boreal':>6} {'failed':>7}"
 )
 
 
 def address(target: Target) -> str:
-    """As Locust is given it."""
+    """Return the server's connection URL, for Locust's --host option."""
     return f"postgresql://postgres@{target.host}:{target.port}/postgres"
 
 
 def measure(target: Target, kind: str, clients: int, seconds: int) -> Run:
-    """Locust on one server; `kind`: one of KINDS, or "all"."""
-    before = processor_seconds(target.process)
+    """Run Locust against one server. `kind` is one of `KINDS`, or "all" for the standard mix."""
+    before = cpu_time_seconds(target.process)
     done = subprocess.run(
         [
             *(sys.executable, "-m", "locust", "-f", str(Path(__file__).with_name("locustfile.py")), "--headless", "--json"),
@@ -99,7 +101,7 @@ def measure(target: Target, kind: str, clients: int, seconds: int) -> Run:
         ],
         capture_output=True, text=True, check=False, env=foreign_environment(),
     )  # fmt: skip
-    used = processor_seconds(target.process) - before
+    used = cpu_time_seconds(target.process) - before
     entries = json.loads(done.stdout) if done.stdout.startswith("[") else []
     transactions = [entry for entry in entries if entry["method"] == "SQL"]
     if not transactions:
@@ -116,7 +118,7 @@ def measure(target: Target, kind: str, clients: int, seconds: int) -> Run:
 def measure_cell(
     postgresql: Target, boreal: Target, kind: str, clients: int, arguments: argparse.Namespace
 ) -> tuple[Cell, int]:
-    """The round with the median ratio, and how many transactions failed in all of them."""
+    """Return (the round with the median ratio, the number of failed transactions in all rounds)."""
     rounds = []
     for _ in range(arguments.rounds):
         theirs, ours = (measure(target, kind, clients, arguments.seconds) for target in (postgresql, boreal))
@@ -127,7 +129,7 @@ def measure_cell(
 
 @contextlib.contextmanager
 def servers() -> Iterator[tuple[Target, Target]]:
-    """(PostgreSQL, Boreal), both durable."""
+    """Start both servers with durable commits and yield (PostgreSQL, Boreal)."""
     port = free_port()
     settings = {"shared_buffers": "256MB", "max_wal_size": "4GB", "timezone": "UTC"}
     with PostgresServer(settings, port=port) as server, boreal_server() as boreal:
@@ -136,17 +138,17 @@ def servers() -> Iterator[tuple[Target, Target]]:
 
 
 def main() -> int:
-    """Command line."""
+    """Run the benchmark from the command line and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m loadtest.tpcc", description="TPC-C on PostgreSQL and Boreal")
     parser.add_argument("--warehouses", type=int, default=1)
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 8])
     parser.add_argument("--seconds", type=int, default=10)
-    parser.add_argument("--rounds", type=int, default=3, help="of each cell; the median ratio counts")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds per workload; the median ratio is reported")
     parser.add_argument(
         "--each", action="store_true", help="each kind of transaction alone, with the first of --clients"
     )
     parser.add_argument("--quick", action="store_true", help="small tables, one round of 2 s")
-    parser.add_argument("--json", type=Path, help="also write the cells to this file")
+    parser.add_argument("--json", type=Path, help="also write the results to this file")
     arguments = parser.parse_args()
     scale = Scale(arguments.warehouses)
     if arguments.quick:
@@ -154,12 +156,12 @@ def main() -> int:
     cells, failures = [], 0
     with servers() as targets:
         for target in targets:
-            began, used = time.perf_counter(), processor_seconds(target.process)
+            began, used = time.perf_counter(), cpu_time_seconds(target.process)
             with psycopg.connect(address(target), autocommit=True) as connection:
                 load(connection, scale)
-            used = processor_seconds(target.process) - used
+            used = cpu_time_seconds(target.process) - used
             print(
-                f"{target.name}: loading took {time.perf_counter() - began:.1f} s, {used:.1f} s of processor time",
+                f"{target.name}: loading took {time.perf_counter() - began:.1f} s, {used:.1f} s of CPU time",
                 flush=True,
             )
         print(HEADER)

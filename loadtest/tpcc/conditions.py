@@ -1,4 +1,4 @@
-"""The specification's consistency conditions (clause 3.3.2), which hold whenever no transaction is open."""
+"""The TPC-C consistency conditions (clause 3.3.2), which must hold whenever no transaction is open."""
 
 from __future__ import annotations
 
@@ -63,12 +63,15 @@ VIOLATIONS = {
         "WHERE c_balance + c_ytd_payment <> coalesce(amount, 0)"
     ),
 }
-"""By the clause's number: a query that finds what violates it. The eleventh (orders without new ones are 2100 in each district) holds before the first
-Delivery only."""
+"""For each numbered condition, a query that returns the rows that violate it.
+
+Condition 11 (each district has 2100 orders that are not new) is omitted, because it holds only before the first
+Delivery.
+"""
 
 
 def violated(connection: psycopg.Connection[tuple[object, ...]]) -> list[str]:
-    """The conditions that do not hold, each with one place where."""
+    """Return a description of each violated condition, with one example row."""
     found = []
     for condition, query in VIOLATIONS.items():
         row = connection.execute(query.encode(), prepare=False).fetchone()

@@ -1,4 +1,4 @@
-"""The nine tables, and what is in them at first (clauses 1.3 and 4.3.3).
+"""The nine TPC-C tables and their initial rows (clauses 1.3 and 4.3.3).
 
 warehouse ◀── district ◀── customer ◀── history
     ▲             ▲            ▲
@@ -18,7 +18,7 @@ from itertools import product
 
 import psycopg
 
-from loadtest.tpcc.values import LAST_NAMES, LOADED_SHIFT, Chance, Scale, last_name
+from loadtest.tpcc.values import LAST_NAMES, LOADED_SHIFT, Scale, TpccRandom, last_name
 
 CHUNK_ROWS = 2000
 
@@ -69,93 +69,93 @@ NULL = r"\N"
 
 
 class Rows:
-    """The rows of each table, the same every time."""
+    """Generates the initial rows of each table from a fixed seed."""
 
     def __init__(self, scale: Scale) -> None:
         self.scale = scale
-        self.moment = datetime.now().isoformat(" ", "seconds")
+        self.loaded_at = datetime.now().isoformat(" ", "seconds")
         self._districts = list(product(range(1, scale.warehouses + 1), range(1, scale.districts + 1)))
 
     def of(self, table: str) -> Iterator[Row]:
-        """All rows of a table."""
-        makers: dict[str, Callable[[Chance], Iterator[Row]]] = {
+        """Return an iterator over a table's initial rows."""
+        makers: dict[str, Callable[[TpccRandom], Iterator[Row]]] = {
             "warehouse": self._warehouses, "district": self._all_districts, "customer": self._customers, "history": self._history,
             "orders": self._orders, "new_order": self._new_orders, "item": self._items, "stock": self._stock, "order_line": self._order_lines,
         }  # fmt: skip
-        return makers[table](Chance(table))
+        return makers[table](TpccRandom(table))
 
-    def _address(self, chance: Chance) -> Row:
+    def _address(self, chance: TpccRandom) -> Row:
         streets = chance.text(10, 20), chance.text(10, 20), chance.text(10, 20)
         return *streets, "".join(chance.choices("ABCDEFGHIJKLMNOPQRSTUVWXYZ", k=2)), chance.digits(4) + "11111"
 
-    def _warehouses(self, chance: Chance) -> Iterator[Row]:
+    def _warehouses(self, chance: TpccRandom) -> Iterator[Row]:
         total = 10 * self.scale.customers * self.scale.districts
         for warehouse in range(1, self.scale.warehouses + 1):
             yield warehouse, chance.text(6, 10), *self._address(chance), f"{chance.randint(0, 2000) / 10000:.4f}", total
 
-    def _all_districts(self, chance: Chance) -> Iterator[Row]:
+    def _all_districts(self, chance: TpccRandom) -> Iterator[Row]:
         customers = self.scale.customers
         for warehouse, district in self._districts:
             tax = f"{chance.randint(0, 2000) / 10000:.4f}"
             yield district, warehouse, chance.text(6, 10), *self._address(chance), tax, 10 * customers, customers + 1
 
-    def _customers(self, chance: Chance) -> Iterator[Row]:
+    def _customers(self, chance: TpccRandom) -> Iterator[Row]:
         for warehouse, district in self._districts:
             for customer in range(1, self.scale.customers + 1):
                 name = customer - 1 if customer <= LAST_NAMES else chance.nonuniform(255, 0, 999, LOADED_SHIFT)
                 yield (
-                    customer, district, warehouse, chance.text(8, 16), "OE", last_name(name), *self._address(chance), chance.digits(16), self.moment,
+                    customer, district, warehouse, chance.text(8, 16), "OE", last_name(name), *self._address(chance), chance.digits(16), self.loaded_at,
                     "BC" if chance.random() < 0.1 else "GC", "50000.00", f"{chance.randint(0, 5000) / 10000:.4f}", "-10.00", "10.00", 1, 0,
                     chance.text(300, 500),
                 )  # fmt: skip
 
-    def _history(self, chance: Chance) -> Iterator[Row]:
+    def _history(self, chance: TpccRandom) -> Iterator[Row]:
         for warehouse, district in self._districts:
             for customer in range(1, self.scale.customers + 1):
-                yield customer, district, warehouse, district, warehouse, self.moment, "10.00", chance.text(12, 24)
+                yield customer, district, warehouse, district, warehouse, self.loaded_at, "10.00", chance.text(12, 24)
 
     def _lines_of(self, warehouse: int, district: int, order: int) -> int:
-        """5 to 15, as both tables have to know it."""
+        """Return an order's number of lines, 5 to 15. It is deterministic so that orders and order_line agree."""
         return 5 + hash((warehouse, district, order)) % 11
 
-    def _orders(self, chance: Chance) -> Iterator[Row]:
+    def _orders(self, chance: TpccRandom) -> Iterator[Row]:
         for warehouse, district in self._districts:
             customers = chance.sample(range(1, self.scale.customers + 1), self.scale.customers)
             for order, customer in enumerate(customers, 1):
                 carrier = chance.randint(1, 10) if order <= self.scale.delivered else NULL
                 lines = self._lines_of(warehouse, district, order)
-                yield order, district, warehouse, customer, self.moment, carrier, lines, 1
+                yield order, district, warehouse, customer, self.loaded_at, carrier, lines, 1
 
-    def _new_orders(self, chance: Chance) -> Iterator[Row]:
+    def _new_orders(self, chance: TpccRandom) -> Iterator[Row]:
         for warehouse, district in self._districts:
             for order in range(self.scale.delivered + 1, self.scale.customers + 1):
                 yield order, district, warehouse
 
-    def _items(self, chance: Chance) -> Iterator[Row]:
+    def _items(self, chance: TpccRandom) -> Iterator[Row]:
         for item in range(1, self.scale.items + 1):
             price = f"{chance.randint(100, 10_000) / 100:.2f}"
             yield item, chance.randint(1, 10_000), chance.text(14, 24), price, chance.data()
 
-    def _stock(self, chance: Chance) -> Iterator[Row]:
+    def _stock(self, chance: TpccRandom) -> Iterator[Row]:
         text = chance.text
         for warehouse in range(1, self.scale.warehouses + 1):
             for item in range(1, self.scale.items + 1):
                 places = [text(24) for _ in range(10)]
                 yield item, warehouse, chance.randint(10, 100), *places, 0, 0, 0, chance.data()
 
-    def _order_lines(self, chance: Chance) -> Iterator[Row]:
+    def _order_lines(self, chance: TpccRandom) -> Iterator[Row]:
         for warehouse, district in self._districts:
             for order in range(1, self.scale.customers + 1):
                 is_delivered = order <= self.scale.delivered
                 for line in range(1, self._lines_of(warehouse, district, order) + 1):
                     amount = "0.00" if is_delivered else f"{chance.randint(1, 999_999) / 100:.2f}"
                     yield (
-                        order, district, warehouse, line, chance.randint(1, self.scale.items), warehouse, self.moment if is_delivered else NULL, 5,
+                        order, district, warehouse, line, chance.randint(1, self.scale.items), warehouse, self.loaded_at if is_delivered else NULL, 5,
                         amount, chance.text(24),
                     )  # fmt: skip
 
     def text(self, table: str) -> Iterator[bytes]:
-        """The rows in COPY's text format, some thousands at a time."""
+        """Yield a table's rows in COPY text format, in chunks of `CHUNK_ROWS`."""
         lines: list[str] = []
         for row in self.of(table):
             lines.append("\t".join(map(str, row)) + "\n")
@@ -169,7 +169,7 @@ TABLES = ("warehouse", "district", "customer", "history", "orders", "new_order",
 
 
 def load(connection: psycopg.Connection[tuple[object, ...]], scale: Scale) -> None:
-    """Make and fill the tables on a server that has none of them; the connection is in autocommit mode."""
+    """Create and fill the tables, which must not exist yet. `connection` must be in autocommit mode."""
     connection.execute(SCHEMA, prepare=False)
     rows = Rows(scale)
     with connection.cursor() as cursor:

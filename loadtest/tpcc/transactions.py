@@ -1,6 +1,7 @@
-"""The five transactions (clauses 2.4 to 2.8), as a program with psycopg sends them: one statement after the other.
+"""The five TPC-C transactions (clauses 2.4 to 2.8), sent one statement at a time as a psycopg application would.
 
-Each function draws its input and returns the work, which can be done again with the same input if it was lost.
+Each function generates random input and returns a callable that runs the transaction. After a conflict, the callable
+can be retried with the same input.
 """
 
 from __future__ import annotations
@@ -11,14 +12,14 @@ from decimal import Decimal
 
 import psycopg
 
-from loadtest.tpcc.values import Chance, Scale, last_name
+from loadtest.tpcc.values import Scale, TpccRandom, last_name
 
 Connection = psycopg.Connection[tuple[object, ...]]
 Work = Callable[[Connection], None]
-Kind = Callable[[Chance, Scale, int], Work]
+Kind = Callable[[TpccRandom, Scale, int], Work]
 
 UNUSED_ITEM = 0
-"""One in a hundred New-Orders asks for it and is rolled back."""
+"""An item ID that does not exist. One percent of New-Order transactions request it and roll back."""
 
 
 def _one(connection: Connection, statement: str, values: tuple[object, ...]) -> tuple[object, ...]:
@@ -28,18 +29,18 @@ def _one(connection: Connection, statement: str, values: tuple[object, ...]) -> 
     return row
 
 
-def _other_warehouse(chance: Chance, scale: Scale, home: int, probability: float) -> int:
+def _other_warehouse(chance: TpccRandom, scale: Scale, home: int, probability: float) -> int:
     if scale.warehouses == 1 or chance.random() >= probability:
         return home
     other = chance.randint(1, scale.warehouses - 1)
     return other if other < home else other + 1
 
 
-def new_order(chance: Chance, scale: Scale, warehouse: int) -> Work:
-    """Five to fifteen lines, taken from the stock."""
+def new_order(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
+    """Build a New-Order transaction, which orders five to fifteen items and reduces their stock."""
     district, customer = chance.randint(1, scale.districts), chance.nonuniform(1023, 1, scale.customers)
     count = chance.randint(5, 15)
-    # In an order that all orders have, so that two that have items in common do not wait for each other in a circle.
+    # Sort the lines so that orders with common items lock them in the same order and do not deadlock.
     lines = sorted(
         (
             _other_warehouse(chance, scale, warehouse, 0.01),
@@ -83,7 +84,10 @@ def new_order(chance: Chance, scale: Scale, warehouse: int) -> Work:
 
 
 def _order_line(connection: Connection, key: tuple[object, ...], supplier: int, item: int, quantity: int) -> Decimal:
-    """Take an item from the stock and write its line; the amount. `key`: order, district, warehouse and number of the line."""
+    """Reduce an item's stock, insert its order line and return the line's amount.
+
+    `key` is (order, district, warehouse, line number).
+    """
     _, district, warehouse, _ = key
     found = connection.execute("SELECT i_price, i_name, i_data FROM item WHERE i_id = %s", (item,)).fetchone()
     if found is None:
@@ -108,8 +112,11 @@ def _order_line(connection: Connection, key: tuple[object, ...], supplier: int, 
     return amount
 
 
-def _find_customer(chance: Chance, scale: Scale, warehouse: int, district: int) -> Callable[[Connection], int]:
-    """Six in ten are found by their last name: whoever is in the middle of those who have it, by first names."""
+def _find_customer(chance: TpccRandom, scale: Scale, warehouse: int, district: int) -> Callable[[Connection], int]:
+    """Return a function that selects a customer ID: by last name in 60% of cases, otherwise by number.
+
+    Of the customers with that last name, sorted by first name, the middle one is chosen.
+    """
     if chance.random() >= 0.6:
         number = chance.nonuniform(1023, 1, scale.customers)
         return lambda connection: number
@@ -125,8 +132,8 @@ def _find_customer(chance: Chance, scale: Scale, warehouse: int, district: int) 
     return by_name
 
 
-def payment(chance: Chance, scale: Scale, warehouse: int) -> Work:
-    """A customer pays; the sums of district and warehouse go up."""
+def payment(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
+    """Build a Payment transaction, which records a payment and raises the district and warehouse totals."""
     district, amount = chance.randint(1, scale.districts), Decimal(chance.randint(100, 500_000)) / 100
     home = _other_warehouse(chance, scale, warehouse, 0.15)
     home_district = district if home == warehouse else chance.randint(1, scale.districts)
@@ -176,8 +183,8 @@ def payment(chance: Chance, scale: Scale, warehouse: int) -> Work:
     return work
 
 
-def order_status(chance: Chance, scale: Scale, warehouse: int) -> Work:
-    """A customer's last order."""
+def order_status(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
+    """Build an Order-Status transaction, which reads a customer's latest order."""
     district = chance.randint(1, scale.districts)
     find = _find_customer(chance, scale, warehouse, district)
 
@@ -202,8 +209,8 @@ def order_status(chance: Chance, scale: Scale, warehouse: int) -> Work:
     return work
 
 
-def delivery(chance: Chance, scale: Scale, warehouse: int) -> Work:
-    """The oldest new order of each district."""
+def delivery(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
+    """Build a Delivery transaction, which delivers the oldest new order of each district."""
     carrier = chance.randint(1, 10)
 
     def work(connection: Connection) -> None:
@@ -239,8 +246,8 @@ def delivery(chance: Chance, scale: Scale, warehouse: int) -> Work:
     return work
 
 
-def stock_level(chance: Chance, scale: Scale, warehouse: int) -> Work:
-    """How many items of a district's last twenty orders are nearly sold out."""
+def stock_level(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
+    """Build a Stock-Level transaction, which counts the low-stock items in a district's last twenty orders."""
     district, threshold = chance.randint(1, scale.districts), chance.randint(10, 20)
 
     def work(connection: Connection) -> None:

@@ -1,18 +1,21 @@
-"""Whole tables in memory, column by column: what a full scan has read, for the next one.
+"""An in-memory columnar cache of whole tables, filled by full scans for use by later ones.
 
-To step through a table in RocksDB costs 1 µs a row, and to decode all of a row 0.4 µs, whatever is asked of it. So a scan that reads some columns of all rows keeps these, packed, some
-hundred rows at a time, and the next one decodes nothing else: 0.05 µs a value.
+Iterating over a table in RocksDB costs 1 µs per row and decoding a row 0.4 µs, regardless of which columns are needed.
+A full scan therefore caches the columns that it reads, packed in pages of a few hundred rows. The next scan decodes
+only those columns, at 0.05 µs per value.
 
-    table   ├── page ──┼── page ──┼── (written) ──┼── page ──┤          in the order of the keys; a page knows where it begins and ends
-                                       └─ read from RocksDB, and kept again
+    table   ├── page ──┼── page ──┼── (written) ──┼── page ──┤     in key order; each page covers a key range
+                                       └─ read from RocksDB and cached again
 
-Pages are the newest state, and go as soon as an event writes between their ends (`storage.cache.read_cache`). A page says since when it is true, for those who read at an older snapshot. What is
-not kept they read as every scan does.
+Pages hold the newest state and are invalidated as soon as an event writes within their key range (`storage.cache.read_cache`).
+Each page records the commit timestamp from which it is valid, so that older snapshots do not use it. Uncached ranges
+are read with an ordinary scan.
 
-**In copies of the process.** What takes long goes on in a copy, and what that reads is lost with it. So the process itself reads these tables to their end when others leave it time
-(`ReadAhead`): the next scan is so much shorter that it needs no copy.
+**Forked workers.** A long statement continues in a forked worker, and what the worker reads is lost when it exits. The
+node process therefore finishes reading such tables when it is idle (`ReadAhead`), so that the next scan is fast enough
+not to need a worker.
 
-HOT PATH: a page costs some µs beside its values. Guarded by tests/storage/bench_storage.py.
+Hot path: a page costs a few µs in addition to its values. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -20,7 +23,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from storage.cache.pages import AFTER_VERSIONS, COLUMN_BYTES_MAX, PAGE_BYTES, PAGE_ROWS, Begun, Page, pack, unpack
+from storage.cache.pages import (
+    AFTER_VERSIONS,
+    COLUMN_BYTES_MAX,
+    PAGE_BYTES,
+    PAGE_ROWS,
+    Page,
+    UnfinishedScan,
+    pack,
+    unpack,
+)
 from storage.cache.read_cache import CachedStore, Scan
 from storage.encoding.rows import decode_stored
 
@@ -28,7 +40,7 @@ Row = tuple[Any, ...]
 
 
 def columns_of(rows: list[list[Any]], places: Sequence[int], added: Sequence[Any]) -> list[list[Any]]:
-    """Some columns of rows as they are stored. For the arguments see `ColumnScan`."""
+    """Extract columns from decoded rows, padding short rows in place. See `ColumnScan` for the arguments."""
     width = len(added)
     for row in rows:
         if len(row) < width:
@@ -37,7 +49,7 @@ def columns_of(rows: list[list[Any]], places: Sequence[int], added: Sequence[Any
 
 
 class RowScan:
-    """What `ColumnScan` gives, from any scan."""
+    """An adapter that gives an ordinary scan the interface of `ColumnScan`, without caching."""
 
     __slots__ = ("_added", "_places", "_scan", "done")
 
@@ -48,20 +60,20 @@ class RowScan:
         self.done = False
 
     def fetch(self) -> Iterable[Row]:
-        """As `ColumnScan.fetch`."""
+        """Return the next batch of rows, as `ColumnScan.fetch` does."""
         rows = self._scan.fetch_rows(PAGE_ROWS, decode_stored)
         self.done = self._scan.done
         return zip(*columns_of(rows, self._places, self._added), strict=True)
 
 
 class ColumnScan:
-    """Some columns of all rows of a table, with the values that msgpack has.
+    """A full table scan that returns selected columns as msgpack decodes them, using and filling the page cache.
 
     Args:
-        table: the prefix of its keys.
-        high: the first key behind it.
-        places: of the columns in a row, attribute numbers - 1.
-        added: what rows have in columns that did not exist when they were written, for all columns of the table.
+        table: Key prefix of the table.
+        high: Exclusive upper bound of the table's keys.
+        places: Zero-based positions of the wanted columns (attribute number - 1).
+        added: For every column of the table, its value in rows written before the column was added.
     """
 
     __slots__ = (
@@ -93,13 +105,13 @@ class ColumnScan:
         self._added = added
         self.table = table
         self._pages = store.cache.pages(table)
-        store.cache.begun[table] = Begun(high, places, added)
-        self._at = table  # where the next page begins, or where `_rest` ends
-        self._rest: Scan | None = None  # rows that are not kept
+        store.cache.begun[table] = UnfinishedScan(high, places, added)
+        self._at = table  # start of the next page, or end of `_rest`
+        self._rest: Scan | None = None  # scan of an uncached key range
         self.done = False
 
     def fetch(self) -> Iterable[Row]:
-        """Some hundred further rows. None does not mean the end: `done` does."""
+        """Return the next few hundred rows. The result may be empty before the end; check `done`."""
         if self._rest is not None:
             return self._read_rest(self._rest)
         store, snapshot, at = self._store, self.snapshot, self._at
@@ -111,13 +123,16 @@ class ColumnScan:
                 return zip(*columns, strict=True)
             if self.has_room():
                 return self._complete(page)
-        elif page is None and store.fronts.newest <= snapshot and not store.layers and self.has_room():
-            return self._fill(at, self._pages.start_behind(at, self._high))
-        end = self._pages.start_behind(at, self._high) if page is None else page.high
-        return self._read_rest(store.scan_apart(at, end, snapshot), end)
+        elif page is None and store.first_live_keys.newest <= snapshot and not store.layers and self.has_room():
+            return self._fill(at, self._pages.start_after(at, self._high))
+        end = self._pages.start_after(at, self._high) if page is None else page.high
+        return self._read_rest(store.dedicated_scan(at, end, snapshot), end)
 
     def _known(self, page: Page) -> list[list[Any]] | None:
-        """The columns of a page, if it has all that are wanted, or none of its rows has the others."""
+        """Return the wanted columns from a cached page, or None if one must be read from RocksDB.
+
+        A column that was added after all rows of the page were written is filled in from `added`.
+        """
         columns: list[list[Any]] = []
         for place in self._places:
             packed = page.columns.get(place)
@@ -130,7 +145,7 @@ class ColumnScan:
         return columns
 
     def has_room(self) -> bool:
-        """Whether a further page would be kept."""
+        """Check whether the cache can take another page of this table."""
         return self._store.cache.has_room(self._pages, PAGE_BYTES + PAGE_ROWS * len(self._places))
 
     def _go_to(self, at: bytes) -> None:
@@ -140,7 +155,7 @@ class ColumnScan:
             self._store.cache.begun.pop(self.table, None)
 
     def _read_rest(self, rest: Scan, end: bytes | None = None) -> Iterable[Row]:
-        """Rows up to a certain key that are not kept."""
+        """Return the next rows of an uncached key range. `end` is its upper bound, given on the first call."""
         if end is not None:
             self._rest, self._at = rest, end
         rows = rest.fetch_rows(PAGE_ROWS, decode_stored)
@@ -150,12 +165,12 @@ class ColumnScan:
         return zip(*columns_of(rows, self._places, self._added), strict=True)
 
     def _fill(self, low: bytes, end: bytes) -> Iterable[Row]:
-        """Read the newest state of rows of which nothing is known, and keep it."""
+        """Read one page of rows from an uncached key range at the newest state, and cache it."""
         store = self._store
-        newest = store.fronts.newest
-        scan = store.scan_apart(low, end, self.snapshot)
+        newest = store.first_live_keys.newest
+        scan = store.dedicated_scan(low, end, self.snapshot)
         pairs = scan.fetch(PAGE_ROWS)
-        if not scan.done and not pairs:  # many deleted ones
+        if not scan.done and not pairs:  # a long run of tombstones
             self._rest, self._at = scan, end
             return ()
         rows = [decode_stored(value) for _, value in pairs]
@@ -172,9 +187,9 @@ class ColumnScan:
         return zip(*columns, strict=True)
 
     def _complete(self, page: Page) -> Iterable[Row]:
-        """Read a page's rows again, and keep further columns."""
+        """Reread the rows of a cached page and add the missing columns to it."""
         cache = self._store.cache
-        scan = self._store.scan_apart(page.low, page.high, self.snapshot)
+        scan = self._store.dedicated_scan(page.low, page.high, self.snapshot)
         pairs = scan.fetch(page.count + 1)
         columns = columns_of([decode_stored(value) for _, value in pairs], self._places, self._added)
         if scan.done:
@@ -186,12 +201,12 @@ class ColumnScan:
                 cache.column_bytes += page.bytes - before
                 self._pages.bytes += page.bytes - before
             self._go_to(page.high)
-        else:  # many deleted ones
+        else:  # a long run of tombstones
             self._rest, self._at = scan, page.high
         return zip(*columns, strict=True)
 
     def _packed(self, columns: list[list[Any]], page: Page) -> dict[int, bytes] | None:
-        """What a page lacks of these columns, if all of its rows have it; None if one is too large."""
+        """Pack the columns that the page lacks and that all its rows store; return None if one is too large."""
         packed = {
             place: pack(column)
             for place, column in zip(self._places, columns, strict=True)
@@ -201,7 +216,7 @@ class ColumnScan:
 
 
 class ReadAhead:
-    """Reads on where scans have gone on in a copy of the process, for those that come next."""
+    """Background prefetch: caches the rest of the tables whose scans continued in a forked worker."""
 
     __slots__ = ("_scan", "_store")
 
@@ -210,14 +225,17 @@ class ReadAhead:
         self._scan: ColumnScan | None = None
 
     def step(self, snapshot: int) -> bool:
-        """A page more, a fraction of a millisecond. Whether there is anything to do.
+        """Cache one more page or free some evicted entries, in a fraction of a millisecond.
 
         Args:
-            snapshot: the newest.
+            snapshot: The newest snapshot.
+
+        Returns:
+            False if there was nothing to do.
         """
         cache, scan = self._store.cache, self._scan
-        if self._store.fronts.newest > snapshot or self._store.layers:
-            return False  # nothing would be kept
+        if self._store.first_live_keys.newest > snapshot or self._store.layers:
+            return False  # the page could not be cached
         if cache.free_some():
             return True
         if scan is None:

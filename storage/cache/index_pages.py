@@ -1,9 +1,10 @@
-"""Stretches of an index in memory: what a scan has read of its entries, for the next one.
+"""An in-memory cache of index key ranges, filled by index scans for use by later ones.
 
-A list that is sorted by a date reads some hundred entries of its index each time, at 1 to 2 µs in RocksDB. They are kept in the same pages as a table's columns (`storage.cache.column_pages`), which have
-keys and values as two of them: 0.1 µs an entry. Scans begin and end anywhere in a page, and go in both directions.
+A typical query that lists rows by date reads a few hundred index entries each time, at 1 to 2 µs per entry in RocksDB.
+The entries are cached in the same kind of page as table columns (`storage.cache.column_pages`), with keys and values as the two
+columns, and then cost 0.1 µs each. Scans can start and end anywhere in a page and run in either direction.
 
-HOT PATH. Guarded by tests/storage/bench_storage.py.
+Hot path. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from storage.cache.pages import AFTER_VERSIONS, COLUMN_BYTES_MAX, PAGE_BYTES, PA
 from storage.cache.read_cache import CachedStore, Scan
 
 KEYS, VALUES = 0, 1
-"""Where a page has them."""
+"""Positions of the keys and the values in `Page.columns`."""
 
 
 class EntryScan:
-    """Visible pairs with low <= key < high, of one index.
+    """A scan of the visible entries of one index with low <= key < high, using and filling the page cache.
 
     Args:
-        place: the prefix of the index's keys.
+        place: Key prefix of the index.
     """
 
     __slots__ = ("_high", "_low", "_newest", "_pages", "_rest", "_reverse", "_snapshot", "_store", "_until", "done")
@@ -32,18 +33,18 @@ class EntryScan:
         self, store: CachedStore, place: bytes, low: bytes, high: bytes, snapshot: int, *, reverse: bool
     ) -> None:
         self._store = store
-        self._low = low  # both ends move towards each other
+        self._low = low  # the remaining range shrinks as the scan advances
         self._high = high
         self._snapshot = snapshot
         self._reverse = reverse
         self._pages = store.cache.pages(place)
-        self._rest: Scan | None = None  # of what is not known
-        self._until = b""  # where that ends
-        self._newest: int | None = None  # the last event before it began; None: it is not to be kept
+        self._rest: Scan | None = None  # scan of an uncached key range
+        self._until = b""  # where `_rest` ends
+        self._newest: int | None = None  # newest commit timestamp when `_rest` began; None: do not cache
         self.done = low >= high
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """As `storage.mvcc.scans.Scan.fetch`."""
+        """Return the next (key, value) pairs, as `storage.mvcc.scans.Scan.fetch` does."""
         if self.done:
             return []
         limit = min(limit, PAGE_ROWS)
@@ -56,18 +57,18 @@ class EntryScan:
         if reverse:
             low = self._until = max(low, pages.end_before(high) if page is None else page.low)
         else:
-            high = self._until = min(high, pages.start_behind(low, high) if page is None else page.high)
-        newest = store.fronts.newest
+            high = self._until = min(high, pages.start_after(low, high) if page is None else page.high)
+        newest = store.first_live_keys.newest
         self._newest = newest if newest <= self._snapshot and not store.layers else None
-        self._rest = store.scan_apart(low, high, self._snapshot, reverse=reverse)
+        self._rest = store.dedicated_scan(low, high, self._snapshot, reverse=reverse)
         return self._read(self._rest, limit)
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """As `storage.mvcc.scans.Scan.fetch_rows`."""
+        """Return the next decoded values, as `storage.mvcc.scans.Scan.fetch_rows` does."""
         return [decode(value) for _, value in self.fetch(limit)]
 
     def _read(self, rest: Scan, limit: int) -> list[tuple[bytes, bytes]]:
-        """Pairs of which nothing is known. They are kept as long as no event comes in between."""
+        """Read pairs from an uncached range, and cache them unless an event was applied since its scan began."""
         low, high, reverse = self._low, self._high, self._reverse
         found = rest.fetch(limit)
         if rest.done:
@@ -79,25 +80,25 @@ class EntryScan:
         else:
             high = self._low = self._until if rest.done else found[-1][0] + AFTER_VERSIONS
         self.done = self._low >= self._high
-        if self._newest == self._store.fronts.newest:
+        if self._newest == self._store.first_live_keys.newest:
             self._keep(low, high, found[::-1] if reverse else found)
         return found
 
     def _keep(self, low: bytes, high: bytes, found: list[tuple[bytes, bytes]]) -> None:
         store, pages = self._store, self._pages
-        if pages.at(low) is not None or pages.start_behind(low, high) < high:
-            return  # somebody else was faster
+        if pages.at(low) is not None or pages.start_after(low, high) < high:
+            return  # another scan has already cached part of the range
         if not store.cache.has_room(pages, PAGE_BYTES):
             return
         packed = [pack([pair[place] for pair in found]) for place in (KEYS, VALUES)]
-        page = Page(low, high, store.fronts.newest, len(found))
+        page = Page(low, high, store.first_live_keys.newest, len(found))
         page.columns = dict(enumerate(packed))
         if max(map(len, packed)) <= COLUMN_BYTES_MAX and store.cache.has_room(pages, page.bytes):
             store.cache.column_bytes += page.bytes
             pages.put(page)
 
     def _known(self, page: Page, limit: int) -> list[tuple[bytes, bytes]]:
-        """The pairs of a page that are wanted."""
+        """Return up to `limit` pairs in the remaining range from a cached page, and advance the scan."""
         keys, values = unpack(page.columns[KEYS]), unpack(page.columns[VALUES])
         start = bisect_left(keys, self._low) if page.low < self._low else 0
         stop = bisect_left(keys, self._high) if self._high < page.high else len(keys)

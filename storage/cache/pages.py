@@ -1,6 +1,6 @@
-"""Pages: some hundred rows or index entries that follow one another, packed column by column.
+"""Cache pages: a few hundred consecutive rows or index entries, packed column by column.
 
-`storage.cache.column_pages` keeps tables in them, `storage.cache.index_pages` stretches of indexes.
+`storage.cache.column_pages` uses them for tables, and `storage.cache.index_pages` for index key ranges.
 """
 
 from __future__ import annotations
@@ -14,28 +14,29 @@ import msgspec
 PAGE_ROWS = 256
 
 COLUMN_BYTES_MAX = 64 << 10
-"""Of one page: long values are not kept."""
+"""Size limit for one packed column of a page, so that long values are not cached."""
 
 PAGE_BYTES = 500
-"""What Python takes for a page, beside its columns."""
+"""Python's memory overhead for a page, excluding its columns."""
 
 AFTER_VERSIONS = b"\xff" * 9
-"""Behind a key: behind all its versions."""
+"""Appended to a key, gives a bound that sorts after all versions of that key."""
 
 pack = msgspec.msgpack.Encoder().encode
 unpack: Callable[[bytes], list[Any]] = msgspec.msgpack.Decoder().decode
 
 
 class Page:
-    """Some rows that follow one another.
+    """The cached rows of one key range.
 
     Attributes:
-        low, high: keys; it has all rows with low <= key < high.
-        since: commit timestamp (µs) from which on that is so.
-        count: of rows.
-        widths: how many columns its shortest and its longest row have as they are stored. What a row has in columns that were added after it
-            is not kept: each reader's definition of the table says it, and one that a transaction has made may never be true for others.
-        columns: packed, by attribute number - 1.
+        low, high: The page holds all rows with low <= key < high.
+        since: Commit timestamp (µs) from which the page is valid.
+        count: Number of rows.
+        widths: Number of stored columns in the shortest and in the longest row. Values of columns added after a row was
+            written are not cached: they come from each reader's table definition, which may be uncommitted and never
+            become visible to other transactions.
+        columns: Packed column values, by attribute number - 1.
     """
 
     __slots__ = ("columns", "count", "high", "low", "since", "widths")
@@ -50,17 +51,18 @@ class Page:
 
     @property
     def bytes(self) -> int:
-        """What it takes."""
+        """Return the estimated memory use of the page."""
         return PAGE_BYTES + sum(map(len, self.columns.values()))
 
 
 class Pages:
-    """Those of one table or index, in the order of their keys.
+    """The cached pages of one table or index, in key order.
 
     Attributes:
-        bytes: what they take.
-        asked: when somebody has read here, as a number that grows.
-        is_kept: others find them, and writes are noted. Who reads on after that gets what was true at his snapshot.
+        bytes: Estimated memory use of the pages.
+        asked: Counter value at the last access, for LRU eviction.
+        is_kept: The object is still in the cache, where new scans find it and writes invalidate its pages. A scan that
+            continues after eviction still gets the rows of its snapshot.
     """
 
     __slots__ = ("_pages", "_starts", "asked", "bytes", "is_kept")
@@ -73,40 +75,43 @@ class Pages:
         self.is_kept = True
 
     def at(self, key: bytes) -> Page | None:
-        """The page in whose range a key is."""
+        """Return the page whose key range contains `key`, or None."""
         place = bisect_right(self._starts, key) - 1
         return self._pages[place] if place >= 0 and key < self._pages[place].high else None
 
-    def start_behind(self, key: bytes, high: bytes) -> bytes:
-        """Where the first page behind a key begins; `high` if there is none before that."""
+    def start_after(self, key: bytes, high: bytes) -> bytes:
+        """Return the lower bound of the first page that starts after `key`, or `high` if that is smaller."""
         place = bisect_right(self._starts, key)
         return min(self._starts[place], high) if place < len(self._starts) else high
 
     def before(self, key: bytes) -> Page | None:
-        """The page that has what comes right before a key."""
+        """Return the page that covers the keys immediately below `key`, or None."""
         place = bisect_left(self._starts, key) - 1
         return self._pages[place] if place >= 0 and key <= self._pages[place].high else None
 
     def end_before(self, key: bytes) -> bytes:
-        """Where the last page before a key ends, of which `before` knows none."""
+        """Return the upper bound of the last page below `key`, or b"". Use it when `before` returns None."""
         place = bisect_left(self._starts, key) - 1
         return self._pages[place].high if place >= 0 else b""
 
     def put(self, page: Page) -> None:
-        """Take a page for a range of which nothing is known."""
+        """Insert a page. Its key range must not overlap any cached page."""
         place = bisect_left(self._starts, page.low)
         self._starts.insert(place, page.low)
         self._pages.insert(place, page)
         self.bytes += page.bytes
 
-    def give_up(self) -> list[Page]:
-        """They are not kept any more. All of them, for the caller to free: thousands at once would take longer than others may wait."""
+    def evict(self) -> list[Page]:
+        """Mark the pages as evicted and return them for the caller to free incrementally.
+
+        Freeing thousands of pages in one step would stall other sessions.
+        """
         self.is_kept = False
         pages, self._pages, self._starts = self._pages, [], []
         return pages
 
     def forget(self, key: bytes) -> int:
-        """This key has been written. What the page had taken that is not true any more."""
+        """Invalidate the page that covers a written key. Return the number of bytes freed, 0 if there is none."""
         place = bisect_right(self._starts, key) - 1
         if place < 0 or key >= self._pages[place].high:
             return 0
@@ -116,8 +121,8 @@ class Pages:
         return size
 
 
-class Begun(NamedTuple):
-    """A scan of columns that has not come to its end: `ColumnScan`'s arguments."""
+class UnfinishedScan(NamedTuple):
+    """The arguments of a `ColumnScan` that has not reached the end of its table."""
 
     high: bytes
     places: Sequence[int]

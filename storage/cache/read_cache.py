@@ -1,22 +1,26 @@
-"""What was read lately, in memory: rows that an index has led to, short ranges of index entries, and columns of whole tables (`storage.cache.column_pages`).
+"""The read cache: rows reached through an index, short ranges of index entries, and table columns (`storage.cache.column_pages`).
 
-A page of a shop asks for the same rows and the same customer's orders again and again. RocksDB's cache has their blocks, but to find a row in them is
-a seek through several files, 5 µs and more; a look-up here takes 0.1 µs.
+Applications such as a web shop read the same rows and the same customer's orders repeatedly. RocksDB caches their
+blocks, but finding a row there takes a seek through several files, 5 µs or more. A lookup in this cache takes 0.1 µs.
 
-    get_each, short scans ──keep──▶ Lately (one for each table and index) ──▶ the next reader
+    get_each, short scans ──keep──▶ TableCache (one per table and index) ──▶ the next reader
                                       ▲
-    events, layers ──forget───────────┘  whatever they have written
+    events, staged writes ──forget────┘  the keys that they write
 
-**Why it is right.** Everything that is kept here is the newest state, and is forgotten as soon as an event writes into it. Who reads an older state must not see it:
-- a row is kept only if the recent versions (`storage.cache.recent_writes`) do not have it, so it has not been written since `known_since`, and who reads at that snapshot or a
-  later one may have it;
-- a range says from which commit timestamp on it is true.
-What comes into the view without an event, a layer, empties all of it (`clear`).
+**Correctness.** The cache holds only the newest state, and an entry is invalidated as soon as an event writes to it.
+Readers at older snapshots must not use it:
+- A row is cached only if it is not among the recent versions (`storage.cache.recent_writes`). It has then not been written since
+  `known_since`, and is valid for that snapshot and all later ones.
+- A range records the commit timestamp from which it is valid.
 
-When there is no room for further rows and ranges, these begin anew. What was in them is freed a few items at a time, with what is kept next or when others leave time: letting go of some hundred thousand objects at once takes
-longer than others may wait.
+Staged writes become visible without passing through `applied`, so publishing them empties the cache (`clear`).
 
-HOT PATH: `applied` is one look-up for each write, and `get_each` and short scans read here first. Guarded by tests/storage/bench_storage.py.
+When the memory limit for rows and ranges is reached, all of them are evicted. Evicted entries are freed a few at a
+time, on later insertions or when the node is idle, because freeing hundreds of thousands of objects in one step would
+stall other sessions.
+
+Hot path: `applied` costs one lookup per write, and `get_each` and short scans check this cache first. Guarded by
+tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -25,37 +29,40 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from journal.event import Event
-from storage.cache.pages import Begun, Page, Pages
-from storage.cache.tombstone_skip import Fronts
+from storage.cache.pages import Page, Pages, UnfinishedScan
+from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.encoding import keys
 from storage.optimizations import ENABLED
 
 ITEM_BYTES = 130
-"""What Python takes for a row, beside its key and its value."""
+"""Python's memory overhead for a cached row, excluding its key and value."""
 
 RANGE_BYTES = 400
-"""The same for a range."""
+"""Python's memory overhead for a cached range."""
 
 LENGTHS_MAX = 8
-"""Ranges are found, for each write, by the beginning of the written key. So there are few lengths of their own beginnings: each costs a look-up."""
+"""Maximum number of distinct prefix lengths among the cached ranges of one table or index.
+
+A write finds the ranges to invalidate by the prefixes of its key, so each length costs a lookup per write.
+"""
 
 VALUE_BYTES_MAX = 4096
-"""Longer rows are not kept: finding them is the smaller part of reading them."""
+"""Longer rows are not cached: the seek is a small part of the cost of reading them."""
 
 EVENT_WRITES_MAX = 500
-"""After a larger event all is forgotten of each table and index that it has written."""
+"""An event with more writes than this invalidates everything cached for each table and index that it writes."""
 
-FREED_AT_ONCE = 20
+FREED_PER_STEP = 20
 
 
-class KnownRange(NamedTuple):
-    """The first pairs of the range of all keys that begin with the same bytes.
+class CachedRange(NamedTuple):
+    """The cached first pairs of the range of all keys with a common prefix.
 
     Attributes:
-        high: where the range ends.
-        since: commit timestamp (µs) from which on this is so.
-        pairs: visible (key, value), in the order of the scan. A tuple, which the garbage collector passes over.
-        after: where a scan goes on; None: there are no more.
+        high: Exclusive upper bound of the range.
+        since: Commit timestamp (µs) from which the entry is valid.
+        pairs: Visible (key, value) pairs in scan order. A tuple, so that Python's garbage collector skips it.
+        after: The key at which a scan continues, or None if `pairs` is the whole range.
     """
 
     high: bytes
@@ -64,23 +71,23 @@ class KnownRange(NamedTuple):
     after: bytes | None
 
 
-class Lately:
-    """What was read of one table or index.
+class TableCache:
+    """The cached rows and short ranges of one table or index.
 
     Attributes:
-        rows: key without version → value.
-        ranges: by their lowest key and the scan's direction.
+        rows: Maps a key without version suffix to its value.
+        ranges: One dict for forward scans and one for reverse scans, each keyed by the range's lower bound.
     """
 
     __slots__ = ("lengths", "ranges", "rows")
 
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
-        self.ranges: tuple[dict[bytes, KnownRange], dict[bytes, KnownRange]] = ({}, {})
+        self.ranges: tuple[dict[bytes, CachedRange], dict[bytes, CachedRange]] = ({}, {})
         self.lengths: tuple[int, ...] = ()
 
     def forget(self, key: bytes) -> None:
-        """This key has been written."""
+        """Invalidate the cached row for a written key and every cached range that contains the key."""
         self.rows.pop(key, None)
         for length in self.lengths:
             low = key[:length]
@@ -89,21 +96,21 @@ class Lately:
 
 
 class ReadCache:
-    """See the module's text.
+    """The read cache of one storage view. See the module docstring.
 
     Args:
-        bytes_max: of rows and ranges; 0: nothing is kept.
-        column_bytes_max: of columns.
+        bytes_max: Memory limit for rows and short ranges. 0 disables caching them.
+        column_bytes_max: Memory limit for pages.
 
     Attributes:
-        column_bytes: what they take.
-        begun: scans of columns under way, by table.
-        is_copy: this is a copy of the process, which keeps no further pages: it ends with its statement.
-        left: those that have gone on in a copy of the process, perhaps (`storage.cache.column_pages.ReadAhead`).
+        column_bytes: Memory used by pages.
+        begun: Column scans in progress, by table prefix.
+        is_worker: This process is a forked worker. It caches no more pages, because it exits with its statement.
+        left: Column scans that may have continued in a forked worker (see `storage.cache.column_pages.ReadAhead`).
     """
 
     __slots__ = (
-        "_asked", "_bytes", "_freed", "_places", "_tables", "begun", "bytes_max", "column_bytes", "column_bytes_max", "is_copy", "left",
+        "_asked", "_bytes", "_freed", "_places", "_tables", "begun", "bytes_max", "column_bytes", "column_bytes_max", "is_worker", "left",
     )  # fmt: skip
 
     def __init__(self, bytes_max: int = 0, column_bytes_max: int = 0) -> None:
@@ -112,45 +119,45 @@ class ReadCache:
         self.column_bytes = 0
         self._bytes = 0
         self._asked = 0
-        self._places: dict[bytes, Lately] = {}
+        self._places: dict[bytes, TableCache] = {}
         self._freed: list[dict[bytes, Any] | list[Page]] = []
         self._tables: dict[bytes, Pages] = {}
-        self.begun: dict[bytes, Begun] = {}
-        self.left: dict[bytes, Begun] = {}
-        self.is_copy = False
+        self.begun: dict[bytes, UnfinishedScan] = {}
+        self.left: dict[bytes, UnfinishedScan] = {}
+        self.is_worker = False
 
-    def of(self, key: bytes) -> Lately:
-        """What is kept of the key's table or index."""
+    def of(self, key: bytes) -> TableCache:
+        """Return the cache of the table or index that `key` belongs to, creating it if necessary."""
         place = key[: keys.PREFIX_LENGTH]
-        lately = self._places.get(place)
-        if lately is None:
-            lately = Lately()
+        table_cache = self._places.get(place)
+        if table_cache is None:
+            table_cache = TableCache()
             if self.bytes_max:
-                self._places[place] = lately
-        return lately
+                self._places[place] = table_cache
+        return table_cache
 
-    def find_range(self, low: bytes, *, reverse: bool) -> KnownRange | None:
-        """What is known of the range of all keys that begin with `low`."""
-        lately = self._places.get(low[: keys.PREFIX_LENGTH])
-        return None if lately is None else lately.ranges[reverse].get(low)
+    def find_range(self, low: bytes, *, reverse: bool) -> CachedRange | None:
+        """Return the cached entry for the range of all keys that start with `low`, or None."""
+        table_cache = self._places.get(low[: keys.PREFIX_LENGTH])
+        return None if table_cache is None else table_cache.ranges[reverse].get(low)
 
-    def keep_row(self, lately: Lately, key: bytes, value: bytes) -> None:
-        """Keep the newest version of a row, unless it is long."""
+    def keep_row(self, table_cache: TableCache, key: bytes, value: bytes) -> None:
+        """Cache the newest version of a row, unless it is longer than VALUE_BYTES_MAX."""
         if len(value) > VALUE_BYTES_MAX or not ENABLED.row_cache:
             return
-        lately.rows[key] = value
+        table_cache.rows[key] = value
         self._count(len(key) + len(value) + ITEM_BYTES)
 
-    def keep_range(self, low: bytes, found: KnownRange, *, reverse: bool) -> None:
-        """Keep the newest state of the range of all keys that begin with `low`."""
+    def keep_range(self, low: bytes, found: CachedRange, *, reverse: bool) -> None:
+        """Cache the newest state of the range of all keys that start with `low`."""
         if not ENABLED.range_cache:
             return
-        lately = self.of(low)
-        if len(low) not in lately.lengths:
-            if len(lately.lengths) >= LENGTHS_MAX:
+        table_cache = self.of(low)
+        if len(low) not in table_cache.lengths:
+            if len(table_cache.lengths) >= LENGTHS_MAX:
                 return
-            lately.lengths = (*lately.lengths, len(low))
-        lately.ranges[reverse][low] = found
+            table_cache.lengths = (*table_cache.lengths, len(low))
+        table_cache.ranges[reverse][low] = found
         self._count(sum([len(key) + len(value) + ITEM_BYTES for key, value in found.pairs]) + RANGE_BYTES)
 
     def _count(self, size: int) -> None:
@@ -160,11 +167,11 @@ class ReadCache:
         self.free_some()
 
     def free_some(self) -> bool:
-        """Let go of a few items that are forgotten. Whether there are more."""
+        """Free a few evicted entries. Return False if there were none to free."""
         if not self._freed:
             return False
         last = self._freed[-1]
-        for _ in range(min(FREED_AT_ONCE, len(last))):
+        for _ in range(min(FREED_PER_STEP, len(last))):
             if isinstance(last, dict):
                 last.popitem()
             else:
@@ -174,18 +181,18 @@ class ReadCache:
         return True
 
     def _begin_anew(self) -> None:
-        for lately in self._places.values():
-            self._discard(lately)
+        for table_cache in self._places.values():
+            self._discard(table_cache)
         self._places.clear()
         self._bytes = 0
 
-    def _discard(self, lately: Lately) -> None:
-        self._freed += [items for items in (lately.rows, *lately.ranges) if items]
+    def _discard(self, table_cache: TableCache) -> None:
+        self._freed += [items for items in (table_cache.rows, *table_cache.ranges) if items]
 
     # ── columns ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def pages(self, table: bytes) -> Pages:
-        """What is kept of a table's columns. `table`: the prefix of its keys."""
+        """Return the cached pages of the table or index with key prefix `table`, and mark them as just used."""
         pages = self._tables.get(table)
         if pages is None:
             pages = self._tables[table] = Pages()
@@ -194,9 +201,12 @@ class ReadCache:
         return pages
 
     def has_room(self, pages: Pages, size: int) -> bool:
-        """Whether so many more bytes may be kept of a table. The one that was asked for longest ago makes room; a table that is larger than all the room
-        is kept in part: if it took the place of its own first pages, each scan would find nothing."""
-        if self.is_copy:
+        """Try to make room for `size` more bytes in `pages`, and return whether they may be cached.
+
+        The least recently used tables are evicted. A table larger than the whole cache is cached only in part: if it
+        evicted its own first pages, every scan would miss.
+        """
+        if self.is_worker:
             return False
         while pages.is_kept and self.column_bytes + size > self.column_bytes_max:
             oldest = min(self._tables, key=lambda table: self._tables[table].asked)
@@ -209,12 +219,12 @@ class ReadCache:
         pages = self._tables.pop(table, None)
         if pages is not None:
             self.column_bytes -= pages.bytes
-            self._freed.append(pages.give_up())
+            self._freed.append(pages.evict())
 
     # ── writes ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Invalidate the whole cache."""
         self.begun.clear()
         self.left.clear()
         self._begin_anew()
@@ -222,7 +232,7 @@ class ReadCache:
             self._forget_table(table)
 
     def applied(self, events: Sequence[Event]) -> None:
-        """Forget what these events, or parts of them, have written. HOT."""
+        """Invalidate the entries that these events or event parts have written. Hot path."""
         places, tables = self._places, self._tables
         if not places and not tables:
             return
@@ -237,16 +247,16 @@ class ReadCache:
                 continue
             for key, _, _ in writes:
                 place = key[:length]
-                lately = places.get(place)
-                if lately is not None:
-                    lately.forget(key)
+                table_cache = places.get(place)
+                if table_cache is not None:
+                    table_cache.forget(key)
                 pages = tables.get(place)
                 if pages is not None:
                     self.column_bytes -= pages.forget(key)
 
 
 class Scan(Protocol):
-    """Rows or entries, some at a time, as all scans of `storage.mvcc.store` give them."""
+    """The interface of the scans in `storage.mvcc.store`, which return rows or index entries in batches."""
 
     done: bool
 
@@ -255,11 +265,11 @@ class Scan(Protocol):
 
 
 class CachedStore(Protocol):
-    """What those who fill pages need of `storage.mvcc.store.VersionedStore`."""
+    """The part of `storage.mvcc.store.VersionedStore` that page-caching scans use."""
 
     cache: ReadCache
-    fronts: Fronts
+    first_live_keys: FirstLiveKeys
 
     @property
     def layers(self) -> Sequence[object]: ...
-    def scan_apart(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> Scan: ...
+    def dedicated_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> Scan: ...

@@ -1,18 +1,18 @@
-"""The newest versions of keys that were written lately, in memory.
+"""An in-memory cache of the newest versions of recently written keys.
 
-What was just written is what is read next: branches and tellers of a bank, counters, queues, the row that another session wants to
-update too. `VersionedStore` asks here before RocksDB, whose seek costs twenty times a look-up in a dict, and so does whoever wants
-to know whether certain keys have changed after a snapshot.
+Recently written rows tend to be read next: a bank's branches and tellers, counters, queues, or a row that another
+session also wants to update. `VersionedStore` checks this cache before RocksDB, where a seek costs twenty times as much
+as a dict lookup. The cache also answers whether given keys have changed since a snapshot.
 
-    apply ──note──▶ young ──when full──▶ older ──when young is full again──▶ forgotten
+    apply ──note──▶ young ──when full──▶ older ──when young is full again──▶ discarded
                       ▲                    ▲
                       └────── find ────────┘
 
-Everything written after `known_since` is here, so that a miss says something, too: the key has not been written since. Two
-generations of bounded size make forgetting cheap: a whole dict is dropped, at most `KEYS_MAX` keys, well below a millisecond. An
-event of many writes is not remembered; it moves `known_since` instead.
+The cache holds every key written after `known_since`, so a miss proves that the key has not been written since then.
+Two generations of bounded size make eviction cheap: dropping a whole dict of at most `KEYS_MAX` keys takes well under a
+millisecond. An event with many writes is not cached; it advances `known_since` instead.
 
-HOT PATH. One or two dict look-ups. Guarded by tests/storage/bench_storage.py.
+Hot path: one or two dict lookups. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -23,25 +23,25 @@ from journal.event import Event
 from storage.optimizations import ENABLED
 
 KEYS_MAX = 10_000
-"""Keys of one generation."""
+"""Maximum number of keys in one generation."""
 
 BYTES_MAX = 8 << 20
-"""Bytes of the values of one generation."""
+"""Maximum total size of the values in one generation."""
 
 EVENT_WRITES_MAX = 500
-"""An event of more writes than this is not remembered."""
+"""An event with more writes than this is not cached."""
 
 Version = tuple[int, bytes]
-"""(commit timestamp in µs, value; b"" is a tombstone)"""
+"""(commit timestamp in µs, value). The value b"" is a tombstone."""
 
 
 class RecentVersions:
-    """See the module's text.
+    """A two-generation cache of recent writes. See the module docstring.
 
     Attributes:
-        known_since: commit timestamp (µs); what was written after it is known here.
-        gaps: how many times something was forgotten, or not remembered.
-        young, older: key without version → newest version.
+        known_since: Commit timestamp (µs). Every key written after it is in the cache.
+        gaps: Number of times that entries were discarded or an event was not cached.
+        young, older: The two generations. Each maps a key without version suffix to its newest version.
     """
 
     __slots__ = ("_bytes", "_young_since", "gaps", "known_since", "older", "young")
@@ -55,7 +55,7 @@ class RecentVersions:
         self.gaps = 0
 
     def note(self, events: Sequence[Event]) -> None:
-        """Remember what complete, applied events have written."""
+        """Record the writes of applied events. A large or multi-part event empties the cache instead."""
         young = self.young
         for event in events:
             writes = event.writes
@@ -83,11 +83,11 @@ class RecentVersions:
         self.gaps += 1
 
     def find(self, key: bytes) -> Version | None:
-        """The newest version of a key, if it was written after `known_since`."""
+        """Return the newest version of `key` if it was written after `known_since`, otherwise None."""
         return self.young.get(key) or self.older.get(key)
 
     def changed(self, keys: Iterable[bytes], snapshot: int) -> bool | None:
-        """Whether one of the keys was written after `snapshot`; None where that is too long ago to tell."""
+        """Check whether any of the keys was written after `snapshot`; None if the snapshot is too old to know."""
         if snapshot < self.known_since:
             return None
         young, older = self.young, self.older

@@ -1,8 +1,9 @@
-"""Where the rows of a range begin, if many of its first ones have been deleted.
+"""Tombstone skipping: remembers the first live key of key ranges that start with many deleted rows.
 
-A queue is read from its first row on, and what was first a moment ago is deleted. Until such versions are put aside (`storage.mvcc.version_archive`) and RocksDB has
-written its files anew, every read would pass over them. So a scan that has met many notes where it found the first row, and the next one begins there.
-That holds as long as nothing is written into the gap.
+A queue table is read from its first row, and the rows before that have just been deleted. Until those versions are
+archived (`storage.mvcc.version_archive`) and RocksDB has compacted its files, every read would step over them. A scan that passes many
+tombstones therefore records where it found the first row, and the next scan starts there. The hint is valid until a row
+is written into the skipped range.
 """
 
 from __future__ import annotations
@@ -13,21 +14,21 @@ from journal.event import Event
 from storage.optimizations import ENABLED
 
 DELETED_MIN = 32
-"""So many deleted keys are worth a note."""
+"""Minimum number of skipped tombstones for which a hint is recorded."""
 
 STARTS_MAX = 8
-"""Each costs a comparison for every write."""
+"""Maximum number of hints. Each costs one comparison per write."""
 
 EVENT_WRITES_MAX = 500
-"""After a larger event all is forgotten."""
+"""An event with more writes than this discards all hints."""
 
 
-class Fronts:
-    """Of one view.
+class FirstLiveKeys:
+    """The first-live-key hints of one storage view.
 
     Attributes:
-        newest: commit timestamp (µs) of the last event.
-        starts: by the key where a scan begins: its first row, and the snapshot that has shown it.
+        newest: Commit timestamp (µs) of the last applied event.
+        starts: Maps the lower bound of a scan to (first live key, snapshot at which it was found).
     """
 
     __slots__ = ("starts", "newest")
@@ -37,15 +38,17 @@ class Fronts:
         self.starts: dict[bytes, tuple[bytes, int]] = {}
 
     def start(self, low: bytes, snapshot: int) -> bytes:
-        """No snapshot sees a key from `low` to there."""
+        """Return the key at which a scan from `low` can start: `snapshot` sees no row between the two."""
         start = self.starts.get(low)
         return start[0] if start is not None and start[1] <= snapshot else low
 
     def note(self, low: bytes, first: bytes, snapshot: int, deleted: int) -> None:
-        """A scan from `low` on has found nothing before `first` but so many deleted keys. What is not known to be the newest state is of no use.
+        """Record that a scan from `low` found only tombstones, `deleted` in number, before `first`.
 
-        Where there is a note already, each scan moves it on: those deleted keys that have been put aside meanwhile are not counted.
-        A scan that has met no key at all gives b"" as `first`, and the note stays: the next scan must never begin before `low`."""
+        The call is ignored unless `snapshot` is the newest state. An existing hint is advanced regardless of `deleted`,
+        because tombstones that have been archived in the meantime are not counted. A scan that met no key passes b"" as
+        `first`, which leaves the hint unchanged: the next scan must never start before `low`.
+        """
         starts = self.starts
         if first < low or snapshot < self.newest or (deleted < DELETED_MIN and low not in starts):
             return
@@ -57,11 +60,11 @@ class Fronts:
         starts[low] = (first, snapshot)
 
     def clear(self) -> None:
-        """Rows come into gaps that no event in `applied` has: those of a layer."""
+        """Discard all hints. Needed when staged writes become visible, since `applied` does not see them."""
         self.starts.clear()
 
     def applied(self, events: Sequence[Event]) -> None:
-        """Forget where something was written into a gap. HOT."""
+        """Discard the hints whose skipped range these events have written a row into. Hot path."""
         self.newest = events[-1].commit_ts
         starts = self.starts
         if not starts:

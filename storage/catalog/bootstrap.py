@@ -1,4 +1,4 @@
-"""What there is before anybody has made anything: the roles, the databases, and the schema `public` in each of them."""
+"""The initial catalog of a new cluster: its roles, its databases, and the schema `public` in each database."""
 
 from __future__ import annotations
 
@@ -43,19 +43,21 @@ _PREDEFINED_ROLES: dict[str, int] = {
     "pg_create_subscription": 6304,
     "pg_read_all_history": READ_ALL_HISTORY_ROLE_OID,
 }
-"""PostgreSQL 16's predefined roles (its manual, table 22.1) and Boreal's own, with their OIDs. They are not stored, so a
-data directory of an earlier release has them too."""
+"""OIDs of PostgreSQL 16's predefined roles (table 22.1 of its manual) and of Boreal's own.
+
+These roles are not stored, so they also exist in data directories created by earlier releases.
+"""
 
 _MONITOR_IS_MEMBER_OF = ("pg_read_all_settings", "pg_read_all_stats", "pg_stat_scan_tables")
 
 _TEMPLATE_ACL = ((0, BOOTSTRAP_ROLE_OID, "c"), (BOOTSTRAP_ROLE_OID, BOOTSTRAP_ROLE_OID, "CTc"))
 
 _PUBLIC_OIDS = {DATABASE_OID: PUBLIC_OID, TEMPLATE1_OID: 13003, TEMPLATE0_OID: 13004}
-"""Of the schema `public` of each of the first databases: here all OIDs are different, those of different databases, too."""
+"""OID of the schema `public` in each initial database. Unlike in PostgreSQL, OIDs are unique across databases."""
 
 
 def public_schema(oid: int, database: int) -> Schema:
-    """The schema that each database begins with."""
+    """Build the schema `public` that every new database starts with."""
     return Schema(
         oid=oid,
         name="public",
@@ -68,7 +70,10 @@ def public_schema(oid: int, database: int) -> Schema:
 
 
 def bootstrap_catalog(database: int = DATABASE_OID) -> Catalog:
-    """The catalog of one of the first databases: its schema public, superusers postgres and admin, the predefined roles, all databases."""
+    """Build the catalog of one of the initial databases.
+
+    It contains the schema `public`, the superusers postgres and admin, the predefined roles, and all initial databases.
+    """
     objects: dict[int, CatalogObject] = {
         TEMPLATE1_OID: Database(
             oid=TEMPLATE1_OID,
@@ -116,5 +121,5 @@ def bootstrap_catalog(database: int = DATABASE_OID) -> Catalog:
 
 
 def bootstrap_catalogs() -> dict[int, Catalog]:
-    """Those of all the first databases."""
+    """Build the catalogs of all initial databases, keyed by database OID."""
     return {database: bootstrap_catalog(database) for database in _PUBLIC_OIDS}

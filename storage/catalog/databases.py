@@ -1,12 +1,13 @@
-"""The schemas of all databases at one moment.
+"""The catalogs of all databases at one timestamp.
 
     Catalogs ─┬─ postgres ──▶ Catalog: roles, databases │ schemas, relations, types, publications, extensions
-              ├─ template1 ─▶ Catalog: the same objects │ its own ones
+              ├─ template1 ─▶ Catalog: the same objects │ its own objects
               └─ …
 
-The journal knows no databases: all objects have OIDs of one series, and their records are rows of one relation. A record belongs to the database of its
-schema, or names its database itself. So whatever is given a `Catalog` sees one database, without asking which, and a change of the schema in one leaves the
-catalogs of the others, and with them all plans, as they are. Only roles and databases are everybody's.
+The journal has no notion of databases: all objects draw OIDs from one sequence, and their records are rows of one
+relation. A record belongs to the database of its schema, or names its database directly. Code that receives a `Catalog`
+therefore sees exactly one database without having to filter, and DDL in one database leaves the catalogs and cached
+plans of the others untouched. Only roles and databases are shared by all catalogs.
 """
 
 from __future__ import annotations
@@ -28,17 +29,17 @@ from storage.catalog.objects import (
 )
 
 _SHARED: Final = 0
-"""In place of a database's OID: of what is in none."""
+"""Stands in for the database OID of cluster-wide objects."""
 
 Changes = Mapping[int, CatalogObject | None]
 
 
 class Catalogs:
-    """See the module's text. Immutable.
+    """An immutable set of catalogs, one per database.
 
     Attributes:
-        by_database: by the databases' OIDs. That of `postgres` is always there.
-        version: of the newest object of all, as `Catalog.version`.
+        by_database: The catalogs by database OID. That of `postgres` is always present.
+        version: Version of the newest object in any database, as in `Catalog.version`.
     """
 
     __slots__ = ("by_database", "version")
@@ -48,16 +49,16 @@ class Catalogs:
         self.version = version
 
     def of(self, database: int) -> Catalog | None:
-        """The catalog of a database; None where there is no such one."""
+        """Return the catalog of a database, or None if the database does not exist."""
         return self.by_database.get(database)
 
     @property
     def first(self) -> Catalog:
-        """That of `postgres`, for what all share."""
+        """Return the catalog of `postgres`, for looking up cluster-wide objects."""
         return self.by_database[DATABASE_OID]
 
     def find(self, oid: int) -> CatalogObject | None:
-        """The object of this OID, in whatever database."""
+        """Return the object with this OID from any database, or None."""
         for catalog in self.by_database.values():
             item = catalog.objects.get(oid)
             if item is not None:
@@ -65,14 +66,17 @@ class Catalogs:
         return None
 
     def tables(self) -> Iterator[Table]:
-        """Those of all databases."""
+        """Yield the tables of all databases."""
         for catalog in self.by_database.values():
             for item in catalog.objects.values():
                 if isinstance(item, Table):
                     yield item
 
     def replace(self, changed: Changes, version: int) -> Catalogs:
-        """New ones with `changed` objects put in (None: removed). The catalogs of databases in which nothing has changed stay the same."""
+        """Return new catalogs with the `changed` objects added, replaced or (if None) removed.
+
+        Databases that are not affected keep the same `Catalog` object.
+        """
         shared: dict[int, CatalogObject | None] = {}
         own: dict[int, dict[int, CatalogObject | None]] = {}
         for oid, item in changed.items():
@@ -94,7 +98,7 @@ class Catalogs:
         return Catalogs(by_database, version)
 
     def at(self, version: int) -> Catalogs:
-        """The same ones with another version, each of them."""
+        """Return a copy in which every catalog has the given version."""
         by_database = {database: catalog.replace({}, version) for database, catalog in self.by_database.items()}
         return Catalogs(by_database, version)
 
@@ -102,11 +106,11 @@ class Catalogs:
         return {oid: item for oid, item in self.first.objects.items() if isinstance(item, Role | Database)}
 
     def database_of(self, oid: int) -> int | None:
-        """The database that an object is in; None where it is in none, or there is none."""
+        """Return the OID of the database that contains an object; None if it is cluster-wide or unknown."""
         return self._home_before(oid) or None
 
     def _home_before(self, oid: int) -> int | None:
-        """Where an object is: the database's OID, `_SHARED`, or None for one that there is not."""
+        """Return the database OID of an existing object, `_SHARED` if it is cluster-wide, or None if unknown."""
         for database, catalog in self.by_database.items():
             item = catalog.objects.get(oid)
             if item is not None and catalog.holder_of(oid) is None:
@@ -114,7 +118,7 @@ class Catalogs:
         return None
 
     def _home(self, item: CatalogObject, changed: Changes) -> int | None:
-        """The same for one that is new or has changed. None: its schema is gone."""
+        """Return the database OID or `_SHARED` for a new or changed object; None if its schema is gone."""
         if isinstance(item, Role | Database):
             return _SHARED
         if isinstance(item, Schema | Publication | Extension):
@@ -124,12 +128,15 @@ class Catalogs:
 
 
 def first_catalogs() -> Catalogs:
-    """Those of a new cluster."""
+    """Build the catalogs of a new cluster."""
     return Catalogs(bootstrap_catalogs(), 0)
 
 
 class CurrentCatalog:
-    """The newest catalog of one database, for who looks at it with each statement: the view keeps it up."""
+    """A reference to the newest catalog of one database, for code that needs it for every statement.
+
+    The storage view keeps it up to date.
+    """
 
     __slots__ = ("catalog",)
 
@@ -138,5 +145,8 @@ class CurrentCatalog:
 
     @property
     def is_dropped(self) -> bool:
-        """Whether the database is gone. Its catalog stays as it was then, but for the database itself."""
+        """Check whether the database has been dropped.
+
+        If so, `catalog` keeps its last contents, minus the record of the database itself.
+        """
         return self.catalog.database_oid not in self.catalog.objects

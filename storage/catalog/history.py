@@ -1,12 +1,12 @@
-"""The schemas of the past, as far as they were asked for lately.
+"""An LRU cache of historical catalogs.
 
-A schema is the same for all snapshots between two changes of the catalog, so that one entry serves a whole stretch of time:
+All snapshots between two catalog changes see the same catalogs, so one entry serves a whole time interval:
 
     ──┬──────────── v1 ───────────┬─────── v2 ───────┬──── now ──▶
-      └ change    ▲   ▲ snapshots └ change           └ change: View.catalogs, which is not kept here
+      └ change    ▲   ▲ snapshots └ change           └ change: the current catalogs, not cached here
 
-Loading one walks all catalog records (some 10 µs a table), and plans are cached by the catalog's version, so programs that read
-again and again at moments not far from each other pay for it once.
+Loading an entry scans all catalog records (about 10 µs per table), and plans are cached by catalog version. Clients
+that repeatedly read at nearby timestamps therefore pay these costs only once.
 """
 
 from __future__ import annotations
@@ -16,37 +16,37 @@ from typing import NamedTuple
 from storage.catalog.databases import Catalogs
 
 CATALOGS_MAX = 8
-"""Schemas kept; the one used longest ago is forgotten."""
+"""Maximum number of cache entries. The least recently used one is evicted."""
 
 
-class _Stretch(NamedTuple):
+class _Entry(NamedTuple):
     catalogs: Catalogs
     since: int
-    """The oldest snapshot that is known to see it (commit timestamp, µs)."""
+    """The oldest snapshot known to see these catalogs (commit timestamp, µs)."""
     until: int
-    """The first snapshot that sees another."""
+    """The first snapshot that sees a later version."""
 
 
-class PastCatalogs:
-    """Schemas by the stretch of time in which they held, the last used one last."""
+class CatalogHistory:
+    """Historical catalogs by the time interval in which they were current, most recently used last."""
 
     def __init__(self) -> None:
-        self._stretches: list[_Stretch] = []
+        self._entries: list[_Entry] = []
 
     def find(self, snapshot: int) -> Catalogs | None:
-        """The schema at a snapshot (commit timestamp, µs), if it is kept."""
-        for place, stretch in enumerate(self._stretches):
-            if stretch.since <= snapshot < stretch.until:
-                self._stretches.append(self._stretches.pop(place))
-                return stretch.catalogs
+        """Return the catalogs at `snapshot` (commit timestamp, µs), or None if they are not cached."""
+        for place, entry in enumerate(self._entries):
+            if entry.since <= snapshot < entry.until:
+                self._entries.append(self._entries.pop(place))
+                return entry.catalogs
         return None
 
     def put(self, catalogs: Catalogs, snapshot: int, until: int) -> None:
-        """Keep a schema.
+        """Add catalogs to the cache.
 
         Args:
-            snapshot: where it was loaded.
-            until: the first change after `snapshot`.
+            snapshot: The snapshot at which they were loaded.
+            until: Commit timestamp of the first catalog change after `snapshot`.
         """
-        self._stretches.append(_Stretch(catalogs, min(catalogs.version, snapshot), until))
-        del self._stretches[:-CATALOGS_MAX]
+        self._entries.append(_Entry(catalogs, min(catalogs.version, snapshot), until))
+        del self._entries[:-CATALOGS_MAX]

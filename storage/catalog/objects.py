@@ -1,27 +1,29 @@
-"""The schema: what relations, columns, constraints, sequences, views and roles exist at one moment.
+"""The catalog: the relations, columns, constraints, sequences, views and roles that exist at one timestamp.
 
-A `Catalog` is an immutable snapshot. DDL makes a new one with `replace`-style methods and records which relation OIDs
-changed; the records travel in the proposal like any other row (one msgpack record an object, in the reserved catalog
-relation, storage id 1), so that `AS OF` sees the schema of its time and a restart loads the catalog with one scan.
+A `Catalog` is an immutable snapshot. DDL builds a new one with `replace`-style methods and records which relation OIDs
+changed. The changed records are sent in the proposal like any other row (one msgpack record per object, in the reserved
+catalog relation, storage id 1). As a result, `AS OF` queries see the schema of their time, and a restart loads the
+catalog with one scan.
 
     Catalog
       ├─ schemas       oid → Schema
-      ├─ relations     oid → Relation: Table | View | Sequence | Index share one OID space and one namespace, like pg_class
+      ├─ relations     oid → Relation: Table | View | Sequence | Index
+      │                (one OID space and one namespace, like pg_class)
       ├─ types         oid → UserType: EnumType | Domain | CompositeType | UserRange | UserMultirange | ExtensionType
       ├─ roles         oid → Role
       ├─ publications  oid → Publication
       ├─ extensions    name → Extension
-      └─ databases     oid → Database: its owner, and the rights on all in it that has no record of its own
+      └─ databases     oid → Database: its owner, and the ACLs of objects in it that have no record of their own
 
-One `Catalog` is what the sessions of one database see: the roles and databases, which all share, and all that is in theirs. `storage.catalog.databases` has
-those of all databases.
+One `Catalog` holds what the sessions of one database see: the cluster-wide roles and databases, and the objects of that
+database. `storage.catalog.databases` holds the catalogs of all databases.
 
-Every object carries `version`: the commit timestamp (microseconds) at which it was last changed. A proposal names the
-versions of the relations that it used, and adjudication compares them (OC001).
+Every object has a `version`: the commit timestamp (microseconds) of its last change. A proposal lists the versions of
+the relations that it used, and adjudication compares them (OC001).
 
-Attribute numbers are never reused, so that a stored row (an array by attribute number) stays readable after DROP COLUMN.
-Expressions (defaults, checks, generated columns, index expressions, view queries) are kept as SQL text in PostgreSQL's
-canonical form and bound when used.
+Attribute numbers are never reused, so a stored row (an array indexed by attribute number) stays readable after DROP
+COLUMN. Expressions (defaults, checks, generated columns, index expressions, view queries) are stored as SQL text in
+PostgreSQL's canonical form and bound when used.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ INFORMATION_SCHEMA_OID = 13000
 SYS_SCHEMA_OID = 13001
 BOOTSTRAP_ROLE_OID = 10
 DATABASE_OID = 5
-"""Of the database `postgres`. It is always there, and has whatever names no other one."""
+"""OID of the database `postgres`, which always exists. Records that name no other database belong to it."""
 TEMPLATE1_OID = 1
 TEMPLATE0_OID = 4
 
@@ -52,7 +54,7 @@ DATABASE_OWNER_ROLE_OID = 6171
 READ_ALL_DATA_ROLE_OID = 6181
 WRITE_ALL_DATA_ROLE_OID = 6182
 READ_ALL_HISTORY_ROLE_OID = 11_001
-"""Of pg_read_all_history, which PostgreSQL does not have."""
+"""OID of pg_read_all_history, a role that PostgreSQL does not have."""
 
 CATALOG_STORAGE_ID = 1
 SEQUENCE_STORAGE_ID = 2
@@ -60,21 +62,23 @@ STATISTICS_STORAGE_ID = 3
 FIRST_USER_STORAGE_ID = 1000
 
 FIRST_TEMPORARY_OID = 0x70000000
-"""OIDs from here on are given to temporary objects, which only their session knows."""
+"""First OID of temporary objects, which are visible only to the session that created them."""
 
 
 def is_temporary(oid: int) -> bool:
-    """Whether the object of this OID is temporary."""
+    """Check whether `oid` identifies a temporary object."""
     return oid >= FIRST_TEMPORARY_OID
 
 
 AclEntry = tuple[int, int, str]
-"""(grantee or 0 for PUBLIC, grantor, privilege letters); a letter followed by `*` carries the grant option, as in PostgreSQL's
-aclitem text."""
+"""One ACL entry: (grantee OID or 0 for PUBLIC, grantor OID, privilege codes).
+
+A code followed by `*` includes the grant option, as in the text form of PostgreSQL's aclitem.
+"""
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, tag_field="object"):
-    """What every catalog object has. `acl` None: what its kind allows by default."""
+    """Fields common to all catalog objects. An `acl` of None means the default privileges for the object type."""
 
     oid: int
     name: str
@@ -88,8 +92,8 @@ class Schema(Record, frozen=True, kw_only=True, tag="schema"):
     """A namespace.
 
     Attributes:
-        database: OID of the one that it is in, and with it all that names the schema.
-        is_initial: the database has begun with it.
+        database: OID of the database that contains the schema, and therefore all objects in the schema.
+        is_initial: The schema was created together with the database.
     """
 
     database: int = DATABASE_OID
@@ -97,7 +101,10 @@ class Schema(Record, frozen=True, kw_only=True, tag="schema"):
 
 
 class Field(msgspec.Struct, frozen=True, array_like=True):
-    """What rows need to know of an attribute of a composite type to read its values; `fields` where it is composite itself."""
+    """The description of a composite type's attribute that is needed to decode stored values.
+
+    `fields` is set if the attribute is itself of a composite type.
+    """
 
     name: str
     type: int
@@ -109,13 +116,16 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     """A column of a table or view, or an attribute of a composite type.
 
     Attributes:
-        number: attribute number, from 1; never reused. A stored row holds the value at index number - 1.
-        type: OID; typmod as PostgreSQL encodes it, -1 for none.
-        default: canonical SQL text of DEFAULT, or of the generation expression where `generated`.
-        missing: encoded value (rows.encode of one value) that rows written before ADD COLUMN … DEFAULT read as.
-        identity: "a" ALWAYS, "d" BY DEFAULT, "" none; the sequence is owned by the column.
-        stored, compressed, options: what STORAGE, COMPRESSION and SET (…) said, only to be shown; "" is the type's own.
-        fields: of a composite type, of an array of it or a domain over it; ALTER TYPE keeps them up.
+        number: Attribute number, starting at 1 and never reused. A stored row holds the value at index number - 1.
+        type: Type OID.
+        typmod: Type modifier as PostgreSQL encodes it, or -1 for none.
+        default: Canonical SQL text of DEFAULT, or of the generation expression if `generated`.
+        missing: Value of the column in rows written before ADD COLUMN … DEFAULT, encoded by `rows.encode_value`.
+        identity: "a" for ALWAYS, "d" for BY DEFAULT, "" for none. The column owns the sequence.
+        stored, compressed, options: The STORAGE, COMPRESSION and SET (…) clauses, kept for display only. "" means the
+            type's default.
+        fields: The attributes of the column's composite type, also for an array of or a domain over such a type. ALTER
+            TYPE keeps them current.
     """
 
     number: int
@@ -132,7 +142,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     comment: str | None = None
     collation: int = 0
     statistics_target: int = -1
-    acl: tuple[AclEntry, ...] | None = None  # what is granted on this column alone
+    acl: tuple[AclEntry, ...] | None = None  # column-level privileges
     stored: str = ""
     compressed: str = ""
     options: dict[str, str] = {}
@@ -146,7 +156,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
     """One part of an index key: a column (number > 0) or an expression (number 0, canonical SQL text).
 
     Attributes:
-        collation: OID of the collation that COLLATE named, where it is not the column's or the type's own; 0: it is.
+        collation: OID of the collation given with COLLATE, or 0 if it is the column's or the type's own.
     """
 
     number: int
@@ -163,16 +173,18 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     """An index of a table.
 
     Attributes:
-        holds_rows: it is the primary key, and the table's rows are stored under it (index id 0).
-        primary_beside: it is the primary key, and has entries beside the rows, which were there before it. Earlier releases take it for a unique index.
-        table: OID of the table; `schema` as the table's.
-        index_id: second part of a view key (u16), unique within the table's storage; 0 is the table's own rows.
-        key: parts in order; `include`: attribute numbers stored beside.
-        predicate: canonical SQL text of WHERE for a partial index.
-        immediate: False for a deferrable unique constraint's: two rows may have the same key until it is checked, so its entries are
-            those of an index that is not unique.
-        valid: it has the entries of all rows. False while it is built beside writers, and if that has failed.
-        method: as USING said. A hash index is a btree that is shown as one.
+        holds_rows: The index is a clustered primary key: the table's rows are stored under its keys (index id 0).
+        primary_beside: The index is a primary key that was added to existing rows and has its own entries. Earlier
+            releases treat it as a unique index.
+        table: OID of the table. `schema` is the table's schema.
+        index_id: Second part of a storage key (u16), unique within the table's storage id. 0 denotes the table's rows.
+        key: The key parts, in order.
+        include: Attribute numbers of the INCLUDE columns.
+        predicate: Canonical SQL text of the WHERE clause of a partial index.
+        immediate: False for the index of a deferrable unique constraint. Two rows may have the same key until the
+            constraint is checked, so the entries have the format of a non-unique index.
+        valid: The index has entries for all rows. False during a concurrent build and after a failed one.
+        method: The access method given with USING. A hash index is a B-tree that is displayed as a hash index.
     """
 
     schema: int
@@ -193,29 +205,35 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
 
     @property
     def primary(self) -> bool:
-        """Whether it is the primary key's."""
+        """Check whether this is the index of the primary key."""
         return self.holds_rows or self.primary_beside
 
     @property
-    def is_kept(self) -> bool:
-        """Whether writers keep its entries. They do not, once building it has failed: then it is neither valid nor `immediate`."""
+    def is_maintained(self) -> bool:
+        """Check whether writers maintain the index.
+
+        They stop after a failed build, which leaves the index neither `valid` nor `immediate`.
+        """
         return self.valid or self.immediate
 
     @property
     def exclusive(self) -> bool:
-        """Whether a key (without NULLs that are distinct) has one entry at most, at any time."""
+        """Check whether a key never has more than one entry, except for keys with NULLs that are distinct."""
         return self.unique and self.immediate
 
 
 class Constraint(msgspec.Struct, frozen=True, kw_only=True):
-    """A table constraint. kind: p primary key, u unique, c check, f foreign key, n not null is on the column."""
+    """A table constraint.
+
+    `kind` is p (primary key), u (unique), c (check) or f (foreign key). NOT NULL is stored on the column instead.
+    """
 
     oid: int
     name: str
     kind: Literal["p", "u", "c", "f"]
     columns: tuple[int, ...] = ()
     expression: str | None = None
-    index: int = 0  # OID of the index behind p and u; of the referenced index for f
+    index: int = 0  # OID of the backing index for p and u, or of the referenced index for f
     foreign_table: int = 0
     foreign_columns: tuple[int, ...] = ()
     on_update: Literal["a", "r", "c", "n", "d"] = "a"
@@ -230,13 +248,15 @@ class Constraint(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """A row level security policy of a table.
+    """A row-level security policy of a table.
 
     Attributes:
-        command: the privilege letter of the statement that it is for (r SELECT, a INSERT, w UPDATE, d DELETE); "*": all.
-        roles: OIDs of those that it is for; 0 is PUBLIC.
-        using, check: canonical SQL text; None where the policy has none.
-        depends_on, column_uses: relations and columns that the two read, as a view's; the table itself included.
+        command: Privilege code of the command that the policy applies to (r SELECT, a INSERT, w UPDATE, d DELETE), or
+            "*" for all.
+        roles: OIDs of the roles that the policy applies to. 0 is PUBLIC.
+        using, check: Canonical SQL text of the clause, or None if the policy has none.
+        depends_on, column_uses: The relations and columns that the two clauses read, including the table itself, in the
+            same form as in `View`.
     """
 
     oid: int
@@ -255,21 +275,24 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
     """A table.
 
     Attributes:
-        storage: storage id (u32), first part of every view key of the table and its indexes; a TRUNCATE or rewrite takes
-            a new one, so that old snapshots keep reading the old rows.
-        generation: differs where the rows in a new storage are others than before: after TRUNCATE, or where a transaction has changed rows and
-            rewritten the table. Where only `storage` differs, they are the same rows in another form.
-        row_key: attribute numbers of the primary key in key order, if rows are stored under it; empty: rows are keyed by a hidden 64-bit row id that
-            is unique and time-ordered (taken from the transaction id and a counter).
-        type: OID of the row type; array_type: of its array.
-        indexes: OIDs of all indexes, the primary key's included; constraints ordered by name.
-        referenced_by: OIDs of tables whose foreign keys point here.
-        policies: by name; asked where `row_security` is on, of the owner too where it is forced.
-        clustered_on: as ALTER TABLE said, only to be shown.
-        replica_identity: what tells followers of changes which row was changed, as pg_class.relreplident: d the primary key, n nothing,
-            f the whole row, i the key of `replica_index`, which may have been dropped since.
-        unlogged: as CREATE and ALTER TABLE said, only to be shown.
-        on_commit: what the end of a transaction does to a temporary table.
+        storage: Storage id (u32), the first part of every storage key of the table and its indexes. TRUNCATE and table
+            rewrites assign a new one, so that old snapshots keep reading the old rows.
+        generation: Changes when a new storage id holds different rows than the previous one: after TRUNCATE, or when a
+            transaction both modified rows and rewrote the table. If only `storage` changes, the rows are the same in a
+            different format.
+        row_key: Attribute numbers of the primary key in key order, if rows are stored under it. If empty, rows are
+            keyed by a hidden 64-bit row id that is unique and time-ordered (derived from the transaction id and a
+            counter).
+        type, array_type: OIDs of the row type and of its array type.
+        indexes: OIDs of all indexes, including that of the primary key.
+        constraints: Ordered by name.
+        referenced_by: OIDs of the tables with foreign keys that reference this table.
+        policies: Ordered by name. They apply if `row_security` is on, and to the owner too if it is forced.
+        clustered_on: As set by ALTER TABLE, kept for display only.
+        replica_identity: How CDC consumers identify a changed row, as in pg_class.relreplident: d the primary key, n
+            nothing, f the whole row, i the key of `replica_index` (which may have been dropped since).
+        unlogged: As set by CREATE TABLE or ALTER TABLE, kept for display only.
+        on_commit: The ON COMMIT action of a temporary table.
     """
 
     schema: int
@@ -295,18 +318,21 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
 
     @property
     def primary_key(self) -> Constraint | None:
-        """The constraint, if there is one."""
+        """Return the primary key constraint, or None if the table has none."""
         return next((constraint for constraint in self.constraints if constraint.kind == "p"), None)
 
     @property
     def key_columns(self) -> tuple[int, ...]:
-        """Attribute numbers of the primary key in key order, wherever the rows are; empty where there is none."""
+        """Return the primary key's attribute numbers in key order, or () if there is no primary key.
+
+        The result does not depend on whether the rows are stored under the key.
+        """
         key = self.primary_key
         return self.row_key if key is None else key.columns
 
 
 class View(Record, frozen=True, kw_only=True, tag="view"):
-    """A view: `query` is canonical SQL text with every name schema-qualified as needed."""
+    """A SQL view. `query` is canonical SQL text with every name schema-qualified as needed."""
 
     schema: int
     columns: tuple[Column, ...]
@@ -316,16 +342,16 @@ class View(Record, frozen=True, kw_only=True, tag="view"):
     check_option: Literal["", "local", "cascaded"] = ""
     depends_on: tuple[int, ...] = ()
     column_uses: tuple[tuple[int, int], ...] = ()  # (relation OID, attribute number) of the columns its query reads
-    grouped_keys: tuple[int, ...] = ()  # OIDs of the primary keys that let it select what it does not group by
+    grouped_keys: tuple[int, ...] = ()  # OIDs of the primary keys that allow the query to select ungrouped columns
     options: dict[str, str] = {}
 
 
 class MaterializedView(Table, frozen=True, kw_only=True, tag="materialized view"):
-    """A table that holds the rows of a query, as they were at the last REFRESH.
+    """A table that holds the result of a query as of the last REFRESH.
 
     Attributes:
-        query, depends_on, column_uses, grouped_keys: as a view's.
-        populated: it has been filled; as long as it has not, nobody can read it.
+        query, depends_on, column_uses, grouped_keys: As in `View`.
+        populated: The materialized view has been filled. Until then it cannot be read.
     """
 
     query: str
@@ -336,17 +362,17 @@ class MaterializedView(Table, frozen=True, kw_only=True, tag="materialized view"
 
 
 AnyView = View | MaterializedView
-"""What has a stored query."""
+"""A relation that has a stored query."""
 
 
 class Sequence(Record, frozen=True, kw_only=True, tag="sequence"):
-    """A sequence's definition; its state is a row of SEQUENCE_STORAGE_ID keyed by OID and generation.
+    """The definition of a sequence. Its state is a row in SEQUENCE_STORAGE_ID, keyed by OID and generation.
 
     Attributes:
-        unlogged: as CREATE and ALTER SEQUENCE said, only to be shown.
-        generation: a number that each ALTER SEQUENCE and RESTART takes anew, and with it a new, empty state row.
-        first: what the first nextval of this generation gives; None: `start`. With `first_is_called` it was given
-            already, and the one after it comes.
+        unlogged: As set by CREATE SEQUENCE or ALTER SEQUENCE, kept for display only.
+        generation: Changes with each ALTER SEQUENCE and RESTART, which therefore start with a new, empty state row.
+        first: The value that the first nextval of this generation returns, or None for `start`. If `first_is_called` is
+            set, this value is already used and nextval returns the following one.
     """
 
     schema: int
@@ -366,14 +392,16 @@ class Sequence(Record, frozen=True, kw_only=True, tag="sequence"):
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
-    """One GRANT of a role to another one; the member's record has it. The same role may be granted by several grantors.
+    """One GRANT of a role to another role, stored in the member's record.
+
+    The same role may be granted by several grantors.
 
     Attributes:
-        role: OID of the role that was granted.
-        admin: the member may grant it on.
-        inherit: the member has its rights without SET ROLE.
-        settable: the member may SET ROLE to it.
-        grantor: OID of the role that granted it.
+        role: OID of the granted role.
+        admin: The member may grant the role to others.
+        inherit: The member has the role's privileges without SET ROLE.
+        settable: The member may SET ROLE to the role.
+        grantor: OID of the role that made the grant.
     """
 
     role: int
@@ -397,16 +425,16 @@ class Role(Record, frozen=True, kw_only=True, tag="role"):
     password: str | None = None
     valid_until: str | None = None
     member_of: tuple[Membership, ...] = ()
-    settings: dict[str, str] = {}  # what its sessions begin with
-    database_settings: dict[str, str] = {}  # ALTER ROLE … IN DATABASE postgres: these go first
+    settings: dict[str, str] = {}  # session defaults
+    database_settings: dict[str, str] = {}  # ALTER ROLE … IN DATABASE postgres; overrides `settings`
     other_settings: dict[int, dict[str, str]] = {}  # the same for other databases, by OID
 
     def settings_in(self, database: int) -> dict[str, str]:
-        """What its sessions in a database begin with, before `settings`."""
+        """Return the role's session defaults for `database`, which override `settings`."""
         return self.database_settings if database == DATABASE_OID else self.other_settings.get(database, {})
 
     def with_settings_in(self, database: int, settings: dict[str, str]) -> Role:
-        """The role with others there."""
+        """Return a copy of the role with its session defaults for `database` replaced."""
         if database == DATABASE_OID:
             return msgspec.structs.replace(self, database_settings=settings)
         others = {oid: kept for oid, kept in self.other_settings.items() if oid != database}
@@ -414,10 +442,10 @@ class Role(Record, frozen=True, kw_only=True, tag="role"):
 
 
 class BuiltinAcl(msgspec.Struct, frozen=True, array_like=True):
-    """The access list of a built-in object, which has no record of its own, once GRANT or REVOKE has changed it.
+    """The ACL of a built-in object after GRANT or REVOKE has changed it. Built-in objects have no catalog record.
 
     Attributes:
-        kind: relation, function, schema or type; with `oid` it names the object.
+        kind: The object type. Together with `oid` it identifies the object.
     """
 
     kind: Literal["relation", "function", "schema", "type"]
@@ -426,12 +454,13 @@ class BuiltinAcl(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DefaultAcl(msgspec.Struct, frozen=True, array_like=True):
-    """ALTER DEFAULT PRIVILEGES: what objects that a role makes from now on allow.
+    """An ALTER DEFAULT PRIVILEGES entry: the ACL for objects that a role creates from now on.
 
     Attributes:
-        role: who makes them.
-        schema: where; 0: in any schema. A list for any schema replaces the kind's default, one for a schema adds to it.
-        kind: as pg_default_acl.defaclobjtype: r tables and views, S sequences, f functions, T types, n schemas.
+        role: OID of the creating role.
+        schema: OID of the schema, or 0 for all schemas. An entry for all schemas replaces the default for the object
+            type; an entry for one schema adds to it.
+        kind: As pg_default_acl.defaclobjtype: r tables and views, S sequences, f functions, T types, n schemas.
     """
 
     role: int
@@ -441,13 +470,14 @@ class DefaultAcl(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Database(Record, frozen=True, kw_only=True, tag="database"):
-    """A database, and the rights on what is in it without a record of its own.
+    """A database, with the ACLs of those objects in it that have no record of their own.
 
     Attributes:
-        connection_limit: sessions on each node, -1 for any number; superusers come in all the same.
-        allows_connections, is_template: as CREATE and ALTER DATABASE said.
-        settings: what all sessions begin with.
-        default_settings: the same in all databases (ALTER ROLE ALL), behind everybody's own; `postgres` has it.
+        connection_limit: Maximum number of sessions per node, or -1 for no limit. Superusers are exempt.
+        allows_connections, is_template: As set by CREATE DATABASE or ALTER DATABASE.
+        settings: Defaults for all sessions in the database.
+        default_settings: Defaults for all databases (ALTER ROLE ALL), with the lowest precedence. They are stored in
+            the record of `postgres`.
     """
 
     connection_limit: int = -1
@@ -461,12 +491,12 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
 
 
 class PublishedRelation(msgspec.Struct, frozen=True, kw_only=True):
-    """A table that a publication names.
+    """A table listed in a publication.
 
     Attributes:
-        oid: of this entry (pg_publication_rel).
-        columns: attribute numbers of its column list, ascending; None: all columns, those that are added later included.
-        filter: canonical SQL text of WHERE over a row of the table; None: every row.
+        oid: OID of this entry (pg_publication_rel).
+        columns: Attribute numbers of the column list, ascending. None means all columns, including future ones.
+        filter: Canonical SQL text of the row filter (WHERE), or None for all rows.
     """
 
     oid: int
@@ -476,20 +506,20 @@ class PublishedRelation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PublishedSchema(msgspec.Struct, frozen=True, kw_only=True):
-    """A schema all of whose tables are published; `oid` is of this entry (pg_publication_namespace)."""
+    """A schema whose tables are all published. `oid` is the OID of this entry (pg_publication_namespace)."""
 
     oid: int
     schema: int
 
 
 class Publication(Record, frozen=True, kw_only=True, tag="publication"):
-    """What followers of the journal may ask for by one name: tables, and which of their changes.
+    """A publication: a named set of tables and change types that CDC consumers can subscribe to.
 
     Attributes:
-        all_tables: every table, those that are made later included; `tables` and `schemas` are empty then.
-        via_root: as the statement said, only to be shown: no table is a partition.
-        tables, schemas: in the order in which they were added.
-        database: OID of the one that it is in.
+        all_tables: Publish every table, including future ones. `tables` and `schemas` are then empty.
+        via_root: As given in the statement, kept for display only because there are no partitions.
+        tables, schemas: In the order in which they were added.
+        database: OID of the database that contains the publication.
     """
 
     database: int = DATABASE_OID
@@ -504,12 +534,12 @@ class Publication(Record, frozen=True, kw_only=True, tag="publication"):
 
 
 class EnumLabel(msgspec.Struct, frozen=True, array_like=True):
-    """A value of an enum.
+    """A value of an enum type.
 
     Attributes:
-        oid: of its row in pg_enum.
-        key: what rows hold for it; the order of keys is the order of values. It stays when the label gets another name.
-        order: pg_enum.enumsortorder, only to be shown.
+        oid: OID of its row in pg_enum.
+        key: The string stored in rows. Keys sort in the order of the values, and renaming a label keeps its key.
+        order: pg_enum.enumsortorder, kept for display only.
     """
 
     oid: int
@@ -519,19 +549,20 @@ class EnumLabel(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EnumType(Record, frozen=True, kw_only=True, tag="enum"):
-    """An enum; its `oid` is the type's (`storage/catalog/type_oids.py`). `labels` are in order."""
+    """An enum type. `oid` is the type OID (see `storage/catalog/type_oids.py`), and `labels` are in sort order."""
 
     schema: int
     labels: tuple[EnumLabel, ...] = ()
 
 
 class Domain(Record, frozen=True, kw_only=True, tag="domain"):
-    """A domain: the values of another type that satisfy conditions.
+    """A domain: a base type with constraints on its values.
 
     Attributes:
-        type: OID of what it is over, which may be a domain itself; it never changes. typmod, collation: with it.
-        default: canonical SQL text, for columns that have no default of their own.
-        constraints: checks over VALUE, ordered by name.
+        type: OID of the base type, which may itself be a domain. It never changes.
+        typmod, collation: Type modifier and collation of the base type.
+        default: Canonical SQL text of the default for columns that have none of their own.
+        constraints: CHECK constraints on VALUE, ordered by name.
     """
 
     schema: int
@@ -547,8 +578,8 @@ class CompositeType(Record, frozen=True, kw_only=True, tag="composite"):
     """A composite type.
 
     Attributes:
-        relation: OID of its row of pg_class.
-        attributes: as a table's columns, which is what a stored value's fields are numbered by.
+        relation: OID of its row in pg_class.
+        attributes: Numbered like a table's columns. The fields of a stored value are indexed by these numbers.
     """
 
     schema: int
@@ -557,12 +588,13 @@ class CompositeType(Record, frozen=True, kw_only=True, tag="composite"):
 
 
 class UserRange(Record, frozen=True, kw_only=True, tag="range"):
-    """A range type.
+    """A user-defined range type.
 
     Attributes:
-        subtype: OID of what its bounds are. collation: with it.
-        multirange: OID of the type of multiranges over it, which has a record of its own.
-        operator_class: OID of the one that orders its bounds. difference: of the function of SUBTYPE_DIFF, only to be shown; 0 without one.
+        subtype, collation: Type OID and collation of the bounds.
+        multirange: OID of the corresponding multirange type, which has its own record.
+        operator_class: OID of the operator class that orders the bounds.
+        difference: OID of the SUBTYPE_DIFF function, or 0 for none. Kept for display only.
     """
 
     schema: int
@@ -574,17 +606,19 @@ class UserRange(Record, frozen=True, kw_only=True, tag="range"):
 
 
 class UserMultirange(Record, frozen=True, kw_only=True, tag="multirange"):
-    """The type of multiranges over a range type; the two go together."""
+    """The multirange type of a user-defined range type. The two are created and dropped together."""
 
     schema: int
     range: int
 
 
 class ExtensionType(Record, frozen=True, kw_only=True, tag="extension type"):
-    """A type that an extension brings, and that goes with it. What it is tells its OID, which is the same in every database.
+    """A type that is installed and dropped with an extension.
+
+    Its OID identifies which type it is, and is the same in every database.
 
     Attributes:
-        extension: its name.
+        extension: Name of the extension.
     """
 
     schema: int
@@ -592,19 +626,24 @@ class ExtensionType(Record, frozen=True, kw_only=True, tag="extension type"):
 
 
 UserType = EnumType | Domain | CompositeType | UserRange | UserMultirange | ExtensionType
-"""The types that users make, or get with an extension. The array type over one has no record: `type_forms.array_of` tells its OID."""
+"""A type created by a user or installed by an extension.
+
+Its array type has no record: `type_forms.array_of` computes that OID.
+"""
 
 
 class Extension(Record, frozen=True, kw_only=True, tag="extension"):
-    """An extension that CREATE EXTENSION has installed. What it brings is the same in every database (`frontend.builtin.extensions`), and is found
-    in `schema`.
+    """An extension installed by CREATE EXTENSION.
+
+    Its objects are the same in every database (`frontend.builtin.extensions`) and are resolved in `schema`.
 
     Attributes:
-        release: as CREATE EXTENSION … VERSION and ALTER EXTENSION … UPDATE said.
-        database: OID of the one that has it.
-        relations: OIDs of the views that came with it.
-        types: those that came with it. Their OIDs are the same in every database, so that they cannot have records of their own: a catalog has them all the same
-            among its objects (`Catalog.replace`). Extensions of before have them beside, in one database only.
+        release: The version set by CREATE EXTENSION … VERSION or ALTER EXTENSION … UPDATE.
+        database: OID of the database in which it is installed.
+        relations: OIDs of the views that it installed.
+        types: The types that it installed. Their OIDs are the same in every database, so they cannot have records of
+            their own; `Catalog.replace` adds them to the catalog's objects. Extensions installed by earlier releases
+            have separate type records, in one database only.
     """
 
     database: int = DATABASE_OID
@@ -623,13 +662,15 @@ _OFTEN_CHANGED = Relation | Schema | Database | None
 
 
 class Catalog:
-    """An immutable set of the catalog objects of one database with the look-ups that name resolution needs.
+    """An immutable set of the catalog objects of one database, with the lookups that name resolution needs.
 
-    `version` is the newest version of any object in it; plan caches key on it. Names are exact (already case-folded).
+    `version` is the newest version of any of its objects, and is part of plan cache keys. Names are matched exactly, so
+    callers must case-fold them first.
 
     Attributes:
-        database_oid: of the database.
-        temporary_schema: of the session whose catalog this is, once it has one; `pg_temp` finds it, too.
+        database_oid: OID of the database.
+        temporary_schema: The temporary schema of the session that owns this catalog, if it has one. The name `pg_temp`
+            also resolves to it.
     """
 
     __slots__ = (
@@ -666,7 +707,10 @@ class Catalog:
                 self._by_name[item.schema, item.name] = item
 
     def replace(self, changed: dict[int, CatalogObject | None], version: int) -> Catalog:
-        """A new catalog with `changed` objects put in (None: removed), and with the types that extensions among them bring."""
+        """Return a new catalog with the `changed` objects added, replaced or (if None) removed.
+
+        The types of changed extensions are added or removed with them.
+        """
         before = self.objects
         if any(isinstance(item, Extension) for oid, new in changed.items() for item in (before.get(oid), new)):
             changed = self._with_extension_types(changed)
@@ -679,7 +723,7 @@ class Catalog:
         former = {oid: before.get(oid) for oid in changed}
         if not all(isinstance(item, _OFTEN_CHANGED) for item in (*changed.values(), *former.values())):
             return Catalog(objects, version, self.database_oid)
-        # Only these differ: the other look-ups are the same, and copying takes a hundredth of making them.
+        # Only relation and schema lookups can differ. Copying the lookups is 100 times faster than rebuilding them.
         new = Catalog.__new__(Catalog)
         for name in Catalog.__slots__:
             setattr(new, name, getattr(self, name))
@@ -709,13 +753,13 @@ class Catalog:
         return complete
 
     def holder_of(self, oid: int) -> Extension | None:
-        """The extension whose record has this type in it; None for all that has a record of its own."""
+        """Return the extension whose record contains type `oid`, or None if the object has its own record."""
         if not isinstance(self.objects.get(oid), ExtensionType):
             return None
         return next((item for item in self.extensions.values() if any(made.oid == oid for made in item.types)), None)
 
     def _set_schema(self, names: Schema, item: Schema | None) -> None:
-        """Have the names of a schema find this one, or (None) nothing."""
+        """Make the names of schema `names` resolve to `item`, or to nothing if `item` is None."""
         by_name = self._schema_by_name = dict(self._schema_by_name)
         for name in (names.name, "pg_temp") if is_temporary(names.oid) else (names.name,):
             if item is None:
@@ -726,35 +770,38 @@ class Catalog:
             self.temporary_schema = item
 
     def schema(self, name: str) -> Schema | None:
-        """The user-visible schema of this name (pg_catalog, information_schema and sys are in `frontend/sql/system_catalog`)."""
+        """Look up a user schema by name. pg_catalog, information_schema and sys are in `frontend/sql/system_catalog`."""
         return self._schema_by_name.get(name)
 
     def relation(self, schema_oid: int, name: str) -> Relation | None:
-        """The table, view, index or sequence of this name in this schema."""
+        """Return the table, view, index or sequence with this name in the schema, or None."""
         return self._by_name.get((schema_oid, name))
 
     def named(self, name: str) -> list[Relation | UserType]:
-        """Return the relations and types of this name in all schemas, by OID."""
+        """Return the relations and types with this name in all schemas, ordered by OID."""
         keys = {(schema.oid, name) for schema in self._schema_by_name.values()}
         found = [item for key in keys for item in (self._by_name.get(key), self._type_by_name.get(key)) if item]
         return sorted(found, key=lambda item: item.oid)
 
     def type(self, schema_oid: int, name: str) -> UserType | None:
-        """The type of this name in this schema, if users made one; row types have the names of their relations."""
+        """Return the user-defined type with this name in the schema, or None.
+
+        Row types are not included: they are found under the names of their relations.
+        """
         return self._type_by_name.get((schema_oid, name))
 
     def user_type(self, oid: int) -> UserType | None:
-        """The record of a type, or of the elements of an array type; None where users made none of this OID."""
+        """Return the record of a user-defined type (for an array type, of its element type), or None."""
         item = self.objects.get(type_oids.element_of(oid) or oid) if type_oids.is_user_type(oid) else None
         return item if isinstance(item, UserType) else None
 
     @property
     def types(self) -> Iterable[UserType]:
-        """All types that users made."""
+        """Return all user-defined types."""
         return self._type_by_name.values()
 
     def relation_of_type(self, oid: int) -> Table | View | None:
-        """The relation whose row type this is, or the array type over that."""
+        """Return the relation whose row type, or array of the row type, is `oid`; None if there is none."""
         if self._row_types is None:
             found: dict[int, Table | View] = {}
             for item in self._by_name.values():
@@ -764,65 +811,65 @@ class Catalog:
         return self._row_types.get(oid)
 
     def table(self, oid: int) -> Table:
-        """The table with this OID; KeyError where there is none."""
+        """Return the table with this OID. Raises KeyError if there is none."""
         item = self.objects[oid]
         if not isinstance(item, Table):
             raise KeyError(oid)
         return item
 
     def index(self, oid: int) -> Index:
-        """The index with this OID; KeyError where there is none."""
+        """Return the index with this OID. Raises KeyError if there is none."""
         item = self.objects[oid]
         if not isinstance(item, Index):
             raise KeyError(oid)
         return item
 
     def indexes_of(self, table: Table) -> list[Index]:
-        """The table's indexes in OID order, the primary key's included."""
+        """Return the table's indexes in OID order, including that of the primary key."""
         return [self.index(oid) for oid in table.indexes]
 
     def role(self, name: str) -> Role | None:
-        """The role of this name."""
+        """Return the role with this name, or None."""
         return self._role_by_name.get(name)
 
     def publication(self, name: str) -> Publication | None:
-        """The publication of this name."""
+        """Return the publication with this name, or None."""
         return self._publication_by_name.get(name)
 
     @property
     def publications(self) -> Iterable[Publication]:
-        """All publications."""
+        """Return all publications of the database."""
         return self._publication_by_name.values()
 
     @property
     def database(self) -> Database:
-        """The database that all of this is in."""
+        """Return the record of the database that this catalog describes."""
         item = self.objects.get(self.database_oid)
         return item if isinstance(item, Database) else _NAMELESS
 
     @property
     def databases(self) -> Iterable[Database]:
-        """All that there are, by OID."""
+        """Return all databases of the cluster, ordered by OID."""
         found = [item for item in self.objects.values() if isinstance(item, Database)]
         return sorted(found, key=lambda database: database.oid)
 
     def database_named(self, name: str) -> Database | None:
-        """The database of this name."""
+        """Return the database with this name, or None."""
         return next((database for database in self.databases if database.name == name), None)
 
 
 _NAMELESS = Database(oid=DATABASE_OID, name="postgres")
-"""Of a catalogue that has no databases, which tests make."""
+"""Placeholder for catalogs that have no database records, as built by tests."""
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[CatalogObject] = msgspec.msgpack.Decoder(CatalogObject)
 
 
 def encode_object(item: CatalogObject) -> bytes:
-    """The record as it is stored in the catalog relation."""
+    """Serialize a catalog object for storage in the catalog relation."""
     return _encoder.encode(item)
 
 
 def decode_object(data: bytes) -> CatalogObject:
-    """Inverse of `encode_object`; raises msgspec.ValidationError on a record of another format."""
+    """Deserialize a catalog record. Raises msgspec.ValidationError if it has an unknown format."""
     return _decoder.decode(data)

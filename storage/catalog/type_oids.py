@@ -1,26 +1,27 @@
-"""OIDs of the types that users make: each tells what values of its type are kept as.
+"""OIDs of user-defined types. Each OID encodes the type's *form*: the built-in type that represents its values.
 
     bit 31   30     29 … 23                22                21 … 0
-        0     1     form                   array?            number
-                    place in FORMS         of these values   one a type, never given twice
+        0     1     form                   array flag        number
+                    index in _FORMS                          unique per type, never reused
 
-Rows, keys, comparison and hashing know a type by its OID alone, and have no catalog at hand. A built-in type's OID is enough for
-them. So the OID of a domain over numeric says «kept as numeric», and that of an enum says «kept as text» (of what stands for a label,
-`frontend/types/enums.py`). Everything else (names, labels, constraints, attributes) is in the type's record, whose OID this is, and may change;
-what values are kept as never does. The array type over a type has no record: its OID differs in one bit.
+Row encoding, key encoding, comparison and hashing identify a type by its OID alone and have no access to the catalog. A
+built-in type's OID is all that they need. The OID of a domain over numeric therefore says "stored as numeric", and that
+of an enum says "stored as text" (the label's key, see `frontend/types/enums.py`). Everything else (names, labels,
+constraints, attributes) is in the catalog record with that OID and may change; the form never does. The array type of a
+user-defined type has no record: its OID differs in one bit.
 
-    form_of(oid)                the built-in type whose values these are; a built-in type's own OID
-    array_of(oid), element_of   from a type to the array type over it, and back; 0 where there is none
+    form_of(oid)                the built-in type that represents the values; a built-in type's own OID
+    array_of(oid), element_of   convert between a type and its array type; 0 if there is none
 
-Rejected: asking the catalog, which some sixty places would have to be given; a table of the process, which is wrong as soon as there are two
-databases, or a transaction whose type nobody else knows.
+Rejected alternatives: a catalog lookup would require passing the catalog to about sixty places, and a process-wide
+table is wrong as soon as there are two databases or a transaction has an uncommitted type.
 """
 
 from __future__ import annotations
 
 _USER_BIT = 1 << 30
 _END = 0x70000000
-"""From here on OIDs are of what is temporary (`storage.catalog.objects.FIRST_TEMPORARY_OID`)."""
+"""First OID of temporary objects (`storage.catalog.objects.FIRST_TEMPORARY_OID`)."""
 _FORM_SHIFT = 23
 _ARRAY_SHIFT = 22
 _ARRAY_BIT = 1 << _ARRAY_SHIFT
@@ -28,10 +29,13 @@ NUMBER_MAX = _ARRAY_BIT - 1
 
 TEXT, RECORD, ENUM = 25, 2249, 3500
 PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE = 9000, 9002, 9004, 9006
-"""Ranges of floats, texts or bytes, which PostgreSQL has no type for, multiranges of them, texts whose letters' case does not tell them
-apart, and texts by name. These OIDs are no type's anywhere."""
+"""Pseudo-OIDs of forms that have no built-in PostgreSQL type. No real type has these OIDs.
 
-# (a type, the array type over it). Places are parts of OIDs on disk: add at the end only, at most 48. The first one is for enums.
+They stand for ranges of floats, strings or bytes, multiranges of those, case-insensitive text, and hstore.
+"""
+
+# (type OID, array type OID). Positions in this tuple are encoded in OIDs on disk, so only append, up to 48 entries. The
+# first entry is for enums.
 _PAIRS: tuple[tuple[int, int], ...] = (
     (TEXT, 1009), (TEXT, 1009), (RECORD, 2287), (16, 1000), (21, 1005), (23, 1007), (20, 1016), (26, 1028), (700, 1021), (701, 1022),
     (1700, 1231), (1042, 1014), (17, 1001), (18, 1002), (1082, 1182), (1083, 1183), (1266, 1270), (1114, 1115), (1184, 1185), (1186, 1187),
@@ -51,7 +55,7 @@ _ALIKE: dict[int, int] = {
     **dict.fromkeys((1560, 1562), TEXT),
     **dict.fromkeys((1561, 1563), 1009),
 }
-"""Types whose values, keys and order are those of another one."""
+"""Maps a type to another type with the same value representation, key encoding and sort order."""
 
 _RANGE_FORMS: dict[int, tuple[int, int]] = {
     **dict.fromkeys((21, 23), (3904, 4451)),
@@ -59,48 +63,52 @@ _RANGE_FORMS: dict[int, tuple[int, int]] = {
     1700: (3906, 4532), 1114: (3908, 4533), 1184: (3910, 4534), 1082: (3912, 4535),
     **dict.fromkeys((700, 701, TEXT, 17, 2950, 869), (PLAIN_RANGE, PLAIN_MULTIRANGE)),
 }  # fmt: skip
-"""By what a subtype's values are kept as: what ranges and multiranges of them are kept as."""
+"""Maps the form of a subtype to the forms of its range and multirange types."""
 
 _FORMS = {oid: 2 * place + is_array for place, pair in enumerate(_PAIRS) for is_array, oid in enumerate(pair)}
 _FORMS[ENUM] = 0
 
 CITEXT_OID = _USER_BIT | _FORMS[CASELESS_TEXT] << _FORM_SHIFT
 HSTORE_OID = _USER_BIT | _FORMS[HSTORE] << _FORM_SHIFT
-"""The types of the extensions of these names, in every database that has them. Their number is 0, which no other type gets."""
+"""OIDs of the citext and hstore extension types in every database. No other type has the number 0."""
 
 
 def is_user_type(oid: int) -> bool:
-    """Whether the type has a record in the catalog, or is the array type over one that has."""
+    """Check whether the type has a catalog record, or is the array type of a type that has one."""
     return _USER_BIT <= oid < _END
 
 
 def type_oid(kept_as: int, number: int) -> int:
-    """The OID of a new type.
+    """Compute the OID of a new user-defined type.
 
     Args:
-        kept_as: the type whose values it has: built in, or itself made by users; `ENUM` for labels.
-        number: from 1 to `NUMBER_MAX`, that no type has or had.
+        kept_as: The built-in or user-defined type that represents its values, or `ENUM` for an enum.
+        number: A number from 1 to `NUMBER_MAX` that no type has ever had.
 
     Raises:
-        KeyError: no values of such a type can be kept.
+        KeyError: `kept_as` has no supported form.
     """
     form = ENUM if holds_labels(kept_as) else form_of(kept_as)
     return _USER_BIT | _FORMS[_ALIKE.get(form, form)] << _FORM_SHIFT | number
 
 
 def range_forms(subtype: int) -> tuple[int, int]:
-    """What ranges and multiranges over a type are kept as, for `type_oid`; KeyError where that cannot be."""
+    """Return the (range, multirange) forms for `subtype`, to be passed to `type_oid`.
+
+    Raises:
+        KeyError: Ranges of this subtype are not supported.
+    """
     form = form_of(subtype)
     return _RANGE_FORMS[_ALIKE.get(form, form)]
 
 
 def number_of(oid: int) -> int:
-    """The number that `type_oid` was given."""
+    """Return the `number` that was passed to `type_oid`."""
     return oid & NUMBER_MAX
 
 
 def form_of(oid: int) -> int:
-    """The built-in type that has the same values; any other type's own OID."""
+    """Return the built-in type that represents a user-defined type's values. Other OIDs map to themselves."""
     if not _USER_BIT <= oid < _END:
         return oid
     pair = _PAIRS[(oid & ~_USER_BIT) >> _FORM_SHIFT + 1]
@@ -108,15 +116,15 @@ def form_of(oid: int) -> int:
 
 
 def holds_labels(oid: int) -> bool:
-    """Whether the type is an enum, or a domain over one."""
+    """Check whether the type is an enum or a domain over an enum."""
     return oid >> _ARRAY_SHIFT == _USER_BIT >> _ARRAY_SHIFT
 
 
 def array_of(oid: int) -> int:
-    """The array type over a type that users made; 0 where there is none: over an array, or a domain over one."""
+    """Return the array type of a user-defined type, or 0 if it is an array or a domain over an array."""
     return 0 if oid & (1 << _FORM_SHIFT | _ARRAY_BIT) else oid | _ARRAY_BIT
 
 
 def element_of(oid: int) -> int:
-    """The element type of an array type over a type that users made, else 0."""
+    """Return the element type of an array of a user-defined type, or 0 for any other type."""
     return oid & ~_ARRAY_BIT if is_user_type(oid) and oid & _ARRAY_BIT else 0

@@ -1,6 +1,7 @@
-"""Case of letters under the C collation: ASCII's, whatever else the text holds.
+"""Case conversion under the C collation: only ASCII letters are converted.
 
-`str.lower` is right for ASCII text and three times as fast as a translation table, so the table serves the rest only.
+`str.lower` is correct for pure ASCII text and three times as fast as a translation table, so the table is used only for
+other text.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ _TO_UPPER = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)
 
 
 def lower_ascii(text: str) -> str:
-    """The text with A–Z made small."""
+    """Convert A–Z to lowercase and leave all other characters unchanged."""
     return text.lower() if text.isascii() else text.translate(_TO_LOWER)
 
 
 def upper_ascii(text: str) -> str:
-    """The text with a–z made large."""
+    """Convert a–z to uppercase and leave all other characters unchanged."""
     return text.upper() if text.isascii() else text.translate(_TO_UPPER)

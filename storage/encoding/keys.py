@@ -1,31 +1,35 @@
-"""View keys: bytes whose order is the order of the values they were made of.
+"""Storage keys: an order-preserving binary encoding of SQL values.
 
     storage id (4) | index id (2) | column … | inverted commit timestamp (8, added by mvcc/store.py)
 
-Each column is self-delimiting, so that no key is a prefix of another key of the same index. The bytes of one column:
+Each column is self-delimiting, so no key is a prefix of another key of the same index. A column is encoded as:
 
-    NULL                   01 before / 03 after all values (nulls first / last)          only in nullable positions
-    value                  02 then the encoding below                                     the marker only in nullable positions
+    NULL                   01 (nulls first) or 03 (nulls last); only in nullable positions
+    value                  02 (only in nullable positions), then the encoding below
     int2/4/8, date, time…  big-endian with the sign bit flipped
-    float4/8               IEEE bits, flipped so that they sort; NaN greatest, -0 = 0
-    numeric                class byte, exponent, digits base 100 (see `_encode_numeric`)
+    float4/8               IEEE bits, flipped so that they sort; NaN is greatest, -0 = 0
+    numeric                class byte, exponent, base-100 digits (see `_encode_numeric`)
     text family, bits      UTF-8, then 00 (PostgreSQL's text has no zero byte); bpchar without trailing blanks
-    bytea                  00 → 00 FF, then 00 00
-    inet, cidr, macaddr    as they are: their first byte or their type tells the length
-    uuid                   16 bytes;  interval: 16-byte total microseconds; timetz: UTC microseconds then zone
-    "char"                 its byte, but none for the zero byte, then 00
-    pg_lsn; tid            8 bytes; 16 bytes;  oidvector: how many, then each
+    bytea                  00 escaped as 00 FF, then 00 00
+    inet, cidr, macaddr    unchanged: the first byte or the type determines the length
+    uuid                   16 bytes
+    interval               total microseconds in 16 bytes
+    timetz                 UTC microseconds, then the zone
+    "char"                 its byte (omitted if zero), then 00
+    pg_lsn; tid            8 bytes; 16 bytes
+    oidvector              the element count, then each element
     jsonb                  see `_encode_jsonb`
-    ranges                 01 where empty, else 02, the lower bound, the upper bound: 01 or 03 where there is none, else 02, the value,
-                           and 01 or 02 for what begins or ends right before or right behind it
+    ranges                 01 if empty; else 02, the lower bound and the upper bound. An unbounded side is 01 (lower)
+                           or 03 (upper). Any other bound is 02, the value, and 01 or 02 according to whether the
+                           boundary lies just before or just after the value.
     multiranges            each range, then 00
-    arrays                 all elements as nullable columns, values after 02, then 00; with more than one dimension 01 and the shape:
-                           shorter arrays come first, then those of fewer dimensions
+    arrays                 all elements as nullable columns, then 00, or 01 and the shape if there are several
+                           dimensions: shorter arrays sort first, then those with fewer dimensions
 
-A descending column is the complement of all its bytes, its marker included, with the NULL marker chosen so that NULLs land
-where the index says.
+A descending column is the bitwise complement of all its bytes, including its marker. The NULL marker is chosen so that
+NULLs sort as the index specifies.
 
-HOT PATH: a key of one int costs 0.25 µs (one struct call). Guarded by tests/storage/bench_storage.py.
+Hot path: a key of one integer costs 0.25 µs (one struct call). Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -44,9 +48,9 @@ PREFIX_LENGTH = 6
 VERSION_LENGTH = 8
 
 FIRST_TEMPORARY_STORAGE_ID = 0x70000000
-"""Storage ids from here on are given to temporary tables. Their rows are in the memory of one node, and none of the journal's business."""
+"""First storage id of temporary tables, whose rows stay in one node's memory and never reach the journal."""
 TEMPORARY_KEYS = FIRST_TEMPORARY_STORAGE_ID.to_bytes(4, "big")
-"""Keys that are not below it are of temporary tables."""
+"""Keys greater than or equal to this belong to temporary tables."""
 
 _PREFIX = struct.Struct(">IH")
 _U16 = struct.Struct(">H")
@@ -60,12 +64,12 @@ KeyEncoder = Callable[[Sequence[Any]], bytes]
 
 
 def prefix(storage_id: int, index_id: int) -> bytes:
-    """The first six bytes of every key of an index (index 0: the rows themselves)."""
+    """Return the six-byte prefix of all keys of an index. Index 0 holds the table's rows."""
     return _PREFIX.pack(storage_id, index_id)
 
 
 def successor(key: bytes) -> bytes:
-    """The smallest key that is greater than every key beginning with `key` (b"" where there is none)."""
+    """Return the smallest key greater than every key that starts with `key`, or b"" if there is none."""
     trimmed = key.rstrip(b"\xff")
     return trimmed[:-1] + bytes((trimmed[-1] + 1,)) if trimmed else b""
 
@@ -83,7 +87,7 @@ def _encode_int64(value: int) -> bytes:
 
 
 def _encode_xid8(value: int) -> bytes:
-    """Unsigned; values that a bigint does not have come behind those that it has."""
+    """Encode an unsigned 64-bit value. Values beyond the bigint range sort after those within it."""
     return _encode_int64(value) if value < 2**63 - 1 else b"\xff" * 8 + _U64.pack(value)
 
 
@@ -111,7 +115,7 @@ def _encode_caseless(value: str) -> bytes:
 
 
 def _encode_char(value: str) -> bytes:
-    """Bytes beyond ASCII are in memory as octal escapes."""
+    """Encode a "char" value. Non-ASCII bytes are represented in memory as octal escapes."""
     return (bytes((int(value[1:], 8),)) if len(value) == 4 else value.encode()) + b"\x00"
 
 
@@ -137,10 +141,11 @@ def _encode_timetz(value: tuple[int, int]) -> bytes:
 
 
 def _encode_numeric(value: Decimal) -> bytes:
-    """-Infinity 10, negative 20, zero 30, positive 40, Infinity 50, NaN 60.
+    """Encode a numeric value.
 
-    A finite value is 0.d1d2d3… × 100^exponent with base-100 digits: the exponent as a biased u16, each digit + 1 as a byte,
-    then 00. A negative one is the complement of its magnitude's bytes.
+    The class byte is 10 for -Infinity, 20 negative, 30 zero, 40 positive, 50 Infinity and 60 NaN. A finite value is
+    0.d1d2d3… × 100^exponent with base-100 digits, encoded as the exponent (a biased u16), each digit + 1 as a byte,
+    then 00. A negative value uses the complement of its magnitude's bytes.
     """
     if not value.is_finite():
         return b"\x60" if value.is_nan() else (b"\x50" if value > 0 else b"\x10")
@@ -173,7 +178,11 @@ def _encode_oidvector(value: list[int]) -> bytes:
 
 
 def _encode_jsonb(value: str) -> bytes:
-    """Empty array on top 01, null 02, string 03, number 04, boolean 05, array 06, object 07; containers with their length first."""
+    """Encode a jsonb value as a type tag followed by its content.
+
+    The tags are 01 top-level empty array, 02 null, 03 string, 04 number, 05 boolean, 06 array and 07 object. Containers
+    start with their length.
+    """
     document = json.loads(value, parse_int=Decimal, parse_float=Decimal)
     return b"\x01" if document == [] else _encode_json(document)
 
@@ -189,7 +198,7 @@ def _encode_json(value: Any) -> bytes:
         return b"\x05" + _encode_bool(value)
     if isinstance(value, list):
         return b"\x06" + _U32.pack(len(value)) + b"".join(map(_encode_json, value))
-    # An object's keys are in their order already: canonical text has them by length, then by bytes.
+    # Object keys are already sorted: the canonical text orders them by length, then bytewise.
     members = [_encode_text(name) + _encode_json(member) for name, member in value.items()]
     return b"\x07" + _U32.pack(len(members)) + b"".join(members)
 
@@ -199,7 +208,7 @@ def _encode_address(value: bytes) -> bytes:
 
 
 def _encode_plain(value: float | str | bytes) -> bytes:
-    """A bound of a range of floats, texts or bytes."""
+    """Encode a range bound that is a float, a string or bytes."""
     if isinstance(value, str):
         return _encode_text(value)
     return _encode_float(value) if isinstance(value, float) else _encode_bytea(value)
@@ -278,7 +287,7 @@ _ARRAY_ELEMENTS: dict[int, int] = {
 
 
 def is_indexable(type_oid: int) -> bool:
-    """Whether values of this type can be part of a key."""
+    """Check whether values of this type can be part of a key."""
     type_oid = form_of(type_oid)
     return type_oid in _ENCODERS or _ARRAY_ELEMENTS.get(type_oid) in _ENCODERS
 
@@ -290,21 +299,21 @@ def _array_encoder(element: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
             shape += _U32.pack(len(value))
             value = [item for part in value for item in part]
         items = b"".join([b"\x03" if item is None else b"\x02" + element(item) for item in value])
-        # The last dimension's length follows from the others'.
+        # The length of the last dimension follows from the others.
         return items + b"\x01" + bytes((len(shape) // 4,)) + shape if shape else items + b"\x00"
 
     return encode_array
 
 
 def value_encoder(type_oid: int) -> Callable[[Any], bytes]:
-    """The encoder of one not-null value; KeyError for a type that cannot be indexed."""
+    """Return the encoder for non-NULL values of a type. Raises KeyError if the type cannot be indexed."""
     type_oid = form_of(type_oid)
     encoder = _ENCODERS.get(type_oid)
     return encoder if encoder is not None else _array_encoder(_ENCODERS[_ARRAY_ELEMENTS[type_oid]])
 
 
 class KeyColumn(NamedTuple):
-    """One position of a key. A position that can never be NULL (primary key) has no marker byte."""
+    """One column of a key. A column that cannot be NULL (as in a primary key) has no marker byte."""
 
     type: int
     nullable: bool = True
@@ -319,7 +328,7 @@ _MARKED: dict[Callable[[Any], bytes], tuple[Callable[[int, int], bytes], int]] =
 
 
 def column_encoder(column: KeyColumn) -> Callable[[Any], bytes]:
-    """The encoder of one position, NULL handling and direction included."""
+    """Return the encoder for one key column, including NULL handling and sort direction."""
     encode = value_encoder(column.type)
     if not column.nullable:
         if not column.descending:
@@ -327,7 +336,7 @@ def column_encoder(column: KeyColumn) -> Callable[[Any], bytes]:
         return lambda value: encode(value).translate(_COMPLEMENT)
     if not column.descending:
         null = b"\x01" if column.nulls_first else b"\x03"
-        # The usual columns of indexes in one call instead of two.
+        # Encode the most common index column types with one call instead of two.
         if encode is _encode_text:
             return lambda value: null if value is None else b"\x02%b\x00" % value.encode()
         if encode in _MARKED:
@@ -339,9 +348,9 @@ def column_encoder(column: KeyColumn) -> Callable[[Any], bytes]:
 
 
 def key_encoder(key_prefix: bytes, columns: Sequence[KeyColumn]) -> KeyEncoder:
-    """A function from the key's values, in order, to the view key (without version).
+    """Build a function that encodes a sequence of column values as a storage key, without version suffix.
 
-    Fewer values than columns give the prefix that all keys with these leading values share.
+    Given fewer values than columns, the function returns the prefix shared by all keys with those leading values.
     """
     encoders = [column_encoder(column) for column in columns]
     if len(columns) == 1 and not columns[0].nullable and not columns[0].descending:
@@ -364,11 +373,14 @@ def key_encoder(key_prefix: bytes, columns: Sequence[KeyColumn]) -> KeyEncoder:
 
 
 _SIGNED = {21: 2, 23: 4, 1082: 4, 20: 8, 1083: 8, 1114: 8, 1184: 8}
-"""Bytes of types that are kept with their sign bit flipped."""
+"""Width in bytes, by OID, of the types that are encoded with the sign bit flipped."""
 
 
 def row_key_values(key: bytes, type_oids: Sequence[int]) -> list[Any] | None:
-    """The values that the key of a row, or its entry in a primary key, was made of; None where one is of a type whose bytes do not tell it (numeric, bpchar …)."""
+    """Decode the column values from a row key or from the key of a primary key index entry.
+
+    Returns None if a column's type cannot be decoded from its key bytes (numeric, bpchar and others).
+    """
     values: list[Any] = []
     place = PREFIX_LENGTH
     has_markers = _PREFIX.unpack_from(key)[1] != 0

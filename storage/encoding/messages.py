@@ -1,7 +1,7 @@
-"""What a transaction tells beside rows: the client's metadata and messages for its consumers, and notifications for those who listen.
+"""Non-row data of a transaction: client metadata and messages for CDC consumers, and NOTIFY notifications.
 
-They travel as writes of storages that no table has, so that events need no place of their own for them. The view keeps the latest ones, which nobody
-reads there.
+They are sent as writes to reserved storage ids that belong to no table, so events need no extra fields for them. The
+storage view retains the latest ones, but they are never read from there.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from storage.encoding import keys
 
 MESSAGES_STORAGE_ID = 4
 SLOTS_STORAGE_ID = 5
-"""How far consumers are (`frontend.stream.slots`)."""
+"""Positions of CDC consumers (`frontend.stream.slots`)."""
 NOTIFICATIONS_STORAGE_ID = 6
 LOCKS_STORAGE_ID = 7
 """Advisory locks (`frontend.gateway.cluster_locks`)."""
 PRESENCE_STORAGE_ID = 8
 """Which nodes have sessions in which databases (`frontend.gateway.database_usage`)."""
 JOBS_STORAGE_ID = 9
-"""Indexes that are built beside writers (`storage.mvcc.index_jobs`)."""
+"""Concurrent index builds (`storage.mvcc.index_jobs`)."""
 MESSAGES_PREFIX = MESSAGES_STORAGE_ID.to_bytes(4, "big")
 METADATA_KEY = keys.prefix(MESSAGES_STORAGE_ID, 0)
 NOTIFICATIONS_PREFIX = keys.prefix(NOTIFICATIONS_STORAGE_ID, 0)
@@ -31,7 +31,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class StoredMessage(msgspec.Struct, array_like=True, frozen=True):
-    """A message of pg_logical_emit_message; `database` is the OID of the one where it was sent."""
+    """A message from pg_logical_emit_message. `database` is the OID of the database in which it was emitted."""
 
     prefix: str
     content: bytes
@@ -39,7 +39,7 @@ class StoredMessage(msgspec.Struct, array_like=True, frozen=True):
 
 
 class StoredNotification(msgspec.Struct, array_like=True, frozen=True):
-    """A notification; `process_id` is that of the session that sent it, `database` the OID of the one where it was."""
+    """A NOTIFY notification. `process_id` and `database` (an OID) identify the sending session."""
 
     channel: str
     payload: str
@@ -52,30 +52,30 @@ _decode_notification = msgspec.msgpack.Decoder(StoredNotification).decode
 
 
 def message_key(number: int) -> bytes:
-    """Of a transaction's message number 0, 1, 2 …"""
+    """Return the storage key of a transaction's message with this zero-based number."""
     return keys.prefix(MESSAGES_STORAGE_ID, 1) + struct.pack(">I", number)
 
 
 def encode_message(message: StoredMessage) -> bytes:
-    """The value of a message."""
+    """Serialize a message as the value of a write."""
     return _encode(message)
 
 
 def decode_message(value: bytes) -> StoredMessage:
-    """The inverse of `encode_message`."""
+    """Deserialize a value produced by `encode_message`."""
     return _decode(value)
 
 
 def notification_key(number: int) -> bytes:
-    """Of a transaction's notification number 0, 1, 2 …"""
+    """Return the storage key of a transaction's notification with this zero-based number."""
     return NOTIFICATIONS_PREFIX + struct.pack(">I", number)
 
 
 def encode_notification(notification: StoredNotification) -> bytes:
-    """The value of a notification."""
+    """Serialize a notification as the value of a write."""
     return _encode(notification)
 
 
 def decode_notification(value: bytes) -> StoredNotification:
-    """The inverse of `encode_notification`."""
+    """Deserialize a value produced by `encode_notification`."""
     return _decode_notification(value)

@@ -1,4 +1,4 @@
-"""Rows as values: tuples that know the types of their fields."""
+"""Composite (row) values: tuples that carry the types of their fields."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from typing import Any, ClassVar
 
 
 class Record(tuple[Any, ...]):
-    """A row value; subclasses fix `types`, and `names` where the fields have names (for row_to_json and its like)."""
+    """A composite value. Subclasses set `types`, and `names` if the fields are named (for row_to_json and similar)."""
 
     __slots__ = ()
     types: ClassVar[tuple[int, ...]] = ()
     names: ClassVar[tuple[str, ...]] = ()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """For pickle, which finds classes by their names."""
+        """Support pickling: the generated subclasses cannot be looked up by name."""
         return _restored, (self.types, self.names, tuple(self))
 
 
@@ -24,5 +24,5 @@ def _restored(types: tuple[int, ...], names: tuple[str, ...], fields: tuple[Any,
 
 @lru_cache(4096)
 def record_class(types: tuple[int, ...], names: tuple[str, ...] = ()) -> type[Record]:
-    """The class of rows with fields of these types: `record_class((INT4, TEXT))((1, "a"))`."""
+    """Return the `Record` subclass for these field types, as in `record_class((INT4, TEXT))((1, "a"))`."""
     return type("Record", (Record,), {"__slots__": (), "types": types, "names": names})

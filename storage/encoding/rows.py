@@ -1,11 +1,12 @@
-"""Rows as bytes: a msgpack array by attribute number.
+"""Row encoding: a row is stored as a msgpack array indexed by attribute number.
 
-An array needs no rewrite when a column is added (shorter rows are filled with the column's `missing` value) or dropped (its
-slot stays, as nil). msgpack carries int, float, str, bytes, bool, nil and lists natively; what does not survive
-untyped decoding is restored by column type: numeric (stored as text), interval, timetz and ranges (stored as arrays).
+Stored rows need no rewrite when a column is added (shorter rows are padded with the column's `missing` value) or
+dropped (its slot stays, as nil). msgpack represents int, float, str, bytes, bool, nil and lists natively. Values that
+do not survive untyped decoding are restored according to the column type: numeric (stored as text), and interval,
+timetz and ranges (stored as arrays).
 
-HOT PATH. Encoding a four-column row costs about 0.25 µs, decoding 0.15 µs, plus one call a column that needs restoring.
-Guarded by tests/storage/bench_storage.py.
+Hot path: a four-column row costs about 0.25 µs to encode and 0.15 µs to decode, plus one call per column that needs
+restoring. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ _decode = msgspec.msgpack.Decoder().decode
 _ARRAY_OF_MANY = Struct(">BI").pack
 
 decode_stored: Callable[[bytes], list[Any]] = _decode
-"""The values as msgpack has them, without the columns that were added later: for who restores what it needs by itself."""
+"""Decode a row to raw msgpack values, without padding for added columns. The caller restores what it needs."""
 
 encode_row: Callable[[Sequence[Any]], bytes] = _encode
 """Encode the values of a row, by attribute number - 1 (None for dropped columns)."""
 
 
 class Interval(NamedTuple):
-    """An interval as PostgreSQL keeps it: three parts that do not mix."""
+    """An interval as PostgreSQL stores it: three independent components."""
 
     months: int
     days: int
@@ -47,11 +48,11 @@ class Interval(NamedTuple):
 
 
 class Range(NamedTuple):
-    """A range over the values of another type.
+    """A value of a range type.
 
     Attributes:
-        lower, upper: None where it has no end on that side.
-        bounds: its brackets, "[)" and the like, a round one where there is no end; "" for the range in which nothing is.
+        lower, upper: The bounds, or None if that side is unbounded.
+        bounds: The brackets, such as "[)", with a parenthesis on an unbounded side. "" denotes the empty range.
     """
 
     lower: Any
@@ -60,7 +61,7 @@ class Range(NamedTuple):
 
 
 RANGE_SUBTYPES = {3904: 23, 3906: NUMERIC_OID, 3908: 1114, 3910: 1184, 3912: 1082, 3926: 20, PLAIN_RANGE: 0}
-"""The type of the bounds, by range type; 0: any whose values msgpack gives back as they were."""
+"""Subtype OID by range type OID. 0 stands for any subtype whose values msgpack decodes unchanged."""
 MULTIRANGE_RANGES = {
     4451: 3904,
     4532: 3906,
@@ -70,12 +71,12 @@ MULTIRANGE_RANGES = {
     4536: 3926,
     PLAIN_MULTIRANGE: PLAIN_RANGE,
 }
-"""The type of the members, by multirange type. A multirange is a tuple of ranges."""
+"""Range type OID by multirange type OID. A multirange value is a tuple of ranges."""
 RANGE_ARRAYS = {
     **{oid + 1: oid for oid in RANGE_SUBTYPES},
     6150: 4451, 6151: 4532, 6152: 4533, 6153: 4534, 6155: 4535, 6157: 4536, PLAIN_MULTIRANGE + 1: PLAIN_MULTIRANGE,
 }  # fmt: skip
-"""The element type, by type of arrays of ranges and multiranges."""
+"""Element type OID by array type OID, for arrays of ranges and multiranges."""
 _ARRAY_ELEMENT = {1231: NUMERIC_OID, 1187: INTERVAL_OID, 1270: TIMETZ_OID, **RANGE_ARRAYS}
 
 Restorer = Callable[[Any], Any]
@@ -84,7 +85,7 @@ _SCALAR_RESTORERS: dict[int, Restorer] = {NUMERIC_OID: Decimal, INTERVAL_OID: In
 
 
 def _value_restorer(type_oid: int) -> Restorer | None:
-    """What makes a value, not NULL and no array, of what msgpack gives back; None where that is the value."""
+    """Return the function that restores a non-NULL, non-array value from msgpack; None if none is needed."""
     if type_oid in RANGE_SUBTYPES:
         return _range_restorer(_value_restorer(RANGE_SUBTYPES[type_oid]))
     if type_oid in MULTIRANGE_RANGES:
@@ -105,7 +106,7 @@ def _range_restorer(bound: Restorer | None) -> Restorer:
 
 
 def _is_array(value: Any, element_oid: int) -> bool:
-    """Whether an item of an array is an array again, and not a value that is kept as one."""
+    """Check whether an array item is a subarray, as opposed to an element that is stored as a list."""
     if not isinstance(value, list):
         return False
     if element_oid in RANGE_SUBTYPES:
@@ -116,7 +117,10 @@ def _is_array(value: Any, element_oid: int) -> bool:
 
 
 def restorer(type_oid: int, fields: Sequence[Field] = ()) -> Restorer | None:
-    """What must be applied to a decoded value of this type, NULL too; None where msgpack gives it back as it was."""
+    """Return the function that restores a value of this type, or NULL, from its raw msgpack form.
+
+    Returns None if msgpack decodes the type's values unchanged.
+    """
     type_oid = form_of(type_oid)
     if type_oid == RECORD:
         return _record_restorer(fields)
@@ -141,7 +145,8 @@ def restorer(type_oid: int, fields: Sequence[Field] = ()) -> Restorer | None:
 
 
 # ── composite values ────────────────────────────────────────────────────────────────────────────────────────────────
-# A record is the array of its attributes by number, like a row. An array of records comes with its shape, since both are arrays.
+# A composite value is stored like a row, as an array indexed by attribute number. An array of composite values is
+# therefore stored with its shape, to distinguish dimensions from elements.
 
 
 def _record_restorer(fields: Sequence[Field]) -> Callable[[Any], Any]:
@@ -173,7 +178,7 @@ def _records_restorer(restore: Callable[[Any], Any]) -> Callable[[Any], Any]:
 
 
 def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | None:
-    """What makes of a value what `restorer` reads; None where msgpack does."""
+    """Return the inverse of `restorer` for a type, or None if msgpack can encode its values directly."""
     form = form_of(type_oid)
     if form not in (RECORD, RECORDARRAY_OID):
         return None
@@ -206,7 +211,7 @@ def _itself(value: Any) -> Any:
 
 
 def row_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], bytes]:
-    """A function from a table's row, by attribute number, to bytes that `table_decoder` reads."""
+    """Build a function that encodes a row, ordered by attribute number, as bytes for `table_decoder`."""
     found = [(column.number - 1, _storer(column.type, column.fields)) for column in columns if column.fields]
     storers = [(place, function) for place, function in found if function is not None]
     if not storers:
@@ -222,7 +227,7 @@ def row_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], bytes]:
 
 
 def table_decoder(columns: Sequence[Column]) -> Callable[[bytes], list[Any]]:
-    """A function from the stored bytes of a table's row to its values by attribute number."""
+    """Build a function that decodes a table's stored row into its values, ordered by attribute number."""
     return row_decoder(
         [column.type for column in columns],
         [column.missing for column in columns],
@@ -233,10 +238,12 @@ def table_decoder(columns: Sequence[Column]) -> Callable[[bytes], list[Any]]:
 def heads_decoder(
     columns: Sequence[Column], wanted: Collection[int]
 ) -> Callable[[Sequence[bytes]], Iterable[Sequence[Any]]]:
-    """A function from many stored rows to their values up to the last wanted one. To pass over the others takes a fraction of what it takes to read them.
+    """Build a function that decodes a batch of stored rows up to the last wanted column.
+
+    Skipping the trailing columns is much cheaper than decoding them.
 
     Args:
-        wanted: attribute numbers; what a row has of others before them is as it is stored.
+        wanted: Attribute numbers. Other columns before the last wanted one are returned as raw msgpack values.
     """
     columns = columns[: max(wanted, default=0)]
     fields = [
@@ -265,12 +272,15 @@ def heads_decoder(
 
 
 def _as_one_array(stored: Sequence[bytes]) -> bytes:
-    """To decode it is one call, instead of as many as there are rows."""
+    """Concatenate stored rows into one msgpack array, so that a single call decodes them all."""
     return b"".join((_ARRAY_OF_MANY(0xDD, len(stored)), *stored))
 
 
 def values_added_later(columns: Sequence[Column]) -> list[Any]:
-    """What rows have in columns that did not exist when they were written, by attribute number - 1, as `decode_stored` would give it."""
+    """Return each column's value for rows written before the column was added.
+
+    The list is indexed by attribute number - 1 and holds raw msgpack values, as from `decode_stored`.
+    """
     return [None if column.missing is None else _decode(column.missing) for column in columns]
 
 
@@ -279,12 +289,12 @@ def row_decoder(
     missing: Sequence[bytes | None],
     fields: Sequence[Sequence[Field]] | None = None,
 ) -> Callable[[bytes], list[Any]]:
-    """A function from stored bytes to the list of values, one for each attribute number.
+    """Build a function that decodes a stored row into a list with one value per attribute number.
 
     Args:
-        type_oids: the columns' types by attribute number - 1.
-        missing: what a row written before the column existed reads as (`Column.missing`, one encoded value), or None.
-        fields: of composite types, `Column.fields`.
+        type_oids: Column types, indexed by attribute number - 1.
+        missing: For each column, its encoded value in rows written before it was added (`Column.missing`), or None.
+        fields: For each column, `Column.fields`, which composite types need.
     """
     restorers = [
         (index, function)
@@ -314,12 +324,14 @@ def row_decoder(
 def columns_decoder(
     columns: Sequence[Column], numbers: Sequence[int], as_stored: Collection[int] = ()
 ) -> Callable[[Sequence[bytes]], list[Sequence[Any]]]:
-    """A function from many stored rows to the values of some attributes, column by column. HOT: unloading a table.
+    """Build a function that decodes a batch of stored rows into one sequence per wanted column.
+
+    Hot path when a table is exported.
 
     Args:
-        columns: the table's, by attribute number.
-        numbers: of the attributes that are wanted.
-        as_stored: types whose values are wanted as msgpack has them: numeric is a text then.
+        columns: All columns of the table, ordered by attribute number.
+        numbers: Attribute numbers of the wanted columns.
+        as_stored: OIDs of types to return as raw msgpack values. A numeric value is then a string.
     """
     width = len(columns)
     fill = [None if column.missing is None else _decode(column.missing) for column in columns]
@@ -347,6 +359,6 @@ def columns_decoder(
 
 
 def encode_value(value: Any, column: Column | None = None) -> bytes:
-    """One value, as `Column.missing` holds it; `column`: its own, which composite values ask for."""
+    """Encode one value in the format of `Column.missing`. Composite values require their `column`."""
     store = _storer(column.type, column.fields) if column is not None else None
     return _encode(value if store is None else store(value))

@@ -1,8 +1,8 @@
-"""How versions of a key are stored in RocksDB, and how damage shows.
+"""The layout of row versions in RocksDB, and the detection of corruption.
 
-A stored key is the view key followed by the inverted commit timestamp (2^64 - 1 - ts, big-endian), so all versions of a key
-are adjacent, newest first, and the version that a snapshot sees is the first at or after key + inverted(snapshot). An empty
-value is a tombstone.
+A stored key is the storage key followed by the inverted commit timestamp (2^64 - 1 - ts, big-endian). All versions of a
+key are therefore adjacent, newest first, and the version that a snapshot sees is the first at or after key +
+inverted(snapshot). An empty value is a tombstone.
 """
 
 from __future__ import annotations
@@ -20,42 +20,45 @@ _U64 = struct.Struct(">Q")
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
 
 SENTINEL = b"\xff" * 24
-"""The last key of every view."""
+"""The last key of every storage view. A scan that ends without reaching it has hit a read error."""
 
-FOUNDED = b"\xff" * 8
-"""The version suffix of timestamp 0."""
+DIRECT_LOAD_SUFFIX = b"\xff" * 8
+"""The version suffix of timestamp 0, used for directly loaded rows (see `storage.mvcc.staged_writes`)."""
 
-PAST_PREFIX = keys.prefix(0, 7)
-"""Before the stored keys of superseded versions: see storage.mvcc.version_archive."""
+ARCHIVE_PREFIX = keys.prefix(0, 7)
+"""Key prefix of the version archive (see `storage.mvcc.version_archive`)."""
 
 
 class DamagedView(CorruptData):
-    """A view's file is not what was written, or cannot be read. The view is to be deleted and replayed."""
+    """A file of a storage view is corrupt or unreadable. The storage view must be deleted and rebuilt by replay."""
 
     @property
     def is_proven(self) -> bool:
-        """Whether a checksum does not fit: then it cannot be the reader's fault."""
+        """Check whether RocksDB reported corruption (a checksum mismatch), which the reader cannot have caused."""
         return "Corruption" in str(self)
 
 
 def failure(path: Path, error: Exception) -> NodeFatal:
-    """What a failed write of RocksDB means: files that do not hold what they should, or a disk that takes no more."""
+    """Convert a RocksDB write error to DamagedView for corruption, or else NodeFatal (e.g. a full disk)."""
     kind = DamagedView if str(error).startswith("Corruption") else NodeFatal
     return kind(f"view {path}: {error}")
 
 
 def damage(database: Any, stored: bytes) -> DamagedView:
-    """What is wrong behind the key `stored`, where a scan ended too early."""
+    """Build the error for a scan that ended prematurely after the key `stored`.
+
+    Raises DamagedView directly if rereading at that key makes RocksDB report the cause.
+    """
     iterator = database.iter()
     iterator.seek(stored)
     if iterator.valid():
         iterator.next()
     check(iterator, database)
-    return DamagedView(f"view {database.path()}: a scan ended behind key {stored.hex()}, before the end of the view")
+    return DamagedView(f"view {database.path()}: a scan ended after key {stored.hex()}, before the end of the view")
 
 
 def check(iterator: Any, database: Any) -> None:
-    """Raise DamagedView if the iterator is invalid for another reason than that there is nothing more."""
+    """Raise DamagedView if the iterator stopped because of an error rather than at the end of the data."""
     try:
         iterator.status()
     except Exception as error:
@@ -63,17 +66,20 @@ def check(iterator: Any, database: Any) -> None:
 
 
 def inverted(timestamp: int) -> bytes:
-    """The version suffix of a commit timestamp (microseconds)."""
+    """Return the version suffix for a commit timestamp (microseconds)."""
     return _U64.pack(_MAXIMUM - timestamp)
 
 
 def timestamp_of(stored_key: bytes) -> int:
-    """The commit timestamp of a stored key."""
+    """Return the commit timestamp in the version suffix of a stored key."""
     return _MAXIMUM - int(_U64.unpack(stored_key[-8:])[0])
 
 
 def newest_version(iterator: Any, database: Any, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
-    """The newest version of `key` at `snapshot` under its own key."""
+    """Return (commit timestamp, value) of the newest version stored under `key` at `snapshot`, or None.
+
+    Does not consult staged writes or the version archive.
+    """
     iterator.seek(key + _U64.pack(_MAXIMUM - snapshot))
     found = iterator.key()
     if found is None or found[:-8] != key:
@@ -84,7 +90,7 @@ def newest_version(iterator: Any, database: Any, key: bytes, snapshot: int) -> t
 
 
 def key_of(iterator: Any, database: Any) -> bytes:
-    """The key at an iterator behind and before which there are others."""
+    """Return the key of an iterator that cannot be at either end of the data, or raise DamagedView."""
     key = iterator.key()
     if key is None:
         check(iterator, database)

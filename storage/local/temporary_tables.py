@@ -1,16 +1,19 @@
-"""Rows of temporary tables: in the node's memory, and nowhere else.
+"""Storage for temporary tables, whose rows exist only in the node's memory.
 
-    Transaction ──get, scan──▶ TemporaryStore ──┬─ key of a temporary table ──▶ TemporaryRows, one for each storage id
+    Transaction ──get, scan──▶ TemporaryStore ──┬─ key of a temporary table ──▶ TemporaryRows, one per storage id
                                                 └─ any other key ─────────────▶ VersionedStore @ snapshot
 
-A session with temporary tables reads through a `TemporaryStore` where all others read the view's `VersionedStore`. Both are asked alike, so that
-whoever reads need not know what is temporary. Storage ids from `keys.FIRST_TEMPORARY_STORAGE_ID` on are temporary tables': one comparison tells them
-from all others. Only the session that made a table knows its storage id.
+A session with temporary tables reads through a `TemporaryStore`; all other sessions read the storage view's
+`VersionedStore` directly. Both have the same read interface, so callers need not know which tables are temporary.
+Storage ids from `keys.FIRST_TEMPORARY_STORAGE_ID` upward belong to temporary tables, so one comparison identifies their
+keys. Only the session that created a table knows its storage id.
 
-There are no versions: only one session writes a table, and it reads its own uncommitted writes in its transaction's buffer. COMMIT puts them here (`put`),
-some thousand at a time. Nothing else changes anything here: a statement may be left at any place, to go on in a copy of the node.
+Rows are not versioned: only one session writes a table, and it reads its uncommitted writes from its transaction's
+write buffer. COMMIT stores them here (`put`), a few thousand at a time. Statements never modify the store, because they
+can be preempted at any point and continue in a forked worker.
 
-**Bound.** All sessions' temporary tables together may take `bytes_max`. COMMIT asks before it puts anything here (`has_room`).
+**Memory limit.** The temporary tables of all sessions together may use `bytes_max`. COMMIT checks the limit
+(`has_room`) before it stores anything.
 """
 
 from __future__ import annotations
@@ -22,14 +25,14 @@ from sortedcontainers import SortedList
 
 from storage.cache.column_pages import ColumnScan, RowScan
 from storage.encoding.keys import FIRST_TEMPORARY_STORAGE_ID, TEMPORARY_KEYS, prefix, successor
-from storage.mvcc.scans import ROOM_BYTES
+from storage.mvcc.scans import BYTES_PER_BATCH_ROW
 from storage.mvcc.store import StoredScan, VersionedStore
 
 FROZEN = 2
-"""What xmin shows of a temporary table's row: PostgreSQL's number for what everybody sees."""
+"""The xmin of rows in temporary tables: PostgreSQL's FrozenTransactionId, which is visible to all transactions."""
 
 ROW_BYTES = 180
-"""What Python takes for a row beside its key and its value: two objects, and places in a dict and a list."""
+"""Python's memory overhead per row, excluding key and value: two objects, a dict slot and a list slot."""
 
 _ID_BYTES = 4
 
@@ -38,8 +41,9 @@ class TemporaryRows:
     """The rows and index entries of one storage id.
 
     Attributes:
-        rows: by key; keys: in order.
-        bytes: an estimate of what they take.
+        rows: Values by key.
+        keys: The keys in sorted order.
+        bytes: Estimated memory use.
     """
 
     __slots__ = ("bytes", "keys", "rows")
@@ -60,11 +64,11 @@ class TemporaryScan:
         self._low = low
         self._high = high
         self._reverse = reverse
-        self._is_after = False  # `_low` is a key that was given out
+        self._is_after = False  # `_low` has already been returned and is exclusive
         self.done = rows is None
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """As `Scan.fetch`."""
+        """Return the next (key, value) pairs, as `Scan.fetch` does."""
         found: list[tuple[bytes, bytes]] = []
         if self._rows is None:
             return found
@@ -73,8 +77,8 @@ class TemporaryScan:
         for key in self._rows.keys.irange(self._low, self._high or None, (not self._is_after, False), reverse):
             value = rows[key]
             found.append((key, value))
-            if len(value) > ROOM_BYTES:
-                limit -= len(value) // ROOM_BYTES
+            if len(value) > BYTES_PER_BATCH_ROW:
+                limit -= len(value) // BYTES_PER_BATCH_ROW
             if len(found) >= limit:
                 break
         else:
@@ -87,16 +91,16 @@ class TemporaryScan:
         return found
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """As `Scan.fetch_rows`."""
+        """Return the next decoded rows, as `Scan.fetch_rows` does."""
         return [decode(value) for _, value in self.fetch(limit)]
 
 
 class TemporaryStore:
-    """See the module's text.
+    """A store that serves temporary tables from memory and delegates all other reads. See the module docstring.
 
     Args:
-        shared: the view's.
-        bytes_max: of all temporary tables together.
+        shared: The storage view's store.
+        bytes_max: Memory limit for all temporary tables together.
     """
 
     __slots__ = ("_get_shared", "_shared", "_tables", "bytes_max")
@@ -110,39 +114,39 @@ class TemporaryStore:
     # ── reading, as `VersionedStore` ───────────────────────────────────────────────────────────────────────────────
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:
-        """The value of a key; None where there is none."""
+        """Return the value of `key`, or None if it does not exist."""
         if key < TEMPORARY_KEYS:
             return self._get_shared(key, snapshot)
         table = self._tables.get(key[:_ID_BYTES])
         return table.rows.get(key) if table is not None else None
 
     def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
-        """As `get`, for a row that other rows lead to."""
+        """Look up a row that was reached from another row. See `VersionedStore.get_joined`."""
         return self._shared.get_joined(key, snapshot) if key < TEMPORARY_KEYS else self.get(key, snapshot)
 
     def get_known(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """As `get_each`, as far as they are in memory."""
+        """Return the values of the leading `keys` that are in memory. See `VersionedStore.get_known`."""
         return self._shared.get_known(keys, snapshot) if keys[0] < TEMPORARY_KEYS else self.get_each(keys, snapshot)
 
     def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """As `get` for keys of one table."""
+        """Return the result of `get` for each key. All keys must belong to one table."""
         if keys and keys[0] < TEMPORARY_KEYS:
             return self._shared.get_each(keys, snapshot)
         return [self.get(key, snapshot) for key in keys]
 
     def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
-        """(version, value) of a key; of temporary tables all versions are alike."""
+        """Return (version, value) for `key`, or None. Rows of temporary tables all have the version FROZEN."""
         if key < TEMPORARY_KEYS:
             return self._shared.get_version(key, snapshot)
         value = self.get(key, snapshot)
         return (FROZEN, value) if value is not None else None
 
     def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
-        """See `VersionedStore`; of temporary rows there is one version."""
+        """Check for changes like `VersionedStore.changed`, ignoring the unversioned keys of temporary tables."""
         return self._shared.changed([key for key in keys if key < TEMPORARY_KEYS], snapshot, newest)
 
     def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan | TemporaryScan:
-        """Pairs with low <= key < high, of one table."""
+        """Start a scan of the (key, value) pairs with low <= key < high. The range must be within one table."""
         if low < TEMPORARY_KEYS:
             return self._shared.scan(low, high, snapshot, reverse=reverse)
         return TemporaryScan(self._tables.get(low[:_ID_BYTES]), low, high, reverse=reverse)
@@ -150,23 +154,23 @@ class TemporaryStore:
     def scan_columns(
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
     ) -> ColumnScan | RowScan:
-        """See `VersionedStore`. There is none for temporary tables."""
+        """Delegate to `VersionedStore.scan_columns`. Must not be used for temporary tables."""
         return self._shared.scan_columns(low, high, snapshot, places, added)
 
     def count_rows(self, storage: int, snapshot: int) -> int | None:
-        """See `VersionedStore`."""
+        """Return the row count from `VersionedStore.count_rows`, or None for a temporary table."""
         return self._shared.count_rows(storage, snapshot) if storage < FIRST_TEMPORARY_STORAGE_ID else None
 
     # ── writing, at COMMIT ─────────────────────────────────────────────────────────────────────────────────────────
 
     def has_room(self, count: int, size: int) -> bool:
-        """Whether so many more rows fit, whose keys and values have `size` bytes."""
+        """Check whether `count` more rows, with `size` bytes of keys and values, fit within the memory limit."""
         if not count:
             return True
         return sum([table.bytes for table in self._tables.values()]) + size + count * ROW_BYTES <= self.bytes_max
 
     def put(self, writes: Iterable[tuple[bytes, bytes]]) -> None:
-        """These rows are so from now on; an empty value removes one. A microsecond or two each."""
+        """Store committed (key, value) pairs, at 1 to 2 µs each. An empty value deletes the key."""
         tables = self._tables
         new: dict[bytes, list[bytes]] = {}
         for key, value in writes:
@@ -189,14 +193,14 @@ class TemporaryStore:
             tables[place].keys.update(keys)
 
     def drop(self, storage_ids: Iterable[int]) -> list[dict[bytes, Any]]:
-        """These storages belong to nobody any more. What was in them is for the caller to let go, a part at a time if it is much."""
+        """Remove these storage ids and return their rows, so that the caller can free large ones incrementally."""
         gone = [self._tables.pop(one.to_bytes(_ID_BYTES, "big"), None) for one in storage_ids]
         return [table.rows for table in gone if table is not None]
 
     # ── sizes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def count(self, storage_id: int, index_id: int) -> int:
-        """How many rows a table has (index 0), or entries an index; those that are committed."""
+        """Return the number of committed rows of a table (index 0) or entries of an index."""
         table = self._tables.get(storage_id.to_bytes(_ID_BYTES, "big"))
         if table is None:
             return 0
@@ -204,7 +208,7 @@ class TemporaryStore:
         return int(table.keys.bisect_left(successor(low)) - table.keys.bisect_left(low))
 
     def bytes_of(self, storage_id: int, index_id: int | None) -> int:
-        """About how much a table's rows take (index 0), or one index, or (None) all of it."""
+        """Estimate the memory used by a table's rows (index 0), by one index, or by all of them (None)."""
         table = self._tables.get(storage_id.to_bytes(_ID_BYTES, "big"))
         if table is None or index_id is None:
             return 0 if table is None else table.bytes
@@ -212,5 +216,5 @@ class TemporaryStore:
 
 
 AnyStore = VersionedStore | TemporaryStore
-"""What a transaction reads from."""
+"""The store that a transaction reads from."""
 AnyScan = StoredScan | TemporaryScan

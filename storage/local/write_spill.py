@@ -1,14 +1,16 @@
-"""What a large transaction has written and not committed: the first part in memory, the rest in a RocksDB of its own, which nobody else reads.
+"""The write buffer of a large transaction: the first part in memory, the rest spilled to a private RocksDB database.
 
     Transaction ──writes[key]──▶ in memory? ──yes─▶ dict
                                      └─ no ──▶ files       key ──▶ kind, number, value      0xff + number ──▶ key
 
-A transaction keeps its writes in a dict until they take `memory_bytes_max`; from then on `SpilledWrites` stands where the dict was, and new keys go to disk. They are numbered,
-because an event has its writes in the order in which they came, and because that is enough to take back what was new and to hide it
-from a statement that began earlier (`frontend.transaction.visibility`).
+A transaction keeps its writes in a dict until they reach `memory_bytes_max`. `SpilledWrites` then replaces the dict,
+and new keys go to disk. Spilled keys get sequence numbers, because an event lists its writes in their original order.
+The numbers also suffice to roll back new keys and to hide them from a statement that started earlier
+(`frontend.transaction.visibility`).
 
-A copy of the process may read the files and not change them: there all that is written stays in memory (`become_copy`). While something of this module is at
-work no copy is made (`frontend.offload.interruptible.PREEMPTIBLE`): one that went on in the middle of a write would have it alone.
+A forked worker may read the files but not modify them, so it keeps all its writes in memory (`become_worker`). The
+process is never forked while code of this module is running (`frontend.offload.interruptible.PREEMPTIBLE`): a write
+interrupted by the fork would be completed only in the worker.
 """
 
 from __future__ import annotations
@@ -27,19 +29,19 @@ from weakref import WeakValueDictionary
 
 from rocksdict import DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
-from storage.mvcc.scans import ROOM_BYTES
+from storage.mvcc.scans import BYTES_PER_BATCH_ROW
 
 Write = tuple[bytes, int]
-"""Post-image (b"" deletes), and the number of its WriteKind."""
+"""(post-image or b"" for a delete, WriteKind as an integer)"""
 
-TAKEN_BACK = -1
-"""In place of a WriteKind, in a copy of the process: the transaction has not written this key after all."""
+ROLLED_BACK = -1
+"""Stands in for the WriteKind in a forked worker to mark a write that was rolled back."""
 
 _ORDER = b"\xff"
-"""Before the numbers. No key of a view begins with it."""
+"""Prefix of the records that map sequence numbers to keys. No storage key starts with it."""
 
 _START, _END = b"\0", b"\xff" * 10
-"""Before and behind all others, so that a scan knows whether it has come to its end."""
+"""Sentinel keys that sort before and after all others, so that a scan can distinguish its end from a read error."""
 
 _HEAD = struct.Struct(">BQ")
 _NUMBER = struct.Struct(">Q")
@@ -49,12 +51,12 @@ _NEVER = 1 << 30
 
 
 class Overflow:
-    """Where the large transactions of a node keep what is not to be in memory.
+    """The directory and the size limits for the spilled writes of a node's large transactions.
 
     Args:
-        directory: theirs alone; what another run has left there is removed.
-        bytes_max: keys and values of one transaction.
-        memory_bytes_max: those of them that stay in memory.
+        directory: Used exclusively for spilling. Files left by a previous run are deleted.
+        bytes_max: Limit on the total size of one transaction's keys and values.
+        memory_bytes_max: How many of those bytes stay in memory.
     """
 
     def __init__(self, directory: Path, bytes_max: int, memory_bytes_max: int) -> None:
@@ -68,40 +70,40 @@ class Overflow:
 
     @property
     def is_open(self) -> bool:
-        """Not in a copy of the process, where RocksDB has no threads that write."""
+        """Check whether this process can spill. A forked worker cannot: it lacks RocksDB's background threads."""
         return os.getpid() == self._process
 
     def new_file(self) -> IO[bytes]:
-        """One without a name, which goes with whoever has it. Raises OSError."""
+        """Create an anonymous temporary file that is deleted when it is closed. Raises OSError."""
         self._directory.mkdir(parents=True, exist_ok=True)
         return TemporaryFile(dir=self._directory, buffering=0)
 
-    def take(self, transaction: Spilling) -> None:
-        """What the transaction writes from now on goes to disk. Raises OSError."""
+    def start_spilling(self, transaction: Spilling) -> None:
+        """Switch the transaction to a write buffer that spills new keys to disk. Raises OSError."""
         number = next(self._numbers)
         path = self._directory / str(number)
         path.mkdir(parents=True)
         transaction.writes = self._spilled[number] = SpilledWrites(path, in_memory(transaction.writes))
-        transaction.bytes_max = 0  # each further write asks what to do
+        transaction.bytes_max = 0  # makes every further write take the over-limit path
 
-    def prepare_copy(self) -> list[object]:
-        """Return what a forked worker must keep, as `View.prepare_copy` does.
+    def prepare_fork(self) -> list[object]:
+        """Return the objects that a forked worker must keep alive, as `StorageView.prepare_fork` does.
 
         The worker may read other transactions' writes, and must never free them: RocksDB would wait for its threads.
         """
         spilled = list(self._spilled.values())
-        return [*spilled, *[writes.prepare_copy() for writes in spilled if writes.is_open]]
+        return [*spilled, *[writes.prepare_fork() for writes in spilled if writes.is_open]]
 
 
 class Spilling(Protocol):
-    """A transaction."""
+    """The attributes of a transaction that spilling modifies."""
 
     writes: MutableMapping[bytes, Write]
     bytes_max: int
 
 
 class Readable(Protocol):
-    """What hands out pairs in chunks, as `storage.mvcc.scans.Scan`."""
+    """A scan that returns (key, value) pairs in batches, like `storage.mvcc.scans.Scan`."""
 
     done: bool
 
@@ -109,12 +111,12 @@ class Readable(Protocol):
 
 
 class SpilledWrites(MutableMapping[bytes, Write]):
-    """See the module's text.
+    """A write buffer that is partly on disk. See the module docstring.
 
     Attributes:
-        memory: what came first; in a copy of the process also what is new or other than in the files.
-        next_number: the number of the next key that goes to disk.
-        replaced_bytes: of what was written over, and is kept by whoever may have to go back.
+        memory: The writes made before spilling began. In a forked worker, also all later changes.
+        next_number: Sequence number of the next key that goes to disk.
+        replaced_bytes: Size of the overwritten values that are retained for a possible rollback.
     """
 
     def __init__(self, path: Path, memory: dict[bytes, Write]) -> None:
@@ -124,7 +126,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         options.set_max_write_buffer_number(4)
         options.set_max_open_files(-1)
         options.set_compression_type(DBCompressionType.lz4())
-        # Nobody is to wait until files have been put together; readers bear some more of them.
+        # Never stall writes for compaction. Reads tolerate the additional files.
         options.set_level_zero_slowdown_writes_trigger(_NEVER)
         options.set_level_zero_stop_writes_trigger(_NEVER)
         self._database: Any = Rdict(str(path), options)
@@ -133,29 +135,29 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self._database.set_write_options(unlogged)
         self.memory = memory
         self.replaced_bytes = 0
-        self._count = 0  # on disk
+        self._count = 0  # number of keys on disk
         self.next_number = 0
-        self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by its first bytes
-        self._is_copy = False
+        self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by table or index prefix
+        self._is_worker = False
         first = WriteBatch(raw_mode=True)
         first.put(_START, b"")
         first.put(_END, b"")
         self._write(first)
         self._finalizer = weakref.finalize(self, _remove, self._database, path, os.getpid())
-        self._finalizer.atexit = False  # the next start removes what is left
+        self._finalizer.atexit = False  # the next startup deletes leftover files
 
-    # ── as a dict ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── mapping interface ──────────────────────────────────────────────────────────────────────────────────────────
 
     def get(self, key: bytes, default: Any = None) -> Any:
-        """The write; None where the transaction has not written the key."""
+        """Return the write for `key`, or `default` if the transaction has not written the key."""
         found = self.memory.get(key)
         if found is not None:
-            return default if found[1] == TAKEN_BACK else found
+            return default if found[1] == ROLLED_BACK else found
         stored = self._stored(key)
         return default if stored is None else (stored[_HEAD.size :], stored[0])
 
     def get_older(self, key: bytes, number: int) -> Write | None:
-        """Like `get`, but ignore a key that went to disk with this number or a later one."""
+        """Look up a key like `get`, but ignore it if it was spilled with sequence number `number` or later."""
         if key in self.memory:
             found: Write | None = self.get(key)
             return found
@@ -181,7 +183,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         return len(self.memory) + self._count
 
     def __setitem__(self, key: bytes, write: Write) -> None:
-        if key not in self.memory and not self._is_copy:
+        if key not in self.memory and not self._is_worker:
             stored = self._stored(key)
             if stored is None:
                 self.add({key: write})
@@ -193,8 +195,8 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self.memory[key] = write
 
     def __delitem__(self, key: bytes) -> None:
-        if self._is_copy:
-            self.memory[key] = (b"", TAKEN_BACK)
+        if self._is_worker:
+            self.memory[key] = (b"", ROLLED_BACK)
         elif self.memory.pop(key, None) is None:
             batch = WriteBatch(raw_mode=True)
             batch.delete(key)
@@ -205,11 +207,11 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         return (key for key, _ in self._pairs())
 
     def keys(self) -> KeysView[bytes]:
-        """For `isdisjoint`."""
+        """Return a keys view whose `isdisjoint` uses lookups instead of reading all keys."""
         return _Keys(self)
 
     def items(self) -> Any:
-        """All writes in the order in which their keys were first written."""
+        """Return an iterator over all writes, in the order in which their keys were first written."""
         return self._pairs()
 
     def _pairs(self) -> Iterator[tuple[bytes, Write]]:
@@ -222,15 +224,15 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             if not some:
                 raise unreadable()
             for (order, key), stored in zip(some, get([key for _, key in some]), strict=True):
-                # A key that was taken back, and written again later, is found by its later number.
+                # A key that was rolled back and written again is yielded at its later sequence number.
                 if stored is not None and stored[1 : _HEAD.size] == order[1:]:
                     yield key, (stored[_HEAD.size :], stored[0])
 
-    # ── many at once ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── batch operations ───────────────────────────────────────────────────────────────────────────────────────────
 
     def add(self, entries: Mapping[bytes, Write]) -> range:
-        """Keys that are not written yet; their numbers. Raises OSError."""
-        assert not self._is_copy, "a copy of the process has no files to write to"
+        """Spill writes of keys not yet in the buffer, and return their sequence numbers. Raises OSError."""
+        assert not self._is_worker, "a forked worker must not write to the spill files"
         batch = WriteBatch(raw_mode=True)
         put, last = batch.put, self._last
         number = first = self.next_number
@@ -246,14 +248,16 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self._count += number - first
         return range(first, number)
 
-    def take_back(self, numbers: range) -> None:
-        """The keys that were new under these numbers are not written any more. All that was done to them since has been taken back before, so that they may have
-        other numbers by now."""
+    def roll_back(self, numbers: range) -> None:
+        """Roll back the keys that were added with these sequence numbers.
+
+        All later changes to those keys must already be rolled back, which may have given them other sequence numbers.
+        """
         for start in range(numbers.start, numbers.stop, _STEP_KEYS):
             orders = [_ORDER + _NUMBER.pack(number) for number in range(start, min(start + _STEP_KEYS, numbers.stop))]
             keys = self._database.get(orders)
-            if self._is_copy:
-                self.memory.update(dict.fromkeys(keys, (b"", TAKEN_BACK)))
+            if self._is_worker:
+                self.memory.update(dict.fromkeys(keys, (b"", ROLLED_BACK)))
                 continue
             batch = WriteBatch(raw_mode=True)
             for key, stored in zip(keys, self._database.get(keys), strict=True):
@@ -263,7 +267,10 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             self._write(batch)
 
     def remove_from(self, low: bytes, bytes_max: int) -> tuple[dict[bytes, Write], int]:
-        """Take out all keys from `low` on: the writes, and the size of their keys and values. There may be more if that exceeds `bytes_max`."""
+        """Remove the keys >= `low`, and return (their writes, total size of their keys and values).
+
+        If the returned size exceeds `bytes_max`, more such keys may remain.
+        """
         found = {key: write for key, write in self.memory.items() if key >= low}
         size = sum([len(key) + len(value) for key, (value, _) in found.items()])
         for key, stored in self._database.items(from_key=low):
@@ -278,38 +285,38 @@ class SpilledWrites(MutableMapping[bytes, Write]):
     def _write(self, batch: Any) -> None:
         try:
             self._database.write(batch)
-        except Exception as error:  # all that RocksDB says comes as this
+        except Exception as error:  # rocksdict raises plain Exception for all errors
             raise OSError(str(error)) from error
 
-    # ── reading in order ───────────────────────────────────────────────────────────────────────────────────────────
+    # ── ordered reads ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def over(self, stored: Readable, low: bytes, high: bytes, number: int, *, reverse: bool) -> MergedScan:
-        """Scan a range with the keys on disk whose numbers are below `number` laid over the stored ones."""
+        """Overlay the scan `stored` with the spilled writes in its range that are numbered below `number`."""
         on_disk = _Range(self._database, low, high or _ORDER, number, reverse=reverse)
         return MergedScan(stored, on_disk, reverse=reverse)
 
-    # ── copies, and the end ────────────────────────────────────────────────────────────────────────────────────────
+    # ── forked workers and cleanup ─────────────────────────────────────────────────────────────────────────────────
 
-    def prepare_copy(self) -> object:
-        """As `View.prepare_copy`."""
+    def prepare_fork(self) -> object:
+        """Return the iterator that a forked worker must keep alive, as `StorageView.prepare_fork` does."""
         return self._database.iter()
 
-    def become_copy(self) -> None:
-        """This process is a copy: what it writes stays in memory."""
-        self._is_copy = True
+    def become_worker(self) -> None:
+        """Keep all further writes in memory. Called in a forked worker."""
+        self._is_worker = True
 
     @property
     def is_open(self) -> bool:
-        """Whether the files are there. Who goes on reading what was there may have the object for longer."""
+        """Check whether the files still exist. A reader may hold this object after it has been closed."""
         return self._finalizer.alive
 
     def close(self) -> None:
-        """Remove the files, which a thread does."""
+        """Close the database and delete its files in a background thread."""
         self._finalizer()
 
 
 _PLACE = 6
-"""The first bytes of a key, which say of which table or index it is."""
+"""Length of the key prefix that identifies the table or index."""
 
 
 class _Keys(KeysView[bytes]):
@@ -322,7 +329,7 @@ class _Keys(KeysView[bytes]):
 
 
 class _Range:
-    """What is on disk in a range of keys, in chunks, as it was when this was made."""
+    """A batched scan of the spilled writes in a key range, as of the scan's creation."""
 
     def __init__(self, database: Any, low: bytes, high: bytes, number: int, *, reverse: bool) -> None:
         self._number = _NUMBER.pack(number)
@@ -338,7 +345,7 @@ class _Range:
         for key, value in self._items:
             if key >= self._high:
                 if self._reverse:
-                    continue  # it begins with the end itself, if that is a key
+                    continue  # a reverse scan starts at the exclusive upper bound if that key exists
                 break
             if key < self._low:
                 break
@@ -346,7 +353,7 @@ class _Range:
                 found.append((key, value[_HEAD.size :]))
             size += len(value)
             count += 1
-            if count >= limit or size > limit * ROOM_BYTES:
+            if count >= limit or size > limit * BYTES_PER_BATCH_ROW:
                 return found
         else:
             raise unreadable()
@@ -355,10 +362,10 @@ class _Range:
 
 
 class MergedScan:
-    """Two scans of one range as one. Where both have a key, the upper one's value counts; an empty one hides the key.
+    """A merge of two scans of the same key range. `upper` overrides `lower`, and its empty values hide their keys.
 
     Args:
-        lower, upper: hand out their keys in the same order.
+        lower, upper: Must return their keys in the same order.
     """
 
     __slots__ = ("_buffers", "_reverse", "_scans", "done")
@@ -370,7 +377,7 @@ class MergedScan:
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """As `Scan.fetch`; up to twice as many pairs."""
+        """Return the next (key, value) pairs like `Scan.fetch`, but up to twice `limit` of them."""
         buffers, reverse = self._buffers, self._reverse
         ends = []
         for number, scan in enumerate(self._scans):
@@ -381,7 +388,7 @@ class MergedScan:
                     return []
                 ends.append(buffers[number][-1][0])
         if ends:
-            # Behind the nearer end the other scan may still have something.
+            # Merge only up to the nearer batch end: that scan may have more keys before the other batch ends.
             end = max(ends) if reverse else min(ends)
             ready = [[pair for pair in pairs if (pair[0] >= end if reverse else pair[0] <= end)] for pairs in buffers]
             self._buffers = [pairs[len(some) :] for pairs, some in zip(buffers, ready, strict=True)]
@@ -394,12 +401,12 @@ class MergedScan:
         return [(key, merged[key]) for key in sorted(merged, reverse=reverse) if merged[key]]
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """As `Scan.fetch_rows`."""
+        """Return the next decoded rows, as `Scan.fetch_rows` does."""
         return [decode(value) for _, value in self.fetch(limit)]
 
 
 def in_memory(writes: MutableMapping[bytes, Write]) -> dict[bytes, Write]:
-    """The part that is a dict: all of it, as a rule."""
+    """Return the in-memory part of a write buffer, which is all of it unless the transaction has spilled."""
     if isinstance(writes, dict):
         return writes
     assert isinstance(writes, SpilledWrites)
@@ -407,14 +414,15 @@ def in_memory(writes: MutableMapping[bytes, Write]) -> dict[bytes, Write]:
 
 
 def unreadable() -> OSError:
-    """RocksDB's iterators just end where they cannot read on."""
-    return OSError("what a transaction has written cannot be read again")
+    """Build the error for a scan that ended early. RocksDB iterators stop silently on read errors."""
+    return OSError("could not read the transaction's spilled writes from disk")
 
 
 def _remove(database: Any, path: Path, process: int) -> None:
-    """The files of a transaction that has ended. A copy of the process has the same objects, and must not do it."""
+    """Delete the spill files of a finished transaction. Does nothing in a forked worker."""
     if os.getpid() == process:
-        Thread(target=_close, args=(database, path)).start()  # RocksDB writes what it has before it closes
+        # RocksDB flushes its memtables on close, which would block
+        Thread(target=_close, args=(database, path)).start()
 
 
 def _close(database: Any, path: Path) -> None:

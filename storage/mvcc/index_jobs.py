@@ -1,7 +1,8 @@
-"""Jobs: indexes that are built beside writers, as the journal knows them.
+"""Job records: the state of concurrent index builds, stored in the journal.
 
-A job is a row of a reserved storage. Each batch of entries writes it anew, together with them: so whoever takes the work up again, after a crash or on another
-node, begins where the last batch has ended, and of two who do the same one loses, and has done nothing (`frontend.gateway.index_builds`).
+A job is a row under a reserved storage id. Each batch of index entries rewrites that row in the same transaction. A
+build that resumes after a crash or on another node therefore starts where the last batch ended, and if two nodes write
+the same batch, one gets a conflict and has no effect (`frontend.gateway.index_builds`).
 """
 
 from __future__ import annotations
@@ -19,23 +20,30 @@ Status = Literal["submitted", "processing", "completed", "failed", "cancelled"]
 
 _PREFIX = keys.prefix(JOBS_STORAGE_ID, 0)
 _PENDING_PREFIX = keys.prefix(JOBS_STORAGE_ID, 1)
-"""Earlier releases do not look here. They would build the index of a pending job although writers do not maintain it."""
+"""Key prefix of pending jobs.
+
+Earlier releases do not read it. They would otherwise build the index of a pending job although writers do not maintain
+it yet.
+"""
 
 
 class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """An index that is being built, or was lately.
+    """A running or recently finished index build.
 
     Attributes:
-        job_id: what clients know it by: 26 letters and digits.
-        command: the statement that asked for it; process_id, role: of the session.
-        name: the index with its schema, as it was then.
-        storage, index_id: where its entries belong. What is in another storage was written with all entries.
-        after: key of the last row whose entries are there; b"" for none.
-        rows_done, rows_total: of the table, as far as it was known when the job began.
-        node: where the last batch was written; 0: there was none.
-        started_us: µs since 2000.
-        sqlstate, message, detail: why it has failed.
-        is_pending: writers do not maintain the index yet. `node` waits for its open transactions before they have to.
+        job_id: The identifier shown to clients: 26 letters and digits.
+        command: The statement that started the build.
+        process_id, role: Process id and role of the session that ran the statement.
+        name: Schema-qualified name of the index at that time.
+        storage, index_id: Where the entries are written. If the table has a different storage id by now, that was
+            written with all its entries.
+        after: Key of the last indexed row, or b"" for none.
+        rows_done, rows_total: Rows indexed so far, and rows in the table as known when the job started.
+        node: The node that wrote the last batch, or 0 if no batch has been written.
+        started_us: Start time in µs since 2000-01-01.
+        sqlstate, message, detail: The error, if the build failed.
+        is_pending: Writers do not maintain the index yet. `node` waits for its open transactions to end before they are
+            required to.
     """
 
     job_id: str
@@ -61,12 +69,12 @@ class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 
     @property
     def is_over(self) -> bool:
-        """Whether nobody works on it any more."""
+        """Check whether the job has completed, failed or been canceled."""
         return self.status not in ("submitted", "processing")
 
 
 class StoredJob(NamedTuple):
-    """A job, and when it was written (commit timestamp, µs since the Unix epoch)."""
+    """A job with the commit timestamp of its record (µs since the Unix epoch)."""
 
     job: Job
     commit_ts: int
@@ -77,12 +85,12 @@ _decode = msgspec.msgpack.Decoder(Job).decode
 
 
 def job_key(index: int, *, is_pending: bool = False) -> bytes:
-    """The view key of the job of an index, by its OID. The latest one is kept."""
+    """Return the storage key of the job for the index with OID `index`. Only the latest job is kept."""
     return (_PENDING_PREFIX if is_pending else _PREFIX) + index.to_bytes(4, "big")
 
 
 def find_job(store: VersionedStore, snapshot: int, index: int) -> StoredJob | None:
-    """The latest job of an index."""
+    """Return the latest job of the index with OID `index`, or None."""
     version = store.get_version(job_key(index), snapshot) or store.get_version(
         job_key(index, is_pending=True), snapshot
     )
@@ -90,7 +98,7 @@ def find_job(store: VersionedStore, snapshot: int, index: int) -> StoredJob | No
 
 
 def all_jobs(store: VersionedStore, snapshot: int) -> Iterator[StoredJob]:
-    """Those that are under way, and those that ended lately."""
+    """Yield all running and recently finished jobs."""
     scan = store.scan(_PREFIX, keys.successor(_PENDING_PREFIX), snapshot)
     while not scan.done:
         for key, _ in scan.fetch(100):

@@ -1,10 +1,10 @@
-"""How many rows each storage has, counted while events are applied.
+"""Exact row counts per storage id, maintained as events are applied.
 
-What a write means to a row is in its kind: an INSERT adds one, a DELETE removes one. So nothing is looked up, and the count is exact. It is stored
-together with the frontier that it belongs to, and is the same after a crash, which replays what came after. Parts of a large event count
-with the last of them, when snapshots see its rows.
+The kind of a write determines its effect: an INSERT adds a row and a DELETE removes one, so no lookup is needed. The
+counts are stored in the same batch as the frontier, so they are still correct after a crash and the replay that follows
+it. The parts of a large event are counted with the last part, when its rows become visible.
 
-HOT PATH: a tenth of a microsecond a write. Guarded by tests/storage/bench_storage.py.
+Hot path: 0.1 µs per write. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ _WRITTEN_BYTES = (
     (bytes([WriteKind.UPDATE]), bytes([WriteKind.KEY_UPDATE])),
     (bytes([WriteKind.DELETE]),),
 )
-"""As `RowWrites` has them."""
+"""The write kinds that each field of `RowWrites` counts, in field order."""
 _KIND_BYTES = tuple([bytes([kind]) if kind in _ROWS_ADDED else b"" for kind in range(WriteKind.PIECE + 1)])
-"""By WriteKind; b"" where it says nothing of rows: entries of indexes, and what the system keeps."""
+"""Each WriteKind as a byte, or b"" for kinds that do not affect rows (index entries and system records)."""
 
 
 class RowCount(NamedTuple):
-    """What is known of one storage.
+    """The counters of one storage id.
 
     Attributes:
-        rows: that snapshots at the frontier see.
-        changes: rows inserted, updated and deleted since the storage was made.
+        rows: Number of rows visible at the frontier.
+        changes: Number of rows inserted, updated or deleted since the storage id was created.
     """
 
     rows: int = 0
@@ -54,7 +54,7 @@ class RowCount(NamedTuple):
 
 
 class RowWrites(NamedTuple):
-    """How often rows of one storage, or of a whole database, were written since this process has the view open."""
+    """Row writes to one storage id or database since this process opened the storage view."""
 
     inserted: int = 0
     updated: int = 0
@@ -66,10 +66,10 @@ def _sum(parts: Sequence[RowWrites]) -> RowWrites:
 
 
 class RowCounts:
-    """The counts of one view.
+    """The row counts of one storage view.
 
     Args:
-        stored: records as `take_records` has given them; none for a new view.
+        stored: The persisted records from `take_records`. Empty for a new storage view.
     """
 
     __slots__ = ("_changed", "_counts", "_dropped", "_forgotten", "_unfinished", "_written")
@@ -80,37 +80,37 @@ class RowCounts:
         }
         self._changed: set[int] = set()
         if not self._counts:
-            self.set(0, 0)  # a record that tells a view whose rows are counted from an older one
-        self._unfinished: Counter[bytes] = Counter()  # of a large event whose last part is not here
-        self._written: Counter[bytes] = Counter()  # since the process began, by storage and kind
-        self._dropped: dict[int, int] = {}  # storages that no table has any more, and their databases
-        self._forgotten: dict[int, RowWrites] = {}  # by database: what was written to those that are gone
+            self.set(0, 0)  # marker that distinguishes this storage view from an older one without counts
+        self._unfinished: Counter[bytes] = Counter()  # for a large event whose last part has not arrived
+        self._written: Counter[bytes] = Counter()  # since process start, by storage id and write kind
+        self._dropped: dict[int, int] = {}  # dropped storage id → database OID
+        self._forgotten: dict[int, RowWrites] = {}  # by database OID: writes to garbage-collected storage ids
 
     def __getitem__(self, storage: int) -> RowCount:
         return self._counts.get(storage, _NONE)
 
     def writes(self, storage: int) -> RowWrites:
-        """What was written to a storage since the process began."""
+        """Return the row writes to a storage id since the process started."""
         written, prefix = self._written, _STORAGE.pack(storage)
         return RowWrites(*(sum(written[prefix + kind] for kind in kinds) for kinds in _WRITTEN_BYTES))
 
     def dropped(self, storage: int, database: int) -> None:
-        """A table of this database has given it up. What was written to it still counts for the database."""
+        """Record that a table no longer uses `storage`. Its writes still count toward the database's total."""
         self._dropped[storage] = database
 
     def writes_in(self, database: int, storages: Iterable[int]) -> RowWrites:
-        """What was written in a database since the process began; it has these storages now."""
+        """Return a database's row writes since the process started. `storages` are its current storage ids."""
         former = [storage for storage, owner in self._dropped.items() if owner == database]
         found = [self.writes(storage) for storage in (*storages, *former)]
         return _sum([*found, self._forgotten.get(database, RowWrites())])
 
     def set(self, storage: int, rows: int) -> None:
-        """Note the rows of a storage that somebody has counted."""
+        """Set the row count of a storage id, as determined by a scan."""
         self._counts[storage] = RowCount(rows, rows)
         self._changed.add(storage)
 
     def forget(self, storage: int) -> None:
-        """There is no such storage any more."""
+        """Discard the counters of a storage id that has been garbage-collected."""
         database = self._dropped.pop(storage, None)
         if database is not None:
             self._forgotten[database] = _sum([self._forgotten.get(database, RowWrites()), self.writes(storage)])
@@ -120,7 +120,7 @@ class RowCounts:
         self._changed.discard(storage)
 
     def begin(self, tally: Counter[bytes] | None = None) -> None:
-        """A large event begins, of which so much has been counted elsewhere."""
+        """Start counting a large event. `tally` holds the counts of its staged writes, if any."""
         self._unfinished = Counter(tally)
 
     def note(self, events: Sequence[Event]) -> None:
@@ -143,7 +143,7 @@ class RowCounts:
         self._note_ordinary(events[start:])
 
     def _note_ordinary(self, events: Sequence[Event]) -> None:
-        """All at once: none of them makes a storage."""
+        """Count several events in one pass. None of them may create a storage id."""
         kinds = _KIND_BYTES
         written = [
             key[:_STORAGE_BYTES] + kinds[kind] for event in events for key, _, kind in event.writes if kinds[kind]
@@ -152,10 +152,11 @@ class RowCounts:
             self.add(Counter(written))
 
     def _add_of_one(self, tally: Counter[bytes]) -> None:
-        """Take in the tally of one transaction, which may have filled a storage that it has made.
+        """Add the tally of one transaction, which may have filled a storage id that it created.
 
-        Who rewrites a table and then changes its rows writes UPDATE and DELETE, as the stream must tell it, to a storage that had no such
-        rows. What such a storage has afterwards is all that was written and not deleted.
+        A transaction that rewrites a table and then modifies its rows emits UPDATE and DELETE writes, as CDC requires,
+        for a storage id that never held those rows. The row count of a new storage id is therefore the number of writes
+        that are not deletes.
         """
         first: Counter[int] = Counter()
         for what, times in tally.items():
@@ -167,7 +168,7 @@ class RowCounts:
             self._counts[storage] = self._counts[storage]._replace(rows=rows)
 
     def add(self, tally: Counter[bytes]) -> None:
-        """Take in what `tally_of` gave."""
+        """Add a result of `tally_of` to the counts."""
         counts, written = self._counts, self._written
         for what, times in tally.items():
             storage = _STORAGE.unpack_from(what)[0]
@@ -178,7 +179,7 @@ class RowCounts:
             written[what] += times
 
     def take_records(self) -> Iterator[tuple[bytes, bytes]]:
-        """Records of what has changed since the last time."""
+        """Yield the (key, value) records to persist for the counts that changed since the previous call."""
         changed, self._changed = self._changed, set()
         for storage in changed:
             yield record_key(storage), _RECORD.pack(*self._counts[storage])
@@ -188,18 +189,18 @@ _NONE = RowCount()
 
 
 def record_key(storage: int) -> bytes:
-    """Where the count of a storage is kept."""
+    """Return the key under which the row count of a storage id is persisted."""
     return COUNTS_PREFIX + _STORAGE.pack(storage)
 
 
 def tally_of(writes: Sequence[Write]) -> Counter[bytes]:
-    """How often rows of each storage are written in each way."""
+    """Count row writes by storage id and kind. Each key is the storage id (4 bytes) plus the kind (1 byte)."""
     kinds = _KIND_BYTES
     written = {kinds[kind] for _, _, kind in writes} - {b""}
     if not written:
-        return Counter()  # entries of an index
+        return Counter()  # only index entries
     storages = {key[:_STORAGE_BYTES] for key, _, _ in writes}
-    if len(storages) == len(written) == 1:  # most large transactions do one thing to one table
+    if len(storages) == len(written) == 1:  # most large transactions make one kind of write to one table
         (storage,), (kind_byte,) = storages, written
         return Counter({storage + kind_byte: sum([1 for _, _, kind in writes if kinds[kind]])})
     return Counter([key[:_STORAGE_BYTES] + kinds[kind] for key, _, kind in writes if kinds[kind]])

@@ -1,26 +1,29 @@
-"""Rows of large events, written before the event commits, and put in their place after.
+"""Staged writes: the rows of a large transaction, written before it commits and moved to their final keys afterward.
 
-    fragments ──stage──▶ layer: its number + key ──publish: one record──▶ readers see it ──move──▶ key + commit timestamp
-                            └── the transaction does not commit: the whole range is removed
+    fragments ──stage──▶ layer number + key ──publish: one record──▶ visible ──move──▶ key + commit timestamp
+                            └── the transaction aborts: the whole key range is deleted
 
-Half a million rows take RocksDB a second and more. If they were written when their event is published, every COMMIT behind it would
-wait for that, since snapshots see everything up to a point in the journal, or nothing. So a layer takes them while the transaction is
-still being sent, under keys that no snapshot looks at. To publish is to note the layer's commit timestamp together with the frontier:
-from then on a read at that snapshot or a later one looks into the layer as well (`storage.mvcc.store`), until all rows stand where they
-would have been written otherwise. What remains in the end is the same, and older versions are never touched.
+RocksDB needs more than a second to write half a million rows. If they were written when their event is published, every
+later COMMIT would wait, because a snapshot sees a complete prefix of the journal. The rows are therefore staged while
+the transaction is still being sent, in a *layer*: a separate key range that no snapshot reads. Publishing only records
+the layer's commit timestamp together with the frontier. From then on, reads at that snapshot or a later one also
+consult the layer (`storage.mvcc.store`), until all its rows have been moved to their final keys. The end result is the same
+as with ordinary writes, and older versions are never touched.
 
-A crash loses nothing: a layer that was published and not emptied is emptied when the view is opened. One that was not published is
-removed: its event, if there is one, comes again with all its writes.
+A crash loses nothing. When the storage view is opened, the remaining rows of published layers are moved and unpublished
+layers are deleted. If such a transaction did commit, its event is delivered again with all its writes.
 
-**Founded places.** Most large transactions fill what they have made themselves: a table that they have created, truncated or rewritten, or a new index. Nobody can read
-there before the event says that there is such a thing, and snapshots from before it never will. So such rows are written in their place at once, as versions since ever
-(timestamp 0), and nothing has to be moved:
+**Direct loads.** Most large transactions fill a key prefix that they created themselves: a new, truncated or rewritten
+table, or a new index. No reader can reach that prefix until the event adds it to the catalog, and older snapshots never
+can. Such rows are written directly to their final keys with timestamp 0, and need not be moved:
 
-    fragments ──stage──▶ key + timestamp 0      record: prefix ──▶ 0          the transaction does not commit, or a crash: the whole range is removed
-                                                publish: prefix ──▶ commit timestamp, for who asks when a row was written
+    fragments ──stage──▶ key + timestamp 0     record: prefix ──▶ 0
+                            ├── publish        record: prefix ──▶ commit timestamp, the true version of the rows
+                            └── abort or crash: the whole key range is deleted
 
-Of two regions that make the same thing at the same time one loses. The first that comes has the place, the other one's rows go to a layer; should that
-one win, the place is cleared before its first row gets there (`give_way`).
+If two regions create the same object concurrently, one transaction gets a conflict. The first to arrive loads the
+prefix directly, and the other's rows go to a layer. If the second one commits, the prefix is cleared before its first
+row is written there (`evict_direct_loads`).
 """
 
 from __future__ import annotations
@@ -39,83 +42,84 @@ from journal.event import Event, Write, WriteKind
 from journal.value_chunks import Joiner
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import FOUNDED, SENTINEL, damage, failure, inverted, key_of
+from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, failure, inverted, key_of
 from storage.mvcc.row_counts import tally_of
-from storage.mvcc.scans import Layer
+from storage.mvcc.scans import StagedLayer
 from storage.mvcc.store import VersionedStore
 
 QUEUE_PREFIX = keys.prefix(0, 1)
 LAYERS_PREFIX = keys.prefix(0, 4)
 PUBLISHED_PREFIX = keys.prefix(0, 5)
-FOUNDED_PREFIX = keys.prefix(0, 9)
+DIRECT_LOADS_PREFIX = keys.prefix(0, 9)
 _CATALOG_PREFIX = keys.prefix(CATALOG_STORAGE_ID, 0)
 _FIRST_USER_PREFIX = keys.prefix(FIRST_USER_STORAGE_ID, 0)
 _UNPUBLISHED = 0
-"""In place of the commit timestamp in the record of a founded place."""
+"""Stands in for the commit timestamp in the record of a direct load that has not committed."""
 
 SUPERSEDING = tuple(
     kind not in (WriteKind.INSERT, WriteKind.ENTRY_PUT, WriteKind.UNIQUE_PUT, WriteKind.MOVED)
     for kind in range(WriteKind.PIECE)
 )
-"""By WriteKind: whether there may be an older version, which is garbage one day. Nothing in a view is in pieces."""
+"""By WriteKind: whether the write may supersede an older version, which must be garbage-collected later.
+
+Value chunks (PIECE) never reach a storage view.
+"""
 
 ROWS_PER_STEP = 500
-"""Moved at once: one to two milliseconds."""
+"""Rows moved per step, which takes one to two milliseconds."""
 
 _KIND_BYTES = tuple(bytes([kind]) for kind in range(WriteKind.PIECE))
 _MOVED_PART = 1 << 32
-"""Garbage records are numbered by the event's parts; those of moved rows from here on."""
+"""First record number in the garbage queue for moved rows. Lower numbers derive from the event's part numbers."""
 
 _U64 = struct.Struct(">Q")
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class _Staged:
-    """The layer of a transaction that has not committed."""
+    """The staged writes of one uncommitted transaction."""
 
     __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "prefix", "tally")
 
     def __init__(self, number: int) -> None:
         self.prefix = _prefix(number)
         self.joiner = Joiner()
-        self.catalog: list[Write] = []  # writes of the catalog: a read of them looks in their place only
+        self.catalog: list[Write] = []  # not staged: catalog reads do not consult layers
         self.tally: Counter[bytes] = Counter()  # see storage.mvcc.row_counts
-        self.is_in_place: dict[
-            bytes, bool
-        ] = {}  # by prefix of a table or index: whether the transaction has founded it
-        self.has_layer = False  # some rows are not in such a place
+        self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly
+        self.has_layer = False  # some rows went to the layer
 
-    def founded(self) -> list[bytes]:
-        """The prefixes whose rows are in their place."""
+    def direct_loads(self) -> list[bytes]:
+        """Return the key prefixes that the transaction loads directly."""
         return [place for place, is_in_place in self.is_in_place.items() if is_in_place]
 
 
-class Layers:
-    """The layers of one view.
+class StagedWrites:
+    """The staged writes of one storage view.
 
     Args:
-        database: RocksDB.
-        path: the view's, for errors.
-        is_known: whether there is a table or an index with this prefix, so that somebody may read there.
+        database: The RocksDB handle.
+        path: Directory of the storage view, for error messages.
+        is_known: Checks whether an existing table or index has a key prefix, so that readers can reach it.
 
     Attributes:
-        store: who reads, and is told which layers there are.
-        founders: transactions that may commit, by the prefixes that they have founded.
+        store: The store that serves reads. This class keeps its list of published layers current.
+        direct_loaders: Maps each directly loaded prefix to the id of the uncommitted transaction that is loading it.
     """
 
     def __init__(self, database: Any, path: Path, is_known: Callable[[bytes], bool]) -> None:
         self._database = database
         self._path = path
         self._is_known = is_known
-        self.founders: dict[bytes, int] = {}
-        self._staged: dict[int, _Staged] = {}  # by transaction
+        self.direct_loaders: dict[bytes, int] = {}
+        self._staged: dict[int, _Staged] = {}  # by transaction id
         self._count = 0
         self._moving: Any = None  # an iterator over the oldest layer
         self._moved = 0
         self.store = VersionedStore(database)
 
     def stage(self, txid: int, writes: list[Write]) -> None:
-        """See `View.stage`."""
+        """Stage writes of an uncommitted transaction. See `StorageView.stage`."""
         batch = WriteBatch(raw_mode=True)
         put = batch.put
         staged = self._staged.get(txid)
@@ -127,124 +131,133 @@ class Layers:
         whole = staged.joiner.join(writes)
         places = {key[: keys.PREFIX_LENGTH] for key, _, _ in whole}
         for place in places - is_in_place.keys():
-            is_in_place[place] = self._found(place, txid, batch)
+            is_in_place[place] = self._reserve_direct_load(place, txid, batch)
         kinds = _KIND_BYTES
         in_place = [is_in_place[place] for place in places]
-        if _CATALOG_PREFIX not in places and not any(in_place):  # nearly all: rows into a table that was there before
+        if _CATALOG_PREFIX not in places and not any(in_place):  # common case: writes to an existing table
             for key, value, kind in whole:
                 put(prefix + key, value + kinds[kind])
             staged.has_layer = bool(whole) or staged.has_layer
         elif all(in_place):
             for key, value, _ in whole:
                 if value:
-                    put(key + FOUNDED, value)
+                    put(key + DIRECT_LOAD_SUFFIX, value)
                 else:
-                    batch.delete(key + FOUNDED)
+                    batch.delete(key + DIRECT_LOAD_SUFFIX)
         else:
             self._put_each(whole, staged, batch)
         staged.tally.update(tally_of(whole))
         self._write(batch)
 
     def _put_each(self, writes: list[Write], staged: _Staged, batch: WriteBatch) -> None:
-        """Each write where its place says."""
+        """Route each write by its key prefix: to its final key, to the catalog writes or to the layer."""
         put, prefix, is_in_place = batch.put, staged.prefix, staged.is_in_place
         for write in writes:
             key, value, kind = write
             place = key[: keys.PREFIX_LENGTH]
             if is_in_place[place]:
                 if value:
-                    put(key + FOUNDED, value)
+                    put(key + DIRECT_LOAD_SUFFIX, value)
                 else:
-                    batch.delete(key + FOUNDED)
+                    batch.delete(key + DIRECT_LOAD_SUFFIX)
             elif place == _CATALOG_PREFIX:
                 staged.catalog.append(write)
             else:
                 put(prefix + key, value + _KIND_BYTES[kind])
                 staged.has_layer = True
 
-    def _found(self, place: bytes, txid: int, batch: WriteBatch) -> bool:
-        """Whether the transaction's rows may be written where they belong: there is nothing, and nobody else knows of it."""
-        if place < _FIRST_USER_PREFIX or place in self.founders or self._is_known(place):
+    def _reserve_direct_load(self, place: bytes, txid: int, batch: WriteBatch) -> bool:
+        """Reserve the prefix `place` for a direct load by the transaction, and return whether that succeeded.
+
+        The prefix must be empty, absent from the catalog, and not reserved by another transaction.
+        """
+        if place < _FIRST_USER_PREFIX or place in self.direct_loaders or self._is_known(place):
             return False
         iterator = self._database.iter()
         iterator.seek(place)
         if key_of(iterator, self._database).startswith(place):
-            return False  # rows of a table that was dropped
-        self.founders[place] = txid
-        batch.put(FOUNDED_PREFIX + place, _U64.pack(_UNPUBLISHED))
+            return False  # rows of a dropped table
+        self.direct_loaders[place] = txid
+        batch.put(DIRECT_LOADS_PREFIX + place, _U64.pack(_UNPUBLISHED))
         return True
 
     def _clear(self, places: Iterable[bytes], batch: WriteBatch) -> None:
-        """Remove what has been founded there."""
+        """Delete the directly loaded rows under these prefixes and release their reservations."""
         for place in places:
-            del self.founders[place]
+            del self.direct_loaders[place]
             batch.delete_range(place, keys.successor(place))
-            batch.delete(FOUNDED_PREFIX + place)
-        self.store.release()  # its iterator may see the rows, and somebody else's may come there next
+            batch.delete(DIRECT_LOADS_PREFIX + place)
+        self.store.release()  # its iterator may still see the rows, and another transaction may reuse the prefix
 
-    def give_way(self, event: Event) -> None:
-        """Before the event's rows are written as usual: nothing that was staged may be where they belong. Whoever has founded such a place
-        does not commit, or this is its event, with all its writes."""
+    def evict_direct_loads(self, event: Event) -> None:
+        """Delete directly loaded rows under the prefixes that `event` writes, before it is applied normally.
+
+        Either the transaction that loaded them will not commit, or `event` is its own event with all its writes.
+        """
         self._evict({key[: keys.PREFIX_LENGTH] for key, _, _ in event.writes})
 
     def _evict(self, places: Iterable[bytes]) -> None:
-        founded = [place for place in places if place in self.founders]
-        if founded:
-            for place in founded:
-                self._staged[self.founders[place]].is_in_place[place] = False
+        loaded = [place for place in places if place in self.direct_loaders]
+        if loaded:
+            for place in loaded:
+                self._staged[self.direct_loaders[place]].is_in_place[place] = False
             batch = WriteBatch(raw_mode=True)
-            self._clear(founded, batch)
+            self._clear(loaded, batch)
             self._write(batch)
 
     def unstage(self, txid: int) -> None:
-        """See `View.unstage`."""
+        """Discard the staged writes of a transaction. See `StorageView.unstage`."""
         staged = self._staged.pop(txid, None)
         if staged is not None:
             batch = WriteBatch(raw_mode=True)
             batch.delete_range(staged.prefix, keys.successor(staged.prefix))
-            self._clear(staged.founded(), batch)
+            self._clear(staged.direct_loads(), batch)
             self._write(batch)
 
     def has(self, txid: int) -> bool:
-        """Whether anything is staged of the transaction; it may have had nothing but locks."""
+        """Check whether the transaction has staged anything. It may have sent only locks."""
         return txid in self._staged
 
     def tally(self, txid: int) -> Counter[bytes]:
-        """What is staged of the transaction, counted (storage.mvcc.row_counts)."""
+        """Return the counts of the transaction's staged row writes (see `storage.mvcc.row_counts`)."""
         return self._staged[txid].tally
 
-    def conclude(self, event: Event) -> tuple[list[Write], list[tuple[bytes, bytes]]]:
-        """Show the rows to readers. What is to be written together with the event's frontier: the writes that are not staged, and
-        records that say where the others are."""
+    def publish(self, event: Event) -> tuple[list[Write], list[tuple[bytes, bytes]]]:
+        """Make the staged rows of `event` visible to readers.
+
+        Returns:
+            (writes that were not staged, bookkeeping records that locate the staged ones). The caller must write both
+                together with the event's frontier.
+        """
         staged = self._staged.pop(event.txid)
         prefix = staged.prefix
         last = staged.joiner.join(event.writes)
-        founded = staged.founded()
-        self._evict(staged.is_in_place.keys() - set(founded))
+        loaded = staged.direct_loads()
+        self._evict(staged.is_in_place.keys() - set(loaded))
         commit_ts = _U64.pack(event.commit_ts)
         records = []
-        for place in founded:
-            del self.founders[place]
-            self.store.founded[place] = event.commit_ts
-            records.append((FOUNDED_PREFIX + place, commit_ts))
+        for place in loaded:
+            del self.direct_loaders[place]
+            self.store.direct_loads[place] = event.commit_ts
+            records.append((DIRECT_LOADS_PREFIX + place, commit_ts))
         batch = WriteBatch(raw_mode=True)
-        for key, _, _ in last:  # the last write of a key is the one that counts
+        for key, _, _ in last:  # the last write of a key wins
             is_in_place = staged.is_in_place.get(key[: keys.PREFIX_LENGTH])
-            batch.delete(key + FOUNDED if is_in_place else prefix + key)
+            batch.delete(key + DIRECT_LOAD_SUFFIX if is_in_place else prefix + key)
         if staged.has_layer:
             batch.put(prefix, b"")
             batch.put(prefix + SENTINEL, b"")
             records.append((PUBLISHED_PREFIX + commit_ts, prefix))
         self._write(batch)
         if staged.has_layer:
-            self.store.layers = (Layer(self._database, prefix, event.commit_ts), *self.store.layers)
-        self.store.fronts.clear()
+            self.store.layers = (StagedLayer(self._database, prefix, event.commit_ts), *self.store.layers)
+        self.store.first_live_keys.clear()
         self.store.cache.clear()
         self.store.release()
         return staged.catalog + last, records
 
     def move(self) -> int:
-        """See `View.move`."""
+        """Move one batch of rows from the oldest layer to their final keys. See `StorageView.move`."""
         if not self.store.layers:
             return 0
         layer = self.store.layers[-1]
@@ -264,7 +277,7 @@ class Layers:
                 is_done = True
                 break
             if not value:
-                continue  # the other mark
+                continue  # the start marker of the layer
             key = stored[length:]
             batch.put(key + suffix, value[:-1])
             if SUPERSEDING[value[-1]]:
@@ -286,31 +299,34 @@ class Layers:
         layer.moved_to = SENTINEL
         self.store.layers = self.store.layers[:-1]
         if not self.store.layers:
-            self.store.written_beside.clear()
+            self.store.written_since_publish.clear()
         self.store.release()
         return len(self.store.layers)
 
-    def finish(self) -> None:
-        """Bring order into what a crash or an end has left: empty the layers that were published, remove the others, and clear what was
-        founded by transactions that come again."""
+    def recover(self) -> None:
+        """Recover after a crash or shutdown.
+
+        Moves the rows of published layers to their final keys, and deletes unpublished layers and uncommitted direct
+        loads. Transactions among these that did commit are delivered again.
+        """
         batch = WriteBatch(raw_mode=True)
-        for stored, value in self._database.items(from_key=FOUNDED_PREFIX):
-            if not stored.startswith(FOUNDED_PREFIX):
+        for stored, value in self._database.items(from_key=DIRECT_LOADS_PREFIX):
+            if not stored.startswith(DIRECT_LOADS_PREFIX):
                 break
-            place = stored[len(FOUNDED_PREFIX) :]
+            place = stored[len(DIRECT_LOADS_PREFIX) :]
             commit_ts = _U64.unpack(value)[0]
             if commit_ts == _UNPUBLISHED:
                 batch.delete_range(place, keys.successor(place))
                 batch.delete(stored)
             else:
-                self.store.founded[place] = commit_ts
+                self.store.direct_loads[place] = commit_ts
         self._write(batch)
-        published: list[Layer] = []
+        published: list[StagedLayer] = []
         for stored, prefix in self._database.items(from_key=PUBLISHED_PREFIX):
             if not stored.startswith(PUBLISHED_PREFIX):
                 break
             commit_ts = _U64.unpack_from(stored, keys.PREFIX_LENGTH)[0]
-            published.insert(0, Layer(self._database, prefix, commit_ts))
+            published.insert(0, StagedLayer(self._database, prefix, commit_ts))
         self.store.layers = (*published, *self.store.layers)
         while self.move():
             pass
@@ -321,22 +337,24 @@ class Layers:
             self._write(batch)
 
     def forget(self, dropped: bytes, batch: WriteBatch) -> None:
-        """There is no such storage any more, or no such index in one: what all its keys begin with."""
+        """Delete the direct-load records of a dropped storage id or index, given by its key prefix."""
         low, high = dropped, keys.successor(dropped)
-        batch.delete_range(FOUNDED_PREFIX + low, FOUNDED_PREFIX + high)
-        for place in [place for place in self.store.founded if low <= place < high]:
-            del self.store.founded[place]
+        batch.delete_range(DIRECT_LOADS_PREFIX + low, DIRECT_LOADS_PREFIX + high)
+        for place in [place for place in self.store.direct_loads if low <= place < high]:
+            del self.store.direct_loads[place]
 
     def bound(self, horizon: int) -> int:
-        """How far garbage may be collected: not beyond an event whose versions are not all in their place."""
+        """Cap a garbage collection horizon at the oldest event whose rows have not all been moved."""
         return min(horizon, self.store.layers[-1].commit_ts) if self.store.layers else horizon
 
     def close(self) -> None:
-        """Let go of RocksDB. What is not in its place will be put there when the view is opened again. Nothing is left of what has not
-        committed, since a build from before there were founded places would take it for rows."""
+        """Release the RocksDB iterators. Rows not yet moved are moved when the storage view is next opened.
+
+        Uncommitted direct loads are deleted, because a release without direct loads would treat them as committed rows.
+        """
         self._moving = None
         self.store.layers = ()
-        self._evict([*self.founders])
+        self._evict([*self.direct_loaders])
 
     def _write(self, batch: WriteBatch) -> None:
         try:

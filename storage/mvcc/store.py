@@ -1,14 +1,17 @@
-"""What a snapshot sees: where a key or a range is looked for, among all the places that have versions (storage.encoding.versions) of it.
+"""MVCC reads: find the versions (`storage.encoding.versions`) of a key or key range that a snapshot sees.
 
-HOT PATH. `VersionedStore.get` is a look-up among the versions written lately (storage.cache.recent_writes), and where that finds nothing one
-seek (3 µs, up to 10 µs in a large view). Guarded by tests/storage/bench_storage.py.
+Hot path: `VersionedStore.get` is one lookup among the recently written versions (`storage.cache.recent_writes`), plus one seek on a
+miss (3 µs, up to 10 µs in a large storage view). Guarded by tests/storage/bench_storage.py.
 
-**Layers.** For the seconds in which the rows of a large event are put in their place (storage.mvcc.staged_writes), a part of them is found in its
-layer only. A read then looks there as well; a read at an older snapshot, or without a layer, does not.
+**Staged writes.** For the few seconds in which the rows of a large event are moved to their final keys
+(`storage.mvcc.staged_writes`), some of them exist only in the event's layer. Reads consult a layer only while it exists and only if
+their snapshot includes its event.
 
-**Founded places.** What a large transaction has written into a table or index that it has made itself has the timestamp 0 (storage.mvcc.staged_writes).
+**Direct loads.** Rows that a large transaction wrote into a table or index that it created are stored with timestamp 0
+(`storage.mvcc.staged_writes`).
 
-**The past.** Versions that were superseded a while ago are in a range of their own (storage.mvcc.version_archive). Only a read at an older snapshot looks there.
+**Version archive.** Versions superseded some time ago are in a separate key range (`storage.mvcc.version_archive`), which only reads at
+older snapshots consult.
 """
 
 from __future__ import annotations
@@ -22,64 +25,74 @@ from journal.event import Event
 from storage.cache.column_pages import ColumnScan, RowScan
 from storage.cache.index_pages import EntryScan
 from storage.cache.pages import AFTER_VERSIONS
-from storage.cache.read_cache import KnownRange, ReadCache
+from storage.cache.read_cache import CachedRange, ReadCache
 from storage.cache.recent_writes import RecentVersions
-from storage.cache.tombstone_skip import Fronts
+from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.encoding import keys
-from storage.encoding.versions import PAST_PREFIX, SENTINEL, check, inverted, newest_version
-from storage.mvcc.scans import Layer, LayeredScan, Moment, PastScan, ReverseScan, Scan, backward, forward
+from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, check, inverted, newest_version
+from storage.mvcc.scans import (
+    ArchiveScan,
+    LayeredScan,
+    PinnedDatabase,
+    ReverseScan,
+    Scan,
+    StagedLayer,
+    backward,
+    forward,
+)
 from storage.optimizations import ENABLED
 
-ITERATOR_EVENTS_MAX = 1000  # an iterator that is kept longer would keep superseded memtables and files from being freed
-STEPS_TRIED = 8  # keys that do not follow one another, before nobody looks any more
-NEAR_ROWS = 32  # of a scan that has no iterator of its own yet
+ITERATOR_EVENTS_MAX = 1000  # an older iterator would keep obsolete memtables and files from being freed
+STEPS_TRIED = 8  # after this many non-adjacent keys in a row, stop trying next() before seek()
+NEAR_ROWS = 32  # rows that a scan reads with the shared iterator before it creates its own
 
 _U64 = struct.Struct(">Q")
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
 
 _ROWS = keys.prefix(0, 0)[-2:]
-"""How the prefix of a table's rows ends; others are of indexes."""
+"""Last two bytes of the key prefix of a table's rows. Any other value denotes an index."""
 
 
 class VersionedStore:
     """Reads of one RocksDB database at a snapshot (a commit timestamp in microseconds).
 
-    An iterator sees the database as it was when the iterator was made, and making one costs as much as a seek. So one is kept from
-    read to read: what was written since is among the recent versions, which are asked first.
+    An iterator sees the database as of its creation, and creating one costs as much as a seek. The store therefore
+    shares one iterator between reads. Later writes are found among the recent versions, which are checked first.
 
     Args:
-        database: RocksDB.
-        commit_ts: of the last event in it.
-        cache_bytes: rows and ranges that were read lately may take so much (storage.cache.read_cache).
-        column_bytes: columns of whole tables (storage.cache.column_pages).
+        database: The RocksDB handle.
+        commit_ts: Commit timestamp of the last event in the database.
+        cache_bytes: Memory limit for cached rows and short ranges (`storage.cache.read_cache`).
+        column_bytes: Memory limit for cached table columns (`storage.cache.column_pages`).
 
     Attributes:
-        layers: of large events that are not all in their place, the newest first.
-        written_beside: the storages that other events have written to since there are layers.
-        founded: when what has the timestamp 0 was committed, by the prefix of its table or index.
-        count_rows: tells how many rows a storage has at a snapshot, None where that is not known without reading them.
-        settled_us: commit timestamp (µs); what was superseded up to then may be in the past, so that an older snapshot has to look there.
+        layers: Published layers of staged writes that have not been fully moved, newest first.
+        written_since_publish: Storage ids (4 bytes each) that events have written to while `layers` was not empty.
+        direct_loads: Maps a table or index prefix to the commit timestamp of its rows that are stored with timestamp 0.
+        count_rows: Callback that returns the row count of a storage id at a snapshot, or None if that requires a scan.
+        archived_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
+            also read the version archive.
     """
 
     __slots__ = (
-        "_iterator", "_iterator_age", "cache", "count_rows", "database", "founded", "fronts", "layers", "recent", "settled_us", "written_beside",
+        "_iterator", "_iterator_age", "cache", "count_rows", "database", "direct_loads", "first_live_keys", "layers", "recent", "archived_us", "written_since_publish",
     )  # fmt: skip
 
     def __init__(self, database: Any, commit_ts: int = 0, cache_bytes: int = 0, column_bytes: int = 0) -> None:
         self.database = database
         self.recent = RecentVersions(commit_ts)
         self.cache = ReadCache(cache_bytes, column_bytes)
-        self.fronts = Fronts(commit_ts)
-        self.layers: tuple[Layer, ...] = ()
-        self.written_beside: set[bytes] = set()
-        self.founded: dict[bytes, int] = {}
+        self.first_live_keys = FirstLiveKeys(commit_ts)
+        self.layers: tuple[StagedLayer, ...] = ()
+        self.written_since_publish: set[bytes] = set()
+        self.direct_loads: dict[bytes, int] = {}
         self.count_rows: Callable[[int, int], int | None] = _is_unknown
-        self.settled_us = 0
+        self.archived_us = 0
         self._iterator: Any = None
-        self._iterator_age = 0  # events applied since it was made
+        self._iterator_age = 0  # events applied since the iterator was created
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:
-        """The value of `key` (without version) at `snapshot`; None where it does not exist or is deleted."""
+        """Return the value of `key` (without version suffix) at `snapshot`, or None if absent or deleted."""
         recent = self.recent
         version = recent.young.get(key) or recent.older.get(key)
         iterator = self._iterator
@@ -87,7 +100,7 @@ class VersionedStore:
             if version[0] <= snapshot:
                 return version[1] or None
             iterator = None
-        if self.layers or snapshot < self.settled_us:
+        if self.layers or snapshot < self.archived_us:
             version = self.get_version(key, snapshot)
             return (version[1] or None) if version is not None else None
         if iterator is None:
@@ -101,34 +114,37 @@ class VersionedStore:
         return iterator.value() or None
 
     def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
-        """As `get`, for a row that other rows lead to, and so will be asked for again: it is among those that were read lately (`storage.cache.read_cache`)."""
+        """Look up a key like `get`, through the row cache (`storage.cache.read_cache`).
+
+        Intended for rows reached from other rows, as in a join, which are likely to be read again.
+        """
         recent = self.recent
-        if self.layers or snapshot < recent.known_since or snapshot < self.settled_us:
+        if self.layers or snapshot < recent.known_since or snapshot < self.archived_us:
             return self.get(key, snapshot)
-        lately = self.cache.of(key)
-        value = lately.rows.get(key)
+        table_cache = self.cache.of(key)
+        value = table_cache.rows.get(key)
         if value is None:
             value = self.get(key, snapshot)
             if value is not None and key not in recent.young and key not in recent.older:
-                self.cache.keep_row(lately, key, value)
+                self.cache.keep_row(table_cache, key, value)
         return value
 
     def get_known(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """As `get_each`, up to the first one that would have to be read."""
-        if self.layers or snapshot < self.recent.known_since or snapshot < self.settled_us:
+        """Return the values of the leading `keys` that are in the row cache, stopping at the first miss."""
+        if self.layers or snapshot < self.recent.known_since or snapshot < self.archived_us:
             return []
         return [*takewhile(bool, map(self.cache.of(keys[0]).rows.get, keys))]
 
     def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """As `get` for each of them, keys of one table."""
+        """Return the result of `get` for each key, using batched reads. All keys must belong to one table."""
         if not keys:
             return []
-        if self.layers or snapshot < self.settled_us or not ENABLED.batched_reads:
+        if self.layers or snapshot < self.archived_us or not ENABLED.batched_reads:
             get = self.get
             return [get(key, snapshot) for key in keys]
         recent, cache = self.recent, self.cache
-        lately = cache.of(keys[0]) if snapshot >= recent.known_since else None
-        known: list[bytes | None] = [None] * len(keys) if lately is None else [*map(lately.rows.get, keys)]
+        table_cache = cache.of(keys[0]) if snapshot >= recent.known_since else None
+        known: list[bytes | None] = [None] * len(keys) if table_cache is None else [*map(table_cache.rows.get, keys)]
         if all(known):
             return known
         young, older, get = recent.young, recent.older, self.get
@@ -143,18 +159,20 @@ class VersionedStore:
         missing.sort()
         for key, value in zip(missing, self._get_ascending(missing, snapshot), strict=True):
             found[key] = value
-            if value is not None and lately is not None:
-                cache.keep_row(lately, key, value)
+            if value is not None and table_cache is not None:
+                cache.keep_row(table_cache, key, value)
         return [value or found[key] for key, value in zip(keys, known, strict=True)]
 
     def _get_ascending(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """Their values, none of which is among the recent versions. Where one follows the other in the view, as the rows of an index's stretch often do,
-        that is a step and no seek."""
+        """Return the values of sorted keys, none of which is among the recent versions.
+
+        Adjacent keys, as the rows of an index range often are, are reached with next() instead of a seek.
+        """
         iterator = self._iterator or self._renew()
         suffix = _U64.pack(_MAXIMUM - snapshot)
         found: list[bytes | None] = []
         steps_left = STEPS_TRIED
-        is_at_last = False  # the iterator stands at the row before: elsewhere a step may pass over the wanted version
+        is_at_last = False  # the iterator is at the previous key; from elsewhere, next() may skip the wanted version
         for key in keys:
             if steps_left and is_at_last:
                 iterator.next()
@@ -177,11 +195,11 @@ class VersionedStore:
         return iterator
 
     def applied(self, events: Sequence[Event]) -> None:
-        """These events are in the database now, whenever it is asked."""
+        """Update the caches for newly applied events, which every later access to `database` must see."""
         if self.layers:
-            self.written_beside.update([key[:4] for event in events for key, _, _ in event.writes])
+            self.written_since_publish.update([key[:4] for event in events for key, _, _ in event.writes])
         if events:
-            self.fronts.applied(events)
+            self.first_live_keys.applied(events)
             self.cache.applied(events)
         recent = self.recent
         before = recent.gaps
@@ -191,17 +209,17 @@ class VersionedStore:
             self.release()
 
     def release(self) -> None:
-        """Let go of the iterator, which keeps files and memory of RocksDB from being freed."""
+        """Release the shared iterator, which keeps RocksDB files and memory from being freed."""
         self._iterator = None
         self._iterator_age = 0
 
     def take_iterator(self) -> Any:
-        """The iterator that is kept, for somebody else to keep; the next read makes one."""
+        """Transfer ownership of the shared iterator, if any, to the caller. The next read creates a new one."""
         iterator, self._iterator = self._iterator, None
         return iterator
 
     def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
-        """Whether one of the keys has a version after `snapshot`, up to `newest`."""
+        """Check whether any of the keys has a version after `snapshot` and no later than `newest`."""
         known = self.recent.changed(keys, snapshot)
         if known is not None:
             return known
@@ -212,16 +230,19 @@ class VersionedStore:
         return False
 
     def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
-        """The newest version at `snapshot` as (commit timestamp, value), tombstones (b"") included."""
+        """Return (commit timestamp, value) of the newest version of `key` at `snapshot`, or None.
+
+        A tombstone is returned with the value b"".
+        """
         version = self.recent.find(key)
         if version is not None and version[0] <= snapshot:
             return version
         iterator = self.database.iter()
         version = newest_version(iterator, self.database, key, snapshot)
-        if version is None and self.settled_us:
-            version = newest_version(iterator, self.database, PAST_PREFIX + key, snapshot)
+        if version is None and self.archived_us:
+            version = newest_version(iterator, self.database, ARCHIVE_PREFIX + key, snapshot)
         if version is not None and not version[0]:
-            committed = self.founded.get(key[: keys.PREFIX_LENGTH])  # None: it may never commit
+            committed = self.direct_loads.get(key[: keys.PREFIX_LENGTH])  # None: the direct load has not committed
             version = (committed, version[1]) if committed is not None and committed <= snapshot else None
         for layer in self.layers:
             if layer.commit_ts <= snapshot and (version is None or version[0] < layer.commit_ts):
@@ -231,40 +252,42 @@ class VersionedStore:
         return version
 
     def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
-        """Visible pairs with low <= key < high, in key order or in reverse."""
-        if self.layers or snapshot < self.settled_us or (not reverse and low in self.fronts.starts):
-            return self.scan_apart(low, high, snapshot, reverse=reverse)
-        return NearScan(self, low, high, snapshot, reverse=reverse)
+        """Start a scan of the visible (key, value) pairs with low <= key < high, in key order or in reverse."""
+        if self.layers or snapshot < self.archived_us or (not reverse and low in self.first_live_keys.starts):
+            return self.dedicated_scan(low, high, snapshot, reverse=reverse)
+        return SharedIteratorScan(self, low, high, snapshot, reverse=reverse)
 
     def scan_columns(
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
     ) -> ColumnScan | RowScan:
-        """All rows of a table, only some of their columns: see `storage.cache.column_pages.ColumnScan`."""
-        if snapshot < self.settled_us or not ENABLED.column_pages:
-            return RowScan(self.scan_apart(low, high, snapshot), places, added)
+        """Start a full table scan that returns selected columns. See `storage.cache.column_pages.ColumnScan`."""
+        if snapshot < self.archived_us or not ENABLED.column_pages:
+            return RowScan(self.dedicated_scan(low, high, snapshot), places, added)
         return ColumnScan(self, low, high, snapshot, places, added)
 
     def fresh_iterator(self) -> Any:
-        """The iterator that is kept, made anew if something was written since."""
+        """Return the shared iterator, recreating it if events were applied since its creation."""
         if self._iterator is None or self._iterator_age:
             self._iterator_age = 0
             return self._renew()
         return self._iterator
 
-    def scan_apart(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
-        """As `scan`, with an iterator of its own, which costs as much as reading some dozen rows."""
+    def dedicated_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
+        """Start a scan like `scan`, with a dedicated iterator, which costs as much as reading a few dozen rows."""
         database = self.database
         kind = ReverseScan if reverse else Scan
-        if snapshot < self.settled_us:
-            moment = Moment(database)  # while it is read, further versions may become past
-            past = kind(moment, PAST_PREFIX + low, PAST_PREFIX + (high or SENTINEL), snapshot)
-            return PastScan(kind(moment, low, high, snapshot), past, reverse=reverse)
+        if snapshot < self.archived_us:
+            pinned = PinnedDatabase(database)  # more versions may be archived during the scan
+            archived = kind(pinned, ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot)
+            return ArchiveScan(kind(pinned, low, high, snapshot), archived, reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
-        fronts = None if layers else self.fronts  # what moves into its place is no event
+        first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints
         scan: StoredScan = (
-            ReverseScan(database, low, high, snapshot) if reverse else Scan(database, low, high, snapshot, fronts)
+            ReverseScan(database, low, high, snapshot)
+            if reverse
+            else Scan(database, low, high, snapshot, first_live_keys)
         )
-        recent = self.recent if low[:4] in self.written_beside or low[:4] != high[:4] else None
+        recent = self.recent if low[:4] in self.written_since_publish or low[:4] != high[:4] else None
         for layer in reversed(layers):
             scan = LayeredScan(scan, database, layer, recent, low, high or SENTINEL, snapshot, reverse=reverse)
         return scan
@@ -274,9 +297,11 @@ def _is_unknown(storage: int, snapshot: int) -> int | None:
     return None
 
 
-class NearScan:
-    """A scan whose first rows come from the iterator that the store keeps, so that a short one makes none. What is beyond them comes from another
-    scan at the same snapshot."""
+class SharedIteratorScan:
+    """A scan that reads its first rows with the store's shared iterator, so that short scans create none.
+
+    Any further rows come from a second scan at the same snapshot.
+    """
 
     __slots__ = ("_after", "_high", "_low", "_rest", "_reverse", "_snapshot", "_store", "done")
 
@@ -287,23 +312,23 @@ class NearScan:
         self._snapshot = snapshot
         self._reverse = reverse
         self._rest: StoredScan | None = None
-        self._after: bytes | None = None  # where the first rows end
+        self._after: bytes | None = None  # where the first batch ended
         self.done = False
 
     def _go_on(self) -> StoredScan:
-        """The scan of what is beyond the first rows."""
+        """Return the scan for the rows after the first batch, creating it if necessary."""
         if self._rest is None:
             assert self._after is not None
             low, high = (self._low, self._after) if self._reverse else (self._after, self._high)
             place = low[: keys.PREFIX_LENGTH]
             if place.endswith(_ROWS) or not ENABLED.index_pages:
-                self._rest = self._store.scan_apart(low, high, self._snapshot, reverse=self._reverse)
+                self._rest = self._store.dedicated_scan(low, high, self._snapshot, reverse=self._reverse)
             else:
                 self._rest = EntryScan(self._store, place, low, high, self._snapshot, reverse=self._reverse)
         return self._rest
 
     def _first(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """The first rows."""
+        """Return the first batch, from the range cache or the shared iterator."""
         store, low, snapshot, reverse = self._store, self._low, self._snapshot, self._reverse
         limit = min(limit, NEAR_ROWS)
         cache, high = store.cache, self._high
@@ -315,7 +340,7 @@ class NearScan:
             if self._after is None or len(found) == limit:
                 self.done = self._after is None
                 return found
-        newest = store.fronts.newest
+        newest = store.first_live_keys.newest
         iterator, database = store.fresh_iterator(), store.database
         if reverse:
             found, self._after = backward(iterator, database, low, high, inverted(snapshot), limit)
@@ -323,11 +348,11 @@ class NearScan:
             found, self._after = forward(iterator, database, low, high, inverted(snapshot), limit)
         self.done = self._after is None
         if newest <= snapshot and (found or self.done) and not store.layers and high == keys.successor(low):
-            cache.keep_range(low, KnownRange(high, newest, tuple(found), self._after), reverse=reverse)
+            cache.keep_range(low, CachedRange(high, newest, tuple(found), self._after), reverse=reverse)
         return found
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """As `Scan.fetch`."""
+        """Return the next (key, value) pairs, as `Scan.fetch` does."""
         found: list[tuple[bytes, bytes]] = []
         if self._after is None:
             if self.done:
@@ -342,7 +367,7 @@ class NearScan:
         return found + more if found else more
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """As `Scan.fetch_rows`."""
+        """Return the next decoded rows, as `Scan.fetch_rows` does."""
         if self._after is None:
             return [decode(value) for _, value in self.fetch(limit)]
         rest = self._go_on()
@@ -351,4 +376,4 @@ class NearScan:
         return rows
 
 
-StoredScan = NearScan | Scan | ReverseScan | LayeredScan | PastScan | EntryScan
+StoredScan = SharedIteratorScan | Scan | ReverseScan | LayeredScan | ArchiveScan | EntryScan

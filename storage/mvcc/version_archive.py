@@ -1,16 +1,19 @@
-"""Superseded versions of rows, apart from what is read now.
+"""The version archive: superseded row versions, stored separately from current data.
 
-    key + commit timestamp ──settle──▶ PAST_PREFIX + key + commit timestamp ──collect──▶ gone
-       superseded, and nobody reads so far back            older than the retention
+    key + commit timestamp ──archive──▶ ARCHIVE_PREFIX + key + commit timestamp ──collect──▶ deleted
+       superseded, and no open snapshot needs it           older than the retention period
 
-An old version is kept for the retention, a day and longer, for whoever asks how things were (AS OF, change streams). If it stayed beside the row,
-every read of the present would pass over it: a queue with one job left would be read as slowly as all jobs that ever were in it. So it is put aside as
-soon as no open transaction needs it. Reads at a snapshot from before then look into both places (`storage.mvcc.scans.PastScan`).
+An old version is kept for the retention period, a day or more, for AS OF queries and change streams. If it stayed next
+to the current row, every current read would step over it: a queue with one job left would be as slow to read as all the
+jobs it ever held. A version is therefore archived as soon as no open transaction needs it. Reads at older snapshots
+merge both key ranges (`storage.mvcc.scans.ArchiveScan`).
 
-The queue of garbage says what was superseded when. It is gone through twice: here, some seconds behind the present, and by `View.collect`, the retention
-behind it. `record`, the last of its records that was settled, is stored together with what was moved, so that a version is in one place at any time.
+The garbage queue records which keys were superseded when. It is processed twice: by this module, a few seconds behind
+the frontier, and by `StorageView.collect`, one retention period behind. The key of the last archived queue record is
+written in the same batch as the moved versions, so each version is always in exactly one place.
 
-What is settled has its price, two writes for each version and two when it goes. They are made when others do not need the processor.
+Archiving costs two writes per version, and two more when the version is deleted. This work runs when the CPU is
+otherwise idle.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from rocksdict import WriteBatch
 
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import PAST_PREFIX, VERSION_LENGTH, check, damage, inverted
+from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, check, damage, inverted
 from storage.mvcc.staged_writes import QUEUE_PREFIX
 
 RECORD_KEY = keys.prefix(0, 6)
@@ -35,25 +38,28 @@ _decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 def superseded_at(record: bytes) -> int:
-    """The commit timestamp (µs) in the key of a record of the queue; 0 where there is none."""
+    """Return the commit timestamp (µs) in the key of a garbage queue record, or 0 for b""."""
     return int(_U64.unpack_from(record, keys.PREFIX_LENGTH)[0]) if record else 0
 
 
-def is_movable(key: bytes) -> bool:
-    """Whether superseded versions of a view key are put aside: those of the catalogue, sequences and the like stay beside it."""
+def is_archivable(key: bytes) -> bool:
+    """Check whether superseded versions of `key` are archived.
+
+    Those of the catalog, sequences and other system data are not.
+    """
     return key >= _FIRST_USER_KEY
 
 
-def settle(database: Any, record: bytes, limit: int, keys_max: int) -> tuple[bytes, WriteBatch]:
-    """What puts some more superseded versions aside.
+def archive(database: Any, record: bytes, limit: int, keys_max: int) -> tuple[bytes, WriteBatch]:
+    """Build a write batch that moves more superseded versions to the archive.
 
     Args:
-        record: the last one that was settled, b"" at the beginning.
-        limit: commit timestamp (µs); nobody reads at a snapshot before it.
-        keys_max: at about so many it ends.
+        record: Key of the last garbage queue record that was archived, or b"" initially.
+        limit: Commit timestamp (µs). No transaction reads at an older snapshot.
+        keys_max: Approximate maximum number of keys to process.
 
     Returns:
-        The last record that is settled then, the same if there is nothing to do; and what has to be written.
+        (key of the last record processed, batch to write). The key equals `record` if there is nothing to do.
     """
     batch = WriteBatch(raw_mode=True)
     iterator = database.iter()
@@ -65,8 +71,8 @@ def settle(database: Any, record: bytes, limit: int, keys_max: int) -> tuple[byt
         before = inverted(superseded_at(stored))
         for key in _decode_keys(value):
             done += 1
-            if is_movable(key):
-                _put_aside(database, iterator, key, before, batch)
+            if is_archivable(key):
+                _archive_version(database, iterator, key, before, batch)
         record = stored
     else:
         raise damage(database, record or QUEUE_PREFIX)
@@ -74,8 +80,8 @@ def settle(database: Any, record: bytes, limit: int, keys_max: int) -> tuple[byt
     return record, batch
 
 
-def _put_aside(database: Any, iterator: Any, key: bytes, superseding: bytes, batch: WriteBatch) -> None:
-    """The version of `key` before the superseding one, and that as well if it is a tombstone."""
+def _archive_version(database: Any, iterator: Any, key: bytes, superseding: bytes, batch: WriteBatch) -> None:
+    """Archive the version of `key` that precedes `superseding`, and that one too if it is a tombstone."""
     iterator.seek(key + superseding)
     while True:
         stored = iterator.key()
@@ -87,19 +93,19 @@ def _put_aside(database: Any, iterator: Any, key: bytes, superseding: bytes, bat
         value = iterator.value()
         is_older = stored[-VERSION_LENGTH:] != superseding
         if is_older or not value:
-            batch.put(PAST_PREFIX + stored, value)
+            batch.put(ARCHIVE_PREFIX + stored, value)
             batch.delete(stored)
         if is_older:
-            return  # what it has superseded itself went with an earlier record, and would have to be passed over: thousands for a counter
+            return  # earlier records archived the older versions; a counter may have thousands to step over
         iterator.next()
 
 
 def versions(database: Any) -> Iterator[tuple[bytes, bytes]]:
-    """All that is aside, under the keys that it had."""
-    length = len(PAST_PREFIX)
-    last = PAST_PREFIX
-    for stored, value in database.items(from_key=PAST_PREFIX):
-        if not stored.startswith(PAST_PREFIX):
+    """Yield every archived version as (original stored key, value), in key order."""
+    length = len(ARCHIVE_PREFIX)
+    last = ARCHIVE_PREFIX
+    for stored, value in database.items(from_key=ARCHIVE_PREFIX):
+        if not stored.startswith(ARCHIVE_PREFIX):
             return
         last = stored
         yield stored[length:], value

@@ -1,8 +1,9 @@
-"""Check a recorded history again: `python -m tests.checker FILE [--bank TOTAL] [--no-inversions]`.
+"""Command that rechecks a recorded history: `python -m tests.checker FILE [--bank TOTAL] [--no-inversions]`.
 
-Prints the verdict and each anomaly with its explanation. Ends with 0 if there is none, 1 if there is, 2 if the file is
-no history. With events in the file, the journal's proof runs as well. With `--bank`, integer registers are balances and
-only the bank's invariant (and the proof) is checked, since balances repeat.
+It prints the result and each anomaly with its explanation. The exit status is 0 if there are no anomalies, 1 if there
+are any, and 2 if the file is not a readable history. If the file contains journal events, the white-box proof runs as
+well. With `--bank`, integer registers are treated as balances. Because balances repeat, only the bank invariant and the
+proof are checked.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from tests.checker.report import Report, merge
 
 
 def check_history(history: History, *, bank_total: int | None = None, inversions: bool = True) -> Report:
-    """All checks that a saved history allows."""
+    """Run every check that applies to a saved history and return the combined report."""
     if bank_total is None:
         report = check(history.transactions, inversions=inversions)
     else:
@@ -36,7 +37,7 @@ def check_history(history: History, *, bank_total: int | None = None, inversions
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """The command; returns its exit status."""
+    """Run the command and return its exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.checker", description="Check a recorded history.")
     parser.add_argument("file", type=Path, help="JSON lines, as history.save_history writes them")
     parser.add_argument("--bank", type=int, metavar="TOTAL", help="registers are balances that sum to TOTAL")

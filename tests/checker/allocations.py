@@ -1,9 +1,12 @@
-"""What nodes give out from memory beside the journal: sequence values, keys, identifiers of the catalogue; and large transactions.
+"""Workload and checker for values that nodes allocate in memory, and for large transactions.
 
-Every client, at whichever node, draws from one sequence, inserts with keys that another one gives, makes tables, adds columns to one
-table that all share, and now and then writes more than goes in one entry of the log. What the nodes have given is remembered, whatever
-became of the transaction. At the end nothing was given twice, each acknowledged table and column is there, no refused one is, and a
-large transaction is there as a whole or not at all.
+Nodes allocate sequence values, generated keys and catalog OIDs from memory, outside the journal. Each client, on any
+node, calls nextval() on one sequence, inserts rows with keys from a second sequence, creates tables, adds columns to
+one shared table, and occasionally writes more than fits in one log entry. Every value returned to a client is recorded,
+regardless of the transaction's outcome.
+
+At the end, no value may have been allocated twice, every acknowledged table and column must exist, no rejected one may
+exist, and each large transaction must be applied completely or not at all.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ SCHEMA = (
     "CREATE TABLE pile (batch text, number int, filling text, PRIMARY KEY (batch, number))",
 )
 NAMES_MAX = 300
-"""After so many tables, columns and batches there are only draws."""
+"""Limit on the total number of tables, columns and batches. Beyond it, clients only consume sequence values."""
 
 Rows = Sequence[Sequence[object]]
 Query = Callable[[str], Awaitable[Rows]]
@@ -29,16 +32,16 @@ IDENTIFIERS = (
     "SELECT oid FROM pg_type",
     "SELECT oid FROM pg_constraint",
 )
-"""OIDs that must differ from each other, catalogue by catalogue."""
+"""One query per group of catalogs whose OIDs must be unique."""
 
 
 @dataclass(frozen=True)
 class Work:
-    """One statement.
+    """One statement of the workload.
 
     Attributes:
-        sequence: what its rows are values of, or "".
-        name: of what it makes, or "".
+        sequence: The sequence whose values the statement returns, or "".
+        name: The name of the table, column or batch that the statement creates, or "".
     """
 
     sql: str
@@ -47,16 +50,16 @@ class Work:
 
 
 class Allocations:
-    """What was given, and what became of it.
+    """Generator of workload statements that also records allocated values and statement outcomes.
 
     Args:
-        violation: told what must not be.
-        draw_count_max: values that one statement draws at most.
-        batch_rows: rows of a large transaction, 70 bytes each; more than a gateway sends as one proposal.
+        violation: Callback that receives a description of each invariant violation.
+        draw_count_max: Maximum number of sequence values that one nextval() query fetches.
+        batch_rows: Rows (70 bytes each) in a large transaction. Must be more than a gateway sends in one proposal.
 
     Attributes:
-        outcomes: name of a table, column or batch → "committed", "refused" or "unknown".
-        drawn_count: values that clients have got.
+        outcomes: Maps the name of a table, column or batch to "committed", "refused" or "unknown".
+        drawn_count: Number of sequence values that clients have received.
     """
 
     def __init__(self, violation: Callable[[str], None], batch_rows: int, draw_count_max: int = 90) -> None:
@@ -68,7 +71,7 @@ class Allocations:
         self.drawn_count = 0
 
     def choose(self, chance: Random, name: str) -> Work:
-        """What to do next; `name` is unique, and fit for an identifier."""
+        """Return a random next statement. `name` must be unique and a valid SQL identifier."""
         making = len(self.outcomes) < NAMES_MAX
         kind = chance.choices(("draw", "insert", "table", "column", "batch"), (5, 5, making, making, making))[0]
         if kind == "draw":
@@ -88,7 +91,7 @@ class Allocations:
         return Work(f"INSERT INTO pile {filling}", name=name)
 
     def done(self, work: Work, rows: Rows, where: str) -> None:
-        """It was acknowledged, with these rows."""
+        """Record that `work` was acknowledged with `rows`, and report any sequence value seen before."""
         if work.name:
             self.outcomes[work.name] = "committed"
         given = self._given.get(work.sequence, {})
@@ -100,17 +103,17 @@ class Allocations:
             given[value] = where
 
     def refused(self, work: Work, sqlstate: str, where: str) -> None:
-        """It got an error. Nobody is in the way of who draws: the error must not say so."""
+        """Check the SQLSTATE of a failed statement: fetching sequence values must never cause a conflict."""
         if sqlstate == "23505" and work.sequence or sqlstate == "40001" and work.sequence == "ticket":
             self._violation(f"{where}: who draws from {work.sequence} gets {sqlstate}")
 
     def unknown(self, work: Work) -> None:
-        """Nobody was told."""
+        """Record that the client never learned the outcome of `work`."""
         if work.name:
             self.outcomes[work.name] = "unknown"
 
     async def judge(self, query: Query, node: str) -> None:
-        """At the end, at every node."""
+        """Verify the final state of one node. Call this for every node at the end of the run."""
         present = {str(row[0]) for row in await query("SELECT relname FROM pg_class WHERE relkind = 'r'")}
         present |= {
             str(row[0]) for row in await query("SELECT attname FROM pg_attribute WHERE attrelid = 'shared'::regclass")

@@ -1,19 +1,20 @@
-"""The black-box checker: a history of transactions in, named anomalies out.
+"""The black-box checker, which takes a history of transactions and reports named anomalies.
 
-    transactions ─▶ Observations ─▶ lists, registers ─▶ edges ─┬─▶ StartCommitGraph ─▶ cycles, named
-                    (by key)        (versions, reads)          └─ sessions, moments of real time
+    transactions ─▶ Observations ─▶ lists, registers ─▶ edges ─┬─▶ StartCommitGraph ─▶ named cycles
+                    (by key)        (versions, reads)          └─ session order, real-time order
                          └─▶ internal         └─▶ G1a, G1b, lost updates, stale reads, own writes …
 
-Sound for what README.md lists as promised: a history that Boreal may produce gives no anomaly. Not complete, as no
-black box can be: what nobody reads cannot be judged; `proof.py` has no such gap. The cost is linear in the size of the
-history (operations and elements read) but for sorting by time; guarded by test_performance.py.
+The checker is sound for the guarantees listed in README.md: a history that Boreal is allowed to produce yields no
+anomaly. Like any black-box checker it is incomplete, because it cannot check data that no transaction reads. `proof.py`
+has no such gap. Apart from sorting by time, the cost is linear in the size of the history (operations plus elements
+read); test_performance.py verifies this.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from tests.checker.dependencies import Edge, moments, session_edges
+from tests.checker.dependencies import Edge, real_time_chain, session_edges
 from tests.checker.history import Transaction
 from tests.checker.isolation import StartCommitGraph
 from tests.checker.lists import check_list
@@ -21,21 +22,21 @@ from tests.checker.observations import Observations
 from tests.checker.recency import check_recency
 from tests.checker.registers import check_register
 from tests.checker.report import Findings, Report
-from tests.checker.statements import apart
+from tests.checker.statements import split_read_committed
 
 
 def check(transactions: Sequence[Transaction], *, inversions: bool = True) -> Report:
-    """Judge a history of list-append and register transactions.
+    """Check a history of list-append and register transactions for anomalies.
 
     Args:
-        transactions: in any order.
-        inversions: whether a strong read must also see what another session's ended transaction had only *read*. Linearizable
-            reads do; a read path may legitimately not, while a write is not yet acknowledged.
+        transactions: The history, in any order.
+        inversions: Whether a strong read must also see data that a finished transaction of another session only *read*.
+            Linearizable reads do, but a read path may legitimately miss a write that is not yet acknowledged.
 
     Raises:
-        MalformedHistory: the recorder broke its part of the contract (`history.py`).
+        MalformedHistory: The recorder violated the contract described in `history.py`.
     """
-    transactions = apart(transactions)
+    transactions = split_read_committed(transactions)
     findings = Findings(transactions)
     observations = Observations(transactions, findings)
     edges: list[Edge] = []
@@ -46,7 +47,7 @@ def check(transactions: Sequence[Transaction], *, inversions: bool = True) -> Re
             check_recency(observations, versions, findings)
     dependencies = len(edges)
     edges += session_edges(observations)
-    StartCommitGraph(observations, edges, moments(observations, inversions=inversions)).check(findings)
+    StartCommitGraph(observations, edges, real_time_chain(observations, inversions=inversions)).check(findings)
     return findings.report(
         ("transactions", len(transactions)),
         ("counted as committed", sum(observations.counted)),

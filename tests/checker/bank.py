@@ -1,12 +1,12 @@
-"""Bank: transfers move money, so every snapshot of all accounts has the same total.
+"""Checker for the bank workload: transfers only move money, so every snapshot has the same total.
 
-Balances are registers whose values repeat, which the dependency checks cannot use; the invariant is checked instead. A
-transaction that read every account before it wrote any has seen one snapshot, whatever became of it afterwards: aborted
-transactions count as well, for snapshot isolation promises a consistent snapshot while they run. Within a transaction
-that has begun to transfer, the balances read afterwards are not compared.
+Balances are registers whose values repeat, so the dependency checks cannot be used and the invariant is checked
+instead. A transaction that read every account before its first write has seen one snapshot, regardless of its outcome.
+Aborted transactions count too, because snapshot isolation guarantees a consistent snapshot while they run. Balances
+that a transaction reads after its first write are not compared.
 
-Transfers are made so that no balance may become negative: a lost check of the balance (two withdrawals from one account
-on the same snapshot) shows there.
+The workload never lets a transfer overdraw an account. A negative balance therefore reveals a balance check that was
+bypassed, such as two withdrawals from one account at the same snapshot.
 """
 
 from __future__ import annotations
@@ -18,12 +18,13 @@ from tests.checker.report import AnomalyKind, Findings, Report
 
 
 def check_bank(transactions: Sequence[Transaction], accounts: Collection[Key], total: int) -> Report:
-    """Totals and signs of all balances that were read or written.
+    """Check that every complete snapshot sums to `total` and that no balance is negative or missing.
 
     Args:
-        transactions: in any order; they may work on other keys, too. They begin after the accounts were filled.
-        accounts: the registers that hold the balances.
-        total: their sum, always.
+        transactions: The history, in any order. All must begin after the accounts were funded. They may also use other
+            keys.
+        accounts: The registers that hold the balances.
+        total: The constant sum of all balances.
     """
     findings = Findings(transactions)
     totals = 0
@@ -48,7 +49,7 @@ def check_bank(transactions: Sequence[Transaction], accounts: Collection[Key], t
 
 
 def _snapshot(transaction: Transaction, accounts: Collection[Key]) -> dict[Key, Value | None]:
-    """The accounts that the transaction read before its first write."""
+    """Return the balances that the transaction read before its first write, by account."""
     balances: dict[Key, Value | None] = {}
     for operation in transaction.operations:
         if isinstance(operation, ReadRegister):

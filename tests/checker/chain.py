@@ -1,14 +1,14 @@
-"""The journal's own claims, and its events decoded for the proof.
+"""Integrity checks on the journal's events, and decoding of the events for the proof.
 
-`check_chain` walks over the events as the event log gives them, parts of large transactions included: positions count
-1, 2, 3 … without gaps, commit timestamps rise, parts follow one another, and each hash is SHA-256 of the one before and
-the event's bytes. The hash is computed here anew; only the encoding of an event is the journal's own, for it defines
-the bytes.
+`check_chain` takes the events as the event log returns them, including the parts of large transactions. It verifies
+that positions count 1, 2, 3 … without gaps, commit timestamps increase, parts are consecutive, and each hash is the
+SHA-256 of the previous hash and the event's bytes. The hash is recomputed here. Only the event encoding is shared with
+the journal, because it defines those bytes.
 
-`decode_events` makes one `JournalEvent` of each event. What a key of the workload is in terms of stored rows is the
-caller's knowledge: its `Decoder` turns an event's writes into (key, what it now holds). The strength of each stored key
-comes from the table in journal/DESIGN.md, written down here a second time on purpose: a mistake in the adjudicator's table
-must not be shared.
+`decode_events` converts each event to a `JournalEvent`. Only the caller knows how workload keys map to stored rows, so
+it supplies a `Decoder` that converts an event's writes to (key, new content) pairs. The conflict strength of each
+stored key comes from the table in journal/DESIGN.md. That table is deliberately duplicated here, so that the checker
+does not share a mistake in the adjudicator's table.
 """
 
 from __future__ import annotations
@@ -22,8 +22,10 @@ from tests.checker.history import Content, JournalEvent, Key, Touch
 from tests.checker.report import AnomalyKind, Findings, Report
 
 Decoder = Callable[[Event], Iterable[tuple[Key, Content]]]
-"""The recorded keys that an event (or one part of it) changed, each with what it holds afterwards. Called once for each
-event, in order; it may keep state, for instance where each element of a list is a row of its own."""
+"""A function that returns (key, new content) for each workload key changed by an event or by one part of it.
+
+It is called once per event, in order, and may keep state, for example when each list element is a separate row.
+"""
 
 TOUCH_OF_KIND: dict[int, Touch | None] = {
     WriteKind.INSERT: Touch.EXCLUSIVE,
@@ -41,11 +43,11 @@ TOUCH_OF_KIND: dict[int, Touch | None] = {
     LockStrength.EXCLUSIVE: Touch.EXCLUSIVE,
     LockStrength.NO_KEY_UPDATE: Touch.UPDATE,
 }
-"""Writes and locks by what they exclude; None is not checked."""
+"""Conflict strength of each kind of write and lock. None means that it is not checked for conflicts."""
 
 
 def check_chain(events: Sequence[Event]) -> Report:
-    """Positions, timestamps, parts and hashes of the events, from the first given one on."""
+    """Check the positions, timestamps, parts and hashes of `events`, which may start at any position."""
     findings = Findings(())
     previous: Event | None = None
     for event in events:
@@ -105,7 +107,10 @@ def _hash(event: Event) -> bytes:
 
 
 def decode_events(events: Iterable[Event], decode: Decoder) -> tuple[JournalEvent, ...]:
-    """One JournalEvent for each event, its parts joined; events without recorded keys included, for they may conflict."""
+    """Return one `JournalEvent` per event, with multi-part events joined.
+
+    Events that change no workload key are included, because they can still conflict.
+    """
     decoded: list[JournalEvent] = []
     touches: list[tuple[bytes, Touch]] = []
     contents: dict[Key, Content] = {}

@@ -1,9 +1,10 @@
-"""Cycles in a directed graph of numbered nodes: where they are, and a cheapest one.
+"""Cycle detection in a directed graph with integer nodes, and the search for a cheapest cycle.
 
-`strongly_connected` is Tarjan's algorithm (1972), iterative, for histories are deeper than Python's stack: linear in
-nodes and edges. Two nodes lie on a common cycle exactly if they share a component, so a graph is acyclic exactly if no
-component has two nodes (self-loops do not occur here). `cheapest_cycle` then explains a component: Dijkstra from each
-of its nodes, from `STARTS_MAX` of them where the component is large.
+`strongly_connected` is Tarjan's algorithm (1972), which is linear in nodes and edges. It is iterative because histories
+are deeper than Python's stack. Two nodes lie on a common cycle if and only if they share a component, so a graph is
+acyclic if and only if no component has two nodes (self-loops do not occur here). `cheapest_cycle` then explains a
+component by running Dijkstra's algorithm from each of its nodes, or from at most `STARTS_MAX` of them if the component
+is large.
 """
 
 from __future__ import annotations
@@ -13,16 +14,19 @@ from heapq import heappop, heappush
 
 STARTS_MAX = 64
 _EFFORT_MAX = 50_000
-"""Starts × nodes of the component: a larger component is searched from fewer nodes."""
+"""Limit on start nodes × component size, so that a larger component is searched from fewer start nodes."""
 
 
 def strongly_connected(graph: Sequence[Sequence[int]]) -> list[list[int]]:
-    """The strongly connected components of two or more nodes; `graph[node]` lists the successors."""
+    """Return the strongly connected components that have two or more nodes.
+
+    `graph[node]` lists the successors of `node`.
+    """
     count = len(graph)
-    discovered = [0] * count  # when, from 1 on; 0 is never
+    discovered = [0] * count  # Discovery time, starting at 1; 0 if undiscovered.
     low = [0] * count
     on_stack = bytearray(count)
-    visited = [0] * count  # successors looked at
+    visited = [0] * count  # Number of successors examined.
     stack: list[int] = []
     components = []
     clock = 0
@@ -72,12 +76,12 @@ def _pop_through(stack: list[int], node: int) -> list[int]:
 def cheapest_cycle(
     graph: Sequence[Sequence[int]], component: Sequence[int], costs: Sequence[Sequence[int]] | None = None
 ) -> list[int]:
-    """A cycle inside a component, as its nodes in order: the cheapest one through any of its first nodes.
+    """Return the nodes, in order, of the cheapest cycle through one of the component's lowest nodes.
 
     Args:
-        graph: successors.
-        component: nodes that are strongly connected, two or more.
-        costs: of each edge, shaped like `graph`, not negative; without them every edge costs 1.
+        graph: The successors of each node.
+        component: Two or more strongly connected nodes.
+        costs: The non-negative cost of each edge, in the same shape as `graph`. If None, every edge costs 1.
     """
     members = set(component)
     best: list[int] = []
@@ -98,7 +102,7 @@ def _cycle_through(
     start: int,
     bound: int | None,
 ) -> tuple[int, list[int]] | None:
-    """The cheapest cycle through `start` and its cost; None if it is not below the bound."""
+    """Return (cost, nodes) of the cheapest cycle through `start`, or None if none costs below `bound`."""
     distance = {start: 0}
     came_from: dict[int, int] = {}
     queue = [(0, start)]

@@ -1,23 +1,23 @@
-"""The dependency graph: which transaction must come before which, and why.
+"""The dependency graph, which records which transaction must precede which, and why.
 
-Adya's direct serialization graph over committed transactions, plus two orders that Boreal promises to respect:
+It is Adya's direct serialization graph over committed transactions, plus two orders that Boreal guarantees:
 
-| kind | from → to | because |
+| kind | from → to | reason |
 | --- | --- | --- |
-| ww | writer of a version → writer of a later one | both changed the key |
-| wr | writer of a version → who read it | |
-| rw | who read a version → writer of a later one | the anti-dependency: the reader did not see it |
-| session | a transaction → the next one of its session | |
-| real-time | who had been acknowledged → who began after that | strong reads |
+| ww | writer of a version → writer of a later version | both changed the key |
+| wr | writer of a version → its reader | |
+| rw | reader of a version → writer of a later version | anti-dependency: the reader did not see the write |
+| session | a transaction → the next one in its session | |
+| real-time | an acknowledged transaction → one that began later | strong reads |
 
-ww, wr, rw and session are stored edges. Real-time order has up to n² pairs; it is stored as a chain of *moments*
-(`moments`): the sweep over begins and ends opens a new moment at the first end after a begin, so that "ended before" is
-a path: the one that ended → moment → … → moment → the one that began. That is linear in the number of transactions
-whatever their concurrency (a frontier of maximal ended transactions gives direct edges, but as many as transactions ×
-concurrency).
+The ww, wr, rw and session edges are stored directly. Real-time order has up to n² pairs, so it is stored as a chain of
+*time points* (`real_time_chain`). A sweep over begin and end times opens a new time point at the first end after a
+begin. "A ended before B began" is then the path A → point → … → point → B. The size is linear in the number of
+transactions at any concurrency. (Direct edges from a frontier of maximal ended transactions would number transactions ×
+concurrency.)
 
-Transactions on the AS OF path read the past on purpose: they take part in data dependencies only. One of unknown
-outcome may commit after its client gave up, so nothing follows it in session or real-time order.
+AS OF transactions read old snapshots on purpose, so they take part only in data dependencies. A transaction with an
+unknown outcome may commit after its client gave up, so nothing follows it in session or real-time order.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from tests.checker.report import show_elements
 
 
 class EdgeKind(enum.IntEnum):
-    """Why one transaction precedes another."""
+    """The reason that one transaction precedes another."""
 
     WW = 0
     WR = 1
@@ -45,8 +45,11 @@ class EdgeKind(enum.IntEnum):
 
 
 class Edge(msgspec.Struct, frozen=True, gc=False):
-    """`source` precedes `target`. For ww, wr and rw: the key and the versions at both ends (an element stands for the
-    list that ends with it; None and () for no row)."""
+    """A dependency in which transaction `source` precedes transaction `target`.
+
+    For ww, wr and rw edges, `key` is the key involved, and `before` and `after` are its versions at the two ends. A
+    list version is identified by its last element. None and () mean that there is no row.
+    """
 
     source: int
     target: int
@@ -57,26 +60,30 @@ class Edge(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def phantom(self) -> bool:
-        """Whether this is an anti-dependency of a read that found nothing."""
+        """Return whether this is an anti-dependency from a read that found no row."""
         return self.kind is EdgeKind.RW and (self.before is None or self.before == ())
 
 
-class Moments(NamedTuple):
-    """Real-time order as a chain.
+class RealTimeChain(NamedTuple):
+    """Real-time order, represented as a chain of time points.
 
     Attributes:
-        moments_count: moments 0, 1, …, each before the next.
-        entered: (transaction, moment): had ended by the moment.
-        left: (moment, transaction): began after the moment.
+        point_count: The number of time points. They are numbered 0, 1, … in time order.
+        entered: (transaction, point) pairs; the transaction had ended by that point.
+        left: (point, transaction) pairs; the transaction began after that point.
     """
 
-    moments_count: int
+    point_count: int
     entered: list[tuple[int, int]]
     left: list[tuple[int, int]]
 
 
 def sessions(observations: Observations) -> dict[tuple[str, int], list[int]]:
-    """The counted strong transactions of each session, in order; raises MalformedHistory where two overlap."""
+    """Return, per session and in order, the indices of strong transactions that count as committed.
+
+    Raises:
+        MalformedHistory: Two transactions of one session overlap in time.
+    """
     transactions = observations.transactions
     by_session: dict[tuple[str, int], list[int]] = defaultdict(list)
     for index, transaction in enumerate(transactions):
@@ -91,7 +98,7 @@ def sessions(observations: Observations) -> dict[tuple[str, int], list[int]]:
 
 
 def session_edges(observations: Observations) -> list[Edge]:
-    """Each acknowledged transaction before the next of its session."""
+    """Return the edges that order each acknowledged transaction before the next one in its session."""
     edges = []
     for indices in sessions(observations).values():
         previous = None
@@ -103,8 +110,11 @@ def session_edges(observations: Observations) -> list[Edge]:
     return edges
 
 
-def moments(observations: Observations, *, inversions: bool) -> Moments:
-    """Real-time order among strong, counted transactions. Without `inversions`, reading precedes nothing."""
+def real_time_chain(observations: Observations, *, inversions: bool) -> RealTimeChain:
+    """Build the real-time order of the strong transactions that count as committed.
+
+    If `inversions` is False, a read-only transaction precedes no other transaction.
+    """
     transactions = observations.transactions
     strong = [index for index, one in enumerate(transactions) if observations.counted[index] and one.strong]
     begins = sorted(strong, key=lambda index: transactions[index].began_us)
@@ -114,25 +124,25 @@ def moments(observations: Observations, *, inversions: bool) -> Moments:
     )
     entered: list[tuple[int, int]] = []
     left: list[tuple[int, int]] = []
-    moment = -1
-    moment_closed = True
+    point = -1
+    point_closed = True
     next_end = 0
     for index in begins:
         began_us = transactions[index].began_us
         while next_end < len(ends) and transactions[ends[next_end]].ended_us < began_us:
-            if moment_closed:
-                moment += 1
-                moment_closed = False
-            entered.append((ends[next_end], moment))
+            if point_closed:
+                point += 1
+                point_closed = False
+            entered.append((ends[next_end], point))
             next_end += 1
-        if moment >= 0:
-            left.append((moment, index))
-            moment_closed = True
-    return Moments(moment + 1, entered, left)
+        if point >= 0:
+            left.append((point, index))
+            point_closed = True
+    return RealTimeChain(point + 1, entered, left)
 
 
 def explain(edge: Edge, transactions: Sequence[Transaction]) -> str:
-    """An edge in words."""
+    """Return a human-readable description of `edge`."""
     source, target = f"T{edge.source}", f"T{edge.target}"
     before, after = _show(edge.before), _show(edge.after)
     match edge.kind:

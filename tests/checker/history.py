@@ -1,28 +1,29 @@
-"""What a test records, as plain data: transactions as their clients saw them, events as the journal has them.
+"""The plain data that a test records: transactions as clients saw them, and journal events.
 
-    recorder ── Transaction, Transaction, … ──▶ History ──▶ anomalies.check   (black box: from the operations alone)
-    event log ── JournalEvent, … ─────────────▶    │    ──▶ proof.prove       (white box: with the journal's facts)
+    recorder ── Transaction, Transaction, … ──▶ History ──▶ anomalies.check   (black box: uses only the operations)
+    event log ── JournalEvent, … ─────────────▶    │    ──▶ proof.prove       (white box: also uses the journal)
                                                    ▼
-                                            JSON lines in a file, and back (`python -m tests.checker FILE`)
+                                            saved and loaded as JSON lines (`python -m tests.checker FILE`)
 
-A workload works on *keys* of two kinds. A **list** only grows: `Append` adds one element, `ReadList` returns all of it,
-so that one read tells the whole order of versions (Elle's central idea). A **register** is overwritten: `Write`,
-`ReadRegister`; None is "no row yet". A key is of one kind for ever.
+A workload uses two kinds of *keys*. A **list** only grows: `Append` adds one element and `ReadList` returns all of
+them, so one read reveals the whole version order (the central idea of Elle). A **register** is overwritten by `Write`
+and read by `ReadRegister`; None means that there is no row yet. A key never changes its kind.
 
-What the recorder owes, for the verdict to mean anything:
+The result of a check is valid only if the recorder follows this contract:
 
-- *Fresh values.* No value is written twice to the same key, not by a retry either: a retry is a new transaction with
-  new values. (Bank balances cannot do this; they are for `bank.py` and `proof.py` only.)
-- *Times of one clock*, µs. `began_us` is read before the first statement that fixes the snapshot is sent, `ended_us`
-  after the answer to COMMIT (or the error) has arrived. A later begin or an earlier end than the truth makes false
-  alarms.
-- *Outcomes without guessing.* `aborted` only if the database said so (40001, ROLLBACK); a lost connection or 40003
-  during COMMIT is `unknown`.
-- *Sessions*. Transactions of one (client, process) run one after the other in one database session. A client that
-  reconnects takes a new process index.
-- Values are integers or strings; lists stay short (some hundred elements; take new keys), for every read repeats them.
+- *Unique values.* No value is written twice to the same key. A retry is a new transaction with new values.
+  (Bank balances repeat, so only `bank.py` and `proof.py` can check them.)
+- *One clock*, in microseconds. `began_us` is read before sending the statement that fixes the snapshot, and
+  `ended_us` after receiving the response to COMMIT (or the error). A begin recorded too late or an end recorded
+  too early causes false positives.
+- *No guessed outcomes.* The outcome is `aborted` only if the database reported it (40001, ROLLBACK). A lost
+  connection or 40003 during COMMIT is `unknown`.
+- *Sessions.* The transactions of one (client, process) pair run sequentially in one database session. A client
+  that reconnects uses a new process index.
+- Values are integers or strings. Lists stay short (a few hundred elements, then the workload moves to new keys),
+  because every read repeats the whole list.
 
-Everything a client cannot see (snapshot, commit timestamp, position, transaction id) is optional.
+Fields that a client cannot see (snapshot, commit timestamp, position, transaction id) are optional.
 """
 
 from __future__ import annotations
@@ -37,22 +38,25 @@ Key = int | str
 Value = int | str
 Elements = tuple[Value, ...]
 Content = Value | Elements | None
-"""What a key holds: a register's value, a list's elements, None for no row."""
+"""The content of a key: a register's value, a list's elements, or None if there is no row."""
 
 
 class MalformedHistory(ValueError):
-    """The recorder broke its part of the contract above, or the file is no history; nothing can be concluded."""
+    """The recorder violated this module's contract, or the file is not a history. No check is possible."""
 
 
 class Append(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="append"):
-    """Added `value` to the end of the list `key`."""
+    """An operation that appended `value` to the list `key`."""
 
     key: Key
     value: Value
 
 
 class ReadList(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="read-list"):
-    """Read the whole list; () if there is no row. `locked`: FOR UPDATE, or by a statement that then changed it."""
+    """An operation that read a whole list. `values` is () if there is no row.
+
+    `locked` is True if the read used FOR UPDATE or was made by a statement that then changed the row.
+    """
 
     key: Key
     values: Elements
@@ -60,14 +64,14 @@ class ReadList(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="read
 
 
 class Write(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="write"):
-    """Set the register `key`, whatever it held."""
+    """An operation that overwrote the register `key`."""
 
     key: Key
     value: Value
 
 
 class ReadRegister(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="read-register"):
-    """Read the register; None if there is no row. `locked` as in `ReadList`."""
+    """An operation that read a register. `value` is None if there is no row; for `locked`, see `ReadList`."""
 
     key: Key
     value: Value | None
@@ -78,7 +82,7 @@ Operation = Append | ReadList | Write | ReadRegister
 
 
 class Outcome(enum.Enum):
-    """How a transaction ended, as its client knows."""
+    """The outcome of a transaction as known to its client."""
 
     COMMITTED = "committed"
     ABORTED = "aborted"
@@ -86,7 +90,7 @@ class Outcome(enum.Enum):
 
 
 class Isolation(enum.Enum):
-    """The level the transaction asked for."""
+    """The isolation level that the transaction requested."""
 
     READ_COMMITTED = "read committed"
     SNAPSHOT = "snapshot"
@@ -94,7 +98,7 @@ class Isolation(enum.Enum):
 
 
 class ReadPath(enum.Enum):
-    """How the transaction got its snapshot (`deploy.node.strong_reads`). All but AS_OF promise strong reads."""
+    """How the transaction obtained its snapshot (`deploy.node.strong_reads`). All but AS_OF guarantee strong reads."""
 
     LOCAL = "local"
     INDEX = "index"
@@ -105,21 +109,21 @@ class ReadPath(enum.Enum):
 class Transaction(
     msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True, tag="transaction", tag_field="line"
 ):
-    """One attempt of a client to run a transaction.
+    """One attempt by a client to run a transaction.
 
     Attributes:
-        client: name of the client, for people.
-        process: index of the client's session; (client, process) is the session whose guarantees are checked.
-        node, region: where the session was connected, for people.
-        began_us, ended_us: see the module header.
-        outcome: see `Outcome`.
-        operations: in program order; only those that were answered, and no writes that a savepoint took back.
-        isolation: see `Isolation`.
-        read_path: see `ReadPath`.
-        snapshot_us: white box: commit timestamps up to this one were visible.
-        commit_us, position, txid: white box: of the transaction's event.
-        error: SQLSTATE or message of one that did not commit, for people.
-        part: 0, but for the parts of a READ COMMITTED transaction, which `statements.py` makes: 1, 2 …
+        client: The client's name, shown in reports.
+        process: Index of the client's session. Session guarantees are checked per (client, process).
+        node, region: Where the session was connected, shown in reports.
+        began_us, ended_us: See the module docstring.
+        outcome: See `Outcome`.
+        operations: The operations that got a response, in program order, except writes rolled back to a savepoint.
+        isolation: See `Isolation`.
+        read_path: See `ReadPath`.
+        snapshot_us: White box only. The highest commit timestamp that was visible.
+        commit_us, position, txid: White box only. Taken from the transaction's event.
+        error: The SQLSTATE or message if the transaction did not commit, shown in reports.
+        part: 1, 2 … for the parts into which `statements.py` splits a READ COMMITTED transaction; otherwise 0.
     """
 
     client: str
@@ -141,27 +145,27 @@ class Transaction(
 
     @property
     def session(self) -> tuple[str, int]:
-        """What session guarantees hold within."""
+        """Return the (client, process) pair that identifies the session."""
         return (self.client, self.process)
 
     @property
     def order(self) -> tuple[int, int, int]:
-        """Its place in its session."""
+        """Return the key that sorts the transaction within its session."""
         return (self.began_us, self.ended_us, self.part)
 
     @property
     def strong(self) -> bool:
-        """Whether it was promised to see everything acknowledged before it began."""
+        """Return whether the transaction must see everything acknowledged before it began."""
         return self.read_path is not ReadPath.AS_OF
 
     @property
     def writes(self) -> bool:
-        """Whether it changed anything."""
+        """Return whether the transaction wrote anything."""
         return any(isinstance(operation, Append | Write) for operation in self.operations)
 
 
 class Touch(enum.Enum):
-    """How strongly an event holds a key, for the conflict table of journal/DESIGN.md."""
+    """The strength of an event's access to a key, as in the conflict table of journal/DESIGN.md."""
 
     EXCLUSIVE = "exclusive"
     UPDATE = "update"
@@ -171,12 +175,12 @@ class Touch(enum.Enum):
 class JournalEvent(
     msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True, tag="event", tag_field="line"
 ):
-    """One event of the journal, decoded as far as the proof needs (`proof.decode_events`).
+    """A journal event, decoded as far as the proof needs (see `chain.decode_events`).
 
     Attributes:
-        position, commit_us, txid: the event's own.
-        touches: the stored keys that take part in conflict detection, each with its strength.
-        contents: the recorded keys that it changed, each with what it holds after the event.
+        position, commit_us, txid: Copied from the event.
+        touches: (stored key, strength) for each key that takes part in conflict detection.
+        contents: (workload key, content after the event) for each key that the event changed.
     """
 
     position: int
@@ -187,15 +191,17 @@ class JournalEvent(
 
 
 class Header(msgspec.Struct, frozen=True, tag="history", tag_field="line"):
-    """First line of a file. `note` says where the history is from: seed, commit, faults."""
+    """The first line of a history file. `note` describes the run's origin: seed, commit and faults."""
 
     version: int
     note: str = ""
 
 
 class History(msgspec.Struct, frozen=True):
-    """A run: what clients saw and, if it is known, what the journal has. The order of transactions means nothing;
-    `T17` in an explanation is `transactions[17]`."""
+    """The record of a run: the transactions that clients saw and, if available, the journal's events.
+
+    The order of `transactions` has no meaning. `T17` in an explanation refers to `transactions[17]`.
+    """
 
     transactions: tuple[Transaction, ...]
     journal: tuple[JournalEvent, ...] = ()
@@ -209,7 +215,7 @@ _decode_line = msgspec.json.Decoder(Header | Transaction | JournalEvent).decode
 
 
 def encode_history(history: History) -> bytes:
-    """The history as JSON lines."""
+    """Encode the history as JSON lines."""
     lines: list[Header | Transaction | JournalEvent] = [Header(FORMAT_VERSION, history.note)]
     lines += history.transactions
     lines += history.journal
@@ -217,7 +223,11 @@ def encode_history(history: History) -> bytes:
 
 
 def decode_history(lines: Iterable[bytes]) -> History:
-    """The inverse of `encode_history`, from lines; raises MalformedHistory, which names the line."""
+    """Decode the lines produced by `encode_history`.
+
+    Raises:
+        MalformedHistory: The input is not a valid history. The message gives the number of a malformed line.
+    """
     header: Header | None = None
     transactions: list[Transaction] = []
     journal: list[JournalEvent] = []
@@ -244,11 +254,16 @@ def decode_history(lines: Iterable[bytes]) -> History:
 
 
 def save_history(history: History, path: Path) -> None:
-    """Write the history to a file."""
+    """Write the history to `path` as JSON lines."""
     path.write_bytes(encode_history(history))
 
 
 def load_history(path: Path) -> History:
-    """Read it back; raises MalformedHistory, OSError."""
+    """Read a history written by `save_history`.
+
+    Raises:
+        MalformedHistory: The file is not a valid history.
+        OSError: The file cannot be read.
+    """
     with path.open("rb") as file:
         return decode_history(file)

@@ -1,32 +1,35 @@
-"""From the dependency graph to named anomalies: the graph of starts and commits.
+"""The start/commit graph, which finds and names anomalies from the dependency edges.
 
-Snapshot isolation gives every transaction two moments: the start, when its snapshot is taken, and the commit, when its
-writes appear. So each transaction Tᵢ becomes two nodes, Sᵢ before Cᵢ, and each edge says what it really says about
-them:
+Under snapshot isolation a transaction has two points in time: its start, when it takes its snapshot, and its commit,
+when its writes become visible. Each transaction Tᵢ therefore becomes two nodes, Sᵢ before Cᵢ, and each dependency
+becomes the ordering that it implies between these nodes:
 
-| edge | asserts | because |
+| edge | implies | reason |
 | --- | --- | --- |
-| ww | Cᵢ → Sⱼ | both wrote the key and both committed: the first committer wins, so they did not overlap |
+| ww | Cᵢ → Sⱼ | both wrote the key and committed; the first committer wins, so they did not overlap |
 | wr | Cᵢ → Sⱼ | the reader's snapshot contains the writer |
 | rw | Sᵢ → Cⱼ | the reader's snapshot does not contain the writer |
-| rw, reader SERIALIZABLE | Cᵢ → Cⱼ | what it read still held when it committed |
-| session, real time | Cᵢ → Sⱼ | the later one sees what the earlier one did and saw |
+| rw, reader SERIALIZABLE | Cᵢ → Cⱼ | the reader's reads were still valid when it committed |
+| session, real time | Cᵢ → Sⱼ | the later transaction sees everything the earlier one wrote and read |
 
-**A history breaks the promises exactly if this graph has a cycle**; one linear search for components decides. A cycle
-with no anti-dependency is G0 or G1c. One with a single rw is G-single (read skew, lost update, stale read). One with
-several passes through some Tⱼ from Cⱼ (rw in) to Sⱼ (rw out) only over other edges, for a path cannot go from Cⱼ back
-to Sⱼ at once: so two neighbouring rw never close a cycle, and write skew passes, as snapshot isolation allows (Fekete
-et al. 2005); several rw with something between each are a long fork, or G-nonadjacent in general. The fourth row
-follows Adya's mixing rule (an anti-dependency is obligatory where its *reader* runs at PL-3): cycles
-that need it are G2. They need a SERIALIZABLE transaction wherever two anti-dependencies meet, and nothing of the
-others; where all are at snapshot isolation there is none. A SERIALIZABLE transaction that wrote nothing happens as a
-whole at its snapshot; since only rw edges end at a C, and only at a writer's, its two nodes act as one.
+**A history violates the guarantees if and only if this graph has a cycle**, which one linear search for strongly
+connected components decides. A cycle with no anti-dependency is G0 or G1c. A cycle with a single rw edge is G-single
+(read skew, lost update, stale read). A path cannot go directly from Cⱼ (where an rw edge enters) back to Sⱼ (where one
+leaves), so other edges must lie between two rw edges. Two adjacent rw edges therefore never close a cycle, and write
+skew passes, as snapshot isolation allows (Fekete et al. 2005). A cycle with several non-adjacent rw edges is a long
+fork or, in general, G-nonadjacent.
 
-A component is then explained at the most specific level that has a cycle: ww only, then with wr, then with rw, then
-with session and real-time order, then with what only SERIALIZABLE forbids. A cycle of transactions that another check
-has already named (a lost update, G1b) is its consequence and not named again. Where session or real time is needed, a
-component that holds any such anomaly is taken as explained: `recency.py` has found each reader, and around one stale
-read real time ties all into one component.
+The fourth row follows Adya's mixing rule: an anti-dependency is obligatory if its *reader* runs at PL-3. Cycles that
+need this row are G2. They require a SERIALIZABLE transaction wherever two anti-dependencies meet, and place no
+requirement on the other transactions, so they cannot occur if all transactions use snapshot isolation. A read-only
+SERIALIZABLE transaction takes effect entirely at its snapshot. Its two nodes act as one, because only rw edges end at a
+C node, and only at a writer's.
+
+Each component is explained at the most specific level that has a cycle: ww only, then with wr, then with rw, then with
+session and real-time order, then with the edges specific to SERIALIZABLE. A cycle among transactions that another check
+has already reported (a lost update, G1b) is a consequence of that anomaly and is not reported again. If a component
+needs session or real-time order, any such anomaly inside it counts as its explanation: `recency.py` has already
+reported each reader, and real-time order joins all transactions around one stale read into a single component.
 """
 
 from __future__ import annotations
@@ -36,16 +39,20 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from tests.checker.cycles import cheapest_cycle, strongly_connected
-from tests.checker.dependencies import Edge, EdgeKind, Moments, explain
+from tests.checker.dependencies import Edge, EdgeKind, RealTimeChain, explain
 from tests.checker.history import Isolation
 from tests.checker.observations import Observations
 from tests.checker.report import AnomalyKind, Findings, Order
 
 _WITHIN, _ENTER, _LEAVE = -1, -2, -3
-"""Labels of edges that are none of the history's: a start to its commit or a moment to the next; into and out of a moment."""
+"""Labels of synthetic edges.
+
+`_WITHIN` leads from a start to its commit, or from a time point to the next. `_ENTER` and `_LEAVE` lead into and out of
+a time point.
+"""
 
 _FREE = len(EdgeKind)
-"""The kind of edges that cost nothing and belong to every level."""
+"""Pseudo edge kind for edges that cost nothing and belong to every level."""
 
 _COSTS = {
     EdgeKind.WW: 1,
@@ -55,11 +62,14 @@ _COSTS = {
     EdgeKind.REAL_TIME: 100,
     _FREE: 0,
 }
-"""Cheap edges make good explanations: as few anti-dependencies as possible, then as little real time."""
+"""Edge costs, chosen so that the cheapest cycle has the fewest anti-dependencies, then the fewest real-time edges."""
 
 
 class _Level:
-    """A restriction of the graph to some kinds of edges, with the more specific levels within, the most telling first."""
+    """A restriction of the graph to certain edge kinds.
+
+    `within` lists the more specific levels that it contains, the most informative first.
+    """
 
     def __init__(self, *kinds: EdgeKind, serializable: bool = False, within: Sequence[_Level] = ()) -> None:
         self.costs = [_COSTS[kind] if kind in kinds or kind == _FREE else None for kind in range(_FREE + 1)]
@@ -75,17 +85,17 @@ _SERIALIZABLE_DATA = _Level(EdgeKind.WW, EdgeKind.WR, EdgeKind.RW, serializable=
 _SESSIONS = _Level(EdgeKind.WW, EdgeKind.WR, EdgeKind.RW, EdgeKind.SESSION)
 _REAL_TIME = _Level(*EdgeKind, within=[_SESSIONS])
 _ALL = _Level(*EdgeKind, serializable=True, within=[_SERIALIZABLE_DATA, _REAL_TIME])
-"""Each level's components lie within those of the level around it, so that a level looks only at what is left there."""
+"""The outermost level. A level's components lie inside those of its enclosing level, so only those are searched."""
 
 
 class _Part(NamedTuple):
-    """Some nodes and the edges of a level between them, numbered anew.
+    """A renumbered subgraph that contains some nodes and one level's edges between them.
 
     Attributes:
-        nodes: by new number.
-        graph: successors.
-        costs: of each edge, shaped like graph.
-        labels: by node, successor → label of the cheapest edge.
+        nodes: The original node for each new number.
+        graph: The successors of each node.
+        costs: The cost of each edge, in the same shape as `graph`.
+        labels: For each node, a map from successor to the label of the cheapest edge to it.
     """
 
     nodes: list[int]
@@ -95,22 +105,25 @@ class _Part(NamedTuple):
 
 
 class StartCommitGraph:
-    """Nodes 2i and 2i + 1 are start and commit of transaction i; then one node for each moment of real time."""
+    """The graph whose cycles are isolation anomalies.
 
-    def __init__(self, observations: Observations, edges: Sequence[Edge], moments: Moments) -> None:
+    Nodes 2i and 2i + 1 are the start and commit of transaction i. One node per real-time point follows them.
+    """
+
+    def __init__(self, observations: Observations, edges: Sequence[Edge], real_time: RealTimeChain) -> None:
         transactions = observations.transactions
         self._observations = observations
         self._edges = edges
         self._kinds: list[int] = [edge.kind for edge in edges]
-        """By label; the last three answer to the negative labels."""
+        """Edge kind by label. The negative labels index the last three entries."""
         self._kinds += [_FREE, EdgeKind.REAL_TIME, _FREE]
-        self._moments_from = 2 * len(transactions)
-        nodes = range(self._moments_from + moments.moments_count)
+        self._first_time_point = 2 * len(transactions)
+        nodes = range(self._first_time_point + real_time.point_count)
         self._successors: list[list[int]] = [[] for _ in nodes]
         self._labels: list[list[int]] = [[] for _ in nodes]
-        """For each successor, the index of its edge, or one of the marks."""
+        """For each successor, the index of its edge or one of the negative synthetic labels."""
         serializable = bytearray(one.isolation is Isolation.SERIALIZABLE for one in transactions)
-        for start in range(0, self._moments_from, 2):
+        for start in range(0, self._first_time_point, 2):
             self._add(start, start + 1, _WITHIN)
         for number, edge in enumerate(edges):
             source, target = edge.source, edge.target
@@ -120,31 +133,31 @@ class StartCommitGraph:
             self._add(2 * source, 2 * target + 1, number)
             if serializable[source]:
                 self._add(2 * source + 1, 2 * target + 1, number)
-        for index, moment in moments.entered:
-            self._add(2 * index + 1, self._moments_from + moment, _ENTER)
-        for node in nodes[self._moments_from : -1]:
+        for index, point in real_time.entered:
+            self._add(2 * index + 1, self._first_time_point + point, _ENTER)
+        for node in nodes[self._first_time_point : -1]:
             self._add(node, node + 1, _WITHIN)
-        for moment, index in moments.left:
-            self._add(self._moments_from + moment, 2 * index, _LEAVE)
+        for point, index in real_time.left:
+            self._add(self._first_time_point + point, 2 * index, _LEAVE)
 
     def _add(self, source: int, target: int, label: int) -> None:
         self._successors[source].append(target)
         self._labels[source].append(label)
 
     def check(self, findings: Findings) -> None:
-        """Find and name the cycles: of each component, in the most specific level that has some."""
+        """Add each component's cycles to `findings`, named at the most specific level that has any."""
         for component in strongly_connected(self._successors):
             self._explain(component, _ALL, findings)
 
     def _explain(self, component: list[int], level: _Level, findings: Findings) -> None:
-        """Explain a component of a level by what lies within, or by its own cheapest cycle."""
+        """Report a component through its more specific subcomponents, or else by its cheapest cycle."""
         explained = False
         for specific in level.within:
             part = self._restrict(component, specific)
             for smaller in strongly_connected(part.graph):
                 self._explain([part.nodes[number] for number in smaller], specific, findings)
                 explained = True
-        concerned = {node // 2 for node in component if node < self._moments_from}
+        concerned = {node // 2 for node in component if node < self._first_time_point}
         if explained or (level.recency and findings.includes_any_of(concerned)):
             return
         part = self._restrict(component, level)
@@ -162,7 +175,7 @@ class StartCommitGraph:
         findings.add(kind, what, [edge.source for edge in edges], keys, facts, order)
 
     def _restrict(self, component: list[int], level: _Level) -> _Part:
-        """The component's nodes with the edges of a level."""
+        """Return the subgraph made of the component's nodes and the edges that `level` allows."""
         number_of = {node: number for number, node in enumerate(component)}
         kinds, level_costs = self._kinds, level.costs
         part = _Part(component, [], [], [])
@@ -182,11 +195,11 @@ class StartCommitGraph:
         return part
 
     def _edges_of(self, cycle: list[int], part: _Part) -> tuple[list[Edge], bool]:
-        """The cycle's edges between transactions; and whether it needs a SERIALIZABLE reader's commit."""
+        """Return the cycle's transaction edges, and whether it needs a SERIALIZABLE reader's commit node."""
         edges: list[Edge] = []
         needs_serializable = False
-        # Begin at a start or commit, so that no walk over moments is cut.
-        first = next(place for place, number in enumerate(cycle) if part.nodes[number] < self._moments_from)
+        # Start at a transaction node, so that a path through time points is not split.
+        first = next(place for place, number in enumerate(cycle) if part.nodes[number] < self._first_time_point)
         cycle = cycle[first:] + cycle[:first]
         entered = -1
         for number, successor in pairwise((*cycle, cycle[0])):
@@ -204,7 +217,7 @@ class StartCommitGraph:
 def name_cycle(
     edges: Sequence[Edge], observations: Observations, needs_serializable: bool
 ) -> tuple[AnomalyKind, Order]:
-    """The field's name for a cycle, and the order that it needs beyond dependencies."""
+    """Return the standard anomaly name for a cycle, and the order it needs besides data dependencies."""
     kinds = {edge.kind for edge in edges}
     order = Order.NONE
     if EdgeKind.REAL_TIME in kinds:
@@ -228,10 +241,11 @@ def name_cycle(
 
 
 def _name_recency(missed: Edge, edges: Sequence[Edge], observations: Observations) -> AnomalyKind | None:
-    """The user's word for: `missed.source` did not see `missed.target`, though it had to by session or real time.
+    """Name the recency anomaly in which `missed.source` did not see `missed.target`'s write.
 
-    The cycle goes from the missed write over ww and wr to one transaction, then by session or real time straight to the
-    reader; else there is no shorter word than the cycle's own."""
+    A specific name applies if the cycle leads from the missed write over ww and wr edges to one transaction, and from
+    there by one session or real-time edge to the reader. Otherwise return None, and the general cycle name applies.
+    """
     place = edges.index(missed)
     around = [*edges[place + 1 :], *edges[:place]]
     *between, last = around

@@ -1,19 +1,19 @@
-"""List-append: the order of versions from the reads themselves (Elle).
+"""Checks for list-append keys, which derive the version order from the reads (as in Elle).
 
-A list that only grows shows its whole past in every read. The longest read of a key is its version order; every other
-read must be a prefix of it. From that follow, without any guess,
+Every read of an append-only list shows the list's whole history. The longest read of a key is its version order, and
+every other read must be a prefix of it. These edges follow without any assumption:
 
-    ww  between the writers of neighbouring elements,
+    ww  between the writers of adjacent elements,
     wr  from the writer of a read's last element to the reader,
-    rw  from the reader to the writer of the element after its last one.
+    rw  from the reader to the writer of the element after the last one it read.
 
-Committed appends that no read shows are later than all that are shown: ww from the last shown one, rw from all who read
-the whole order. Among themselves their order is known only from journal positions. At most `UNSEEN_TARGETS` of them get
-edges, so that a key with many readers and many unread appends costs no product; leaving out true edges can hide a
-cycle, never make one.
+Committed appends that no read shows come after all appends that are shown. They get a ww edge from the last shown
+append and rw edges from every transaction that read the whole order. Their relative order is known only from journal
+positions. At most `UNSEEN_TARGETS` of them get these edges, so that the cost is not readers × unread appends. Omitting
+true edges can hide a cycle but never create one.
 
-Unlike Elle, only *external* versions count as reads (`observations.py`): a transaction's own appends are not yet in the
-shared order, so that a lost update is named so and not taken for an incompatible order.
+Unlike in Elle, only *external* versions count as reads (see `observations.py`). A transaction's own appends are not yet
+part of the shared order, so a lost update is reported as such and not as an incompatible order.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ UNSEEN_TARGETS = 8
 def check_list(
     observations: Observations, of_key: KeyObservations, findings: Findings
 ) -> tuple[list[Edge], KeyVersions]:
-    """Anomalies of single reads of a list, its edges, and its versions for the recency checks."""
+    """Check the reads of one list key, and return its edges and its versions for the recency checks."""
     reads = [
         (reader, elements) for reader, elements in observations.counted_reads(of_key) if isinstance(elements, tuple)
     ]
@@ -62,14 +62,14 @@ def check_list(
 
 
 def _identity(seen: Elements) -> str | None:
-    """What tells versions of one list apart, all of which are prefixes of one another."""
+    """Return a label that distinguishes this version from the list's other prefixes; None if empty."""
     return f"{len(seen)} elements up to {seen[-1]}" if seen else None
 
 
 def _check_elements(
     observations: Observations, of_key: KeyObservations, reader: int, elements: Elements, findings: Findings
 ) -> None:
-    """Every element of a read was appended, once, by somebody who did not abort."""
+    """Check that each element of a read appears once and was appended by a non-aborted transaction."""
     key = of_key.key
     seen: set[Value] = set()
     for value in elements:
@@ -94,7 +94,7 @@ def _without_incompatible(
     order: Elements,
     findings: Findings,
 ) -> list[tuple[int, Elements]]:
-    """The reads that are prefixes of the longest; the others are noted."""
+    """Return the reads that are prefixes of the longest read, and report the others."""
     compatible = []
     for reader, seen in reads:
         if seen == order[: len(seen)]:
@@ -113,7 +113,7 @@ def _without_incompatible(
 def _check_intermediate(
     observations: Observations, of_key: KeyObservations, reads: list[tuple[int, Elements]], findings: Findings
 ) -> None:
-    """G1b: a read that ends between two appends of one transaction."""
+    """Report G1b: a read that ends between two appends of one transaction."""
     for reader, seen in reads:
         writer = of_key.writer_of.get(seen[-1]) if seen else None
         if writer is None or writer == reader or observations.aborted(writer):
@@ -131,7 +131,7 @@ def _check_torn(
     length: int,
     findings: Findings,
 ) -> None:
-    """A transaction's appends to one key appear in its own order, and all of them: what later ones follow is complete."""
+    """Check that each transaction's appends to the key appear in order, with none missing before later ones."""
     for writer, values in writers.items():
         numbers = [number_of.get(value) for value in values]
         known = [number for number in numbers if number is not None]
@@ -148,7 +148,10 @@ def _check_torn(
 def _unseen(
     observations: Observations, writers: dict[int, list[Value]], number_of: dict[Value, int]
 ) -> list[tuple[int, Value]]:
-    """(writer, element) of committed appends that no read shows: by journal position, those without one last."""
+    """Return (writer, element) for committed appends that no read shows.
+
+    The result is sorted by journal position, with unknown positions last.
+    """
     unseen = [(index, values[-1]) for index, values in writers.items() if values[-1] not in number_of]
     positions = [observations.transactions[index].position for index, _ in unseen]
     return [
@@ -169,7 +172,7 @@ def _edges(
         source, target = writer_of[earlier], writer_of[later]
         if source != target:
             edges.append(Edge(source, target, EdgeKind.WW, key, earlier, later))
-    # By number of elements seen: the last one shown up to there, and the first one shown after.
+    # Indexed by read length: the last shown element within that prefix, and the first shown element after it.
     last: list[Value | None] = [None] * (length + 1)
     following: list[Value | None] = [None] * (length + 1)
     for number, value in shown:
@@ -198,7 +201,10 @@ def _unseen_edges(
     unseen: list[tuple[int, Value]],
     order: Elements,
 ) -> list[Edge]:
-    """Edges to committed appends that no read shows; not where the writer's other appends are shown: those are torn."""
+    """Return the edges to committed appends that no read shows.
+
+    Writers whose other appends are shown are skipped, because their writes are torn.
+    """
     edges = []
     torn = {of_key.writer_of[value] for _, value in shown}
     unseen = [entry for entry in unseen if entry[0] not in torn]

@@ -1,10 +1,10 @@
-"""Histories as one writes them on paper, for the tests.
+"""A compact notation for writing histories by hand in tests.
 
     transaction("a x 1; r y [2 3]; w z 4; r z 4; r u -", at=(10, 20))
 
-`a` appends, `r` with brackets reads a list, `w` writes a register, `r` without brackets reads it, `f` reads FOR UPDATE, `-` is no row. Unless
-told otherwise, every transaction has a session of its own and overlaps all others in time, so that only dependencies
-order them.
+`a` appends to a list and `w` writes a register. `r` reads a list (with brackets) or a register (without), `f` reads FOR
+UPDATE, and `-` means no row. By default every transaction has its own session and overlaps all others in time, so that
+only data dependencies order them.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def transaction(
     position: int | None = None,
     txid: int | None = None,
 ) -> Transaction:
-    """One transaction from its operations in the notation above."""
+    """Build a transaction from `operations`, written in this module's notation."""
     return Transaction(
         client=session or f"s{next(_sessions)}",
         process=0,

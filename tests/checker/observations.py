@@ -1,13 +1,14 @@
-"""From transactions to keys: who wrote which value, and which version of each key everybody saw.
+"""A history regrouped by key: the writer of each value and the version that each transaction read.
 
-A transaction's read is *external* until the transaction writes the key; what it reads afterwards must be its own writes
-on top of the version it saw. So each (transaction, key) has at most one external version, and everything else that it
-read of the key follows from that and its own writes; if not, it is inconsistent in itself. (For a list, a first read
-after own appends still tells the external version: take the own elements off its end.)
+A read is *external* until the transaction writes the key. Later reads must return the transaction's own writes on top
+of the version that it saw. Each (transaction, key) pair therefore has at most one external version, and all other reads
+of the key must follow from that version and the transaction's own writes. Otherwise the transaction is internally
+inconsistent. (For a list, a first read after the transaction's own appends still reveals the external version, which is
+the list without those appends.)
 
-**Who counts.** The dependency graph is made of committed transactions. One of unknown outcome counts as committed if
-somebody who counts has read what it wrote, or if its journal position is known; else its writes may have happened or
-not, and nothing is concluded from them.
+**Counted transactions.** The dependency graph consists of committed transactions. A transaction with an unknown outcome
+counts as committed if a counted transaction read one of its writes, or if its journal position is known. Otherwise its
+writes may or may not have happened, and the checker concludes nothing from them.
 """
 
 from __future__ import annotations
@@ -31,13 +32,13 @@ from tests.checker.report import AnomalyKind, Findings, show_elements, show_oper
 
 
 class KeyObservations:
-    """All that a history says about one key.
+    """All reads and writes of one key in a history.
 
     Attributes:
-        is_list: a list, else a register.
-        writer_of: value → the transaction that wrote it, whatever became of it.
-        written_by: transaction → what it wrote, in order.
-        reads: (transaction, external version), at most one for a transaction.
+        is_list: True for a list, False for a register.
+        writer_of: Maps each value to the transaction that wrote it, regardless of that transaction's outcome.
+        written_by: Maps each transaction to the values that it wrote, in order.
+        reads: (transaction, external version) pairs, at most one per transaction.
     """
 
     __slots__ = ("is_list", "key", "reads", "writer_of", "written_by")
@@ -51,19 +52,20 @@ class KeyObservations:
 
 
 class Observations:
-    """A history, sorted by key.
+    """A history grouped by key.
 
     Attributes:
-        transactions: the history.
-        keys: by key.
-        counted: by transaction, whether it counts as committed.
+        transactions: The history.
+        keys: The observations of each key.
+        counted: For each transaction, whether it counts as committed.
     """
 
     def __init__(self, transactions: Sequence[Transaction], findings: Findings) -> None:
-        """Sort the history by key, and note what is inconsistent within a transaction.
+        """Group the history by key, and add internal inconsistencies of transactions to `findings`.
 
         Raises:
-            MalformedHistory: a value was written twice, a key is both list and register, or an end is before its begin.
+            MalformedHistory: A value was written twice, a key is used as both a list and a register, or a transaction
+                ended before it began.
         """
         self.transactions = transactions
         self.keys: dict[Key, KeyObservations] = {}
@@ -80,15 +82,15 @@ class Observations:
         self._promote_observed()
 
     def acknowledged(self, index: int) -> bool:
-        """Whether the client knew, at the transaction's end, that it had committed."""
+        """Check whether the client received confirmation that the transaction committed."""
         return self.transactions[index].outcome is Outcome.COMMITTED
 
     def aborted(self, index: int) -> bool:
-        """Whether the transaction has certainly not committed."""
+        """Check whether the transaction is known not to have committed."""
         return self.transactions[index].outcome is Outcome.ABORTED
 
     def counted_reads(self, observations: KeyObservations) -> list[tuple[int, Content]]:
-        """The external reads of those who count."""
+        """Return a key's external reads by transactions that count as committed."""
         counted = self.counted
         return [read for read in observations.reads if counted[read[0]]]
 
@@ -155,7 +157,7 @@ class Observations:
         self._findings.add(AnomalyKind.INTERNAL, what, [index], [key])
 
     def _promote_observed(self) -> None:
-        """Count those of unknown outcome whose writes somebody who counts has read, and so on until nothing changes."""
+        """Count unknown-outcome transactions as committed if a counted one read their writes, transitively."""
         unknown = [index for index, one in enumerate(self.transactions) if one.outcome is Outcome.UNKNOWN]
         waiting = {index for index in unknown if not self.counted[index]}
         if not waiting:
@@ -182,7 +184,7 @@ class Observations:
 
 
 def _values_of(version: Content) -> Elements:
-    """The values that a version shows."""
+    """Return the values contained in a version."""
     if isinstance(version, tuple):
         return version
     return () if version is None else (version,)

@@ -1,31 +1,33 @@
-"""The white-box proof: what clients saw against what the journal says, in time linear in both.
+"""The white-box proof, which compares what clients saw with the journal in time linear in both.
 
-With the snapshot of each transaction and the journal itself nothing needs to be inferred (this is the idea of
-client-centric isolation, Crooks et al. 2017: a level is a statement about the states that each transaction read from,
-and the journal *is* the sequence of states). Snapshot isolation holds if
+Given the journal and each transaction's snapshot, nothing has to be inferred. This is client-centric isolation (Crooks
+et al. 2017): an isolation level constrains the states that each transaction reads from, and the journal *is* the
+sequence of states. Snapshot isolation holds if:
 
-1. **no overlap**: of two events with conflicting touches of one key, the later one's snapshot contains the earlier one;
-2. **snapshot reads**: every read returned what replaying the journal up to the snapshot gives, with the transaction's
-   own writes on top; this includes transactions that aborted, for they were promised a snapshot, too;
-3. **faithful events**: every acknowledged transaction with writes is in the journal exactly once, with the contents
-   that its operations ask for; no aborted one is;
-4. **the journal is a journal**: positions count up, timestamps rise, hashes join (`chain.check_chain`).
+1. **No overlap**: if two events access a key in conflicting ways, the later one's snapshot contains the earlier one.
+2. **Snapshot reads**: every read returned the result of replaying the journal up to the snapshot and applying the
+   transaction's own writes. This includes aborted transactions, which are also guaranteed a snapshot.
+3. **Faithful events**: every acknowledged transaction with writes is in the journal exactly once, with the
+   contents that its operations produce. No aborted transaction is in the journal.
+4. **Journal integrity**: positions are consecutive, timestamps increase and hashes chain (`chain.check_chain`).
 
-For strong reads and sessions, whose promises are about time, also
+Strong reads and sessions add a guarantee about time:
 
-5. **recency**: what had been acknowledged before a strong transaction began is in its snapshot, and so is what its
-   session saw or wrote before;
+5. **Recency**: a strong transaction's snapshot contains everything acknowledged before it began, and everything
+   that its session read or wrote earlier.
 
-and for SERIALIZABLE
+SERIALIZABLE adds:
 
-6. **unchanged reads**: what a writing transaction read has not changed between its snapshot and its commit.
+6. **Unchanged reads**: nothing that a writing transaction read changed between its snapshot and its commit.
 
-A transaction is matched with its event by txid. Where the recorder does not know it (drivers mostly do not), by its
-writes: the event that leaves a key with the very value it wrote. Where that value was written by others, too (bank
-balances), the transaction counts as *unidentified* in the report. An event that no client recorded (the set-up) may
-hold that value, too: it is not the transaction's if it changes keys that the transaction did not write, or if a client
-had seen it before the transaction began. Without a snapshot, points 1, 2, 5 and 6 say nothing
-about a transaction; the report counts what was compared, and a test should look at those numbers.
+A transaction is matched to its event by txid. If the recorder does not know the txid (most drivers do not), the match
+is the event that leaves a key with exactly the value that the transaction wrote. If other transactions wrote the same
+value (bank balances), the report counts the transaction as *unidentified*. An event that no client recorded, such as
+the setup, may also contain that value. It is not matched if it changes keys that the transaction did not write, or if a
+client saw it before the transaction began.
+
+Points 1, 2, 5 and 6 are not checked for a transaction whose snapshot is unknown. The report counts what was compared,
+and tests should assert on those counts.
 """
 
 from __future__ import annotations
@@ -52,14 +54,14 @@ from tests.checker.history import (
     Write,
 )
 from tests.checker.report import AnomalyKind, Findings, Report, merge, show_elements
-from tests.checker.statements import apart
+from tests.checker.statements import split_read_committed
 
 CONFLICTS: dict[Touch, tuple[Touch, ...]] = {
     Touch.EXCLUSIVE: (Touch.EXCLUSIVE, Touch.UPDATE, Touch.SHARE),
     Touch.UPDATE: (Touch.EXCLUSIVE, Touch.UPDATE),
     Touch.SHARE: (Touch.EXCLUSIVE,),
 }
-"""Architecture §3: by the touch of the later one, the touches of an earlier one that exclude it."""
+"""Maps a later event's access strength to the earlier strengths that conflict with it (architecture §3)."""
 
 
 def prove_journal(
@@ -70,7 +72,7 @@ def prove_journal(
     *,
     inversions: bool = True,
 ) -> Report:
-    """All points, from the event log's events; `initial` and `inversions` as for `prove`."""
+    """Check all six points against raw event log events. For `initial` and `inversions`, see `prove`."""
     journal = decode_events(events, decode)
     return merge(check_chain(events), prove(transactions, journal, initial, inversions=inversions))
 
@@ -82,15 +84,15 @@ def prove(
     *,
     inversions: bool = True,
 ) -> Report:
-    """All points but the hash chain, for a recorded history.
+    """Check a recorded history against decoded events, covering every point except the hash chain.
 
     Args:
-        transactions: in any order.
-        journal: all events, in order.
-        initial: what keys held before the first of these events, if that is not position 1.
-        inversions: as for `anomalies.check`.
+        transactions: The history, in any order.
+        journal: All events, in order.
+        initial: The contents of keys before the first event, if `journal` does not start at position 1.
+        inversions: See `anomalies.check`.
     """
-    return _Proof(apart(transactions), journal, initial or {}).run(inversions)
+    return _Proof(split_read_committed(transactions), journal, initial or {}).run(inversions)
 
 
 class _Proof:
@@ -103,7 +105,7 @@ class _Proof:
         self._findings = Findings(transactions)
         self._commit_us = [event.commit_us for event in journal]
         self._event_of: dict[int, int] = {}
-        """Transaction → place of its event in the journal."""
+        """Maps a transaction's index to the index of its event in the journal."""
         self._unidentified: set[int] = set()
         writes = Counter(item for one in transactions for item in _writes(one))
         self._ambiguous = {item for item, count in writes.items() if count > 1}
@@ -112,7 +114,7 @@ class _Proof:
         )
 
     def run(self, inversions: bool) -> Report:
-        """All points."""
+        """Run all checks and return the report."""
         self._examined["events"] = len(self._journal)
         self._check_order()
         self._identify()
@@ -136,7 +138,7 @@ class _Proof:
     # Point 3.
 
     def _identify(self) -> None:
-        """Match transactions with events."""
+        """Match each transaction to its event."""
         by_txid: dict[int, list[int]] = defaultdict(list)
         for place, event in enumerate(self._journal):
             by_txid[event.txid].append(place)
@@ -158,7 +160,7 @@ class _Proof:
         self._examined["transactions found in the journal"] = len(self._event_of)
 
     def _events_before(self, indexes: Sequence[int]) -> dict[int, int]:
-        """Count, for each of these transactions, the events that clients had seen or made before it began."""
+        """Count, for each given transaction, the events that clients had seen or committed before it began."""
         ends = sorted(
             (one.ended_us, self._visible_after(index))
             for index, one in enumerate(self._transactions)
@@ -257,7 +259,7 @@ class _Proof:
     # Points 2, 3 (contents) and 6.
 
     def _replay(self) -> None:
-        """Replay the journal once, stopping at each snapshot, in order, to compare what was read there."""
+        """Replay the journal once, stopping at each snapshot in order to verify the reads made there."""
         content: dict[Key, Content] = dict(self._initial)
         changed: dict[Key, list[int]] = defaultdict(list)
         for event in self._journal:
@@ -279,7 +281,7 @@ class _Proof:
                     self._check_unchanged(index, snapshot_us, event, changed)
 
     def _check_reads(self, index: int, content: Mapping[Key, Content]) -> dict[Key, Content]:
-        """Run the transaction on its snapshot; what it leaves in the keys that it wrote."""
+        """Replay a transaction on its snapshot, verify its reads, and return the final contents it wrote."""
         written: dict[Key, Content] = {}
         for operation in self._transactions[index].operations:
             key = operation.key
@@ -335,7 +337,10 @@ class _Proof:
     # Point 5.
 
     def _check_recency(self, inversions: bool) -> None:
-        """By number of events visible: sweep over begins, with the most that any ended transaction has shown."""
+        """Check that each strong snapshot covers all events that earlier transactions saw or committed.
+
+        Sweep over begin times while tracking the highest event count observed by any finished transaction.
+        """
         shown = self._shown_at_end(inversions)
         ends = sorted((self._transactions[index].ended_us, count, index) for index, (count, _) in shown.items())
         begins = sorted(
@@ -365,7 +370,10 @@ class _Proof:
                 in_session[session] = (after, index)
 
     def _shown_at_end(self, inversions: bool) -> dict[int, tuple[int, bool]]:
-        """Acknowledged strong transaction → (number of events that it shows to whoever comes later, whether by its commit)."""
+        """Map each acknowledged strong transaction to (event count, whether its commit sets that count).
+
+        The count is the number of events that any later transaction must see.
+        """
         shown = {}
         for index, transaction in enumerate(self._transactions):
             if transaction.outcome is Outcome.COMMITTED and transaction.strong:
@@ -381,7 +389,7 @@ class _Proof:
         return bisect_right(self._commit_us, snapshot_us)
 
     def _visible_after(self, index: int) -> int:
-        """Events that the session has seen or made once the transaction has ended."""
+        """Return the number of events that the session has seen or committed when the transaction ends."""
         visible = self._visible(index)
         if self._transactions[index].outcome is Outcome.COMMITTED and index in self._event_of:
             visible = max(visible, self._event_of[index] + 1)

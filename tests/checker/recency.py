@@ -1,17 +1,18 @@
-"""How new what a read returned must have been: real time and sessions, one key at a time.
+"""Per-key checks that reads are as recent as real-time order and session order require.
 
-Where the versions of a key are totally ordered, recency is a comparison of numbers. Each sweep goes over the key's
-writes and reads once, in the order of time, and keeps the newest version that the next reader must not miss:
+If the versions of a key are totally ordered, checking recency means comparing version numbers. Each sweep visits the
+key's writes and reads once, in time order, and tracks the newest version that the next reader must see:
 
 | anomaly | the reader missed a version that |
 | --- | --- |
-| stale read | had been acknowledged before the reader began |
-| lost write | as above, and no read shows it, at any time |
-| own writes | its own session had written before |
-| monotonic reads | its own session had read before |
+| stale read | was acknowledged before the reader began |
+| lost write | was acknowledged before the reader began, and that no read ever shows |
+| own writes | its own session wrote earlier |
+| monotonic reads | its own session read earlier |
 
-The same facts are cycles with one anti-dependency, which `isolation.py` would find; here each reader is found, and
-named by what its user would say. Reads that precede reads of other sessions are left to the cycles (read inversion).
+These anomalies are also cycles with one anti-dependency, which `isolation.py` would find. This module reports every
+affected reader, under the name that a user would give the problem. Read inversion, where a read misses data that
+another session had already read, is left to cycle detection.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from tests.checker.versions import KeyVersions
 
 
 def check_recency(observations: Observations, versions: KeyVersions, findings: Findings) -> None:
-    """Strong reads of one key against what had been acknowledged before, and against their own session."""
+    """Check strong reads of one key against earlier acknowledged writes and against session order."""
     _check_real_time(observations, versions, findings)
     _check_sessions(observations, versions, findings)
 
@@ -55,7 +56,7 @@ def _check_real_time(observations: Observations, versions: KeyVersions, findings
 
 
 def _check_sessions(observations: Observations, versions: KeyVersions, findings: Findings) -> None:
-    """In the order of each session: a read, then what it and the transaction's own writes ask of the next."""
+    """Check that no read returns an older version than its session previously wrote or read."""
     transactions = observations.transactions
     steps = [(index, 0, number) for index, number in versions.reads]
     steps += [(index, 1, number) for index, number in versions.writes if observations.acknowledged(index)]

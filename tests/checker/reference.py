@@ -1,13 +1,14 @@
-"""A small database in memory that keeps Boreal's promises, and breaks one of them if asked to: the checkers' own test bench.
+"""A small in-memory reference database with optional fault injection, used to test the checkers.
 
-`run` interleaves clients at random: each begins a transaction (its snapshot is fixed: the last committed event),
-performs a few operations on snapshot and own writes, and commits (first committer wins; SERIALIZABLE also validates its
-reads). The acknowledgement arrives some steps later, or never. The result is what a recorder would have: transactions
-with white-box facts, and the journal as real, hash-chained events.
+Without a fault, it provides Boreal's guarantees. `run` interleaves clients at random. Each client begins a transaction,
+whose snapshot is the last committed event, performs a few operations on that snapshot and its own writes, and commits.
+The first committer wins, and SERIALIZABLE also validates reads. The acknowledgment arrives a few steps later, or never.
+The result is what a recorder would produce: transactions with white-box fields, and the journal as real, hash-chained
+events.
 
-A `Fault` makes the database wrong in one way, each now and then; `Run.fired` counts how often that made a difference,
-so that a test knows when there is something to find. It is written for clarity, from the promises alone, and shares no
-code with the checkers or with Boreal's adjudicator.
+A `Fault` makes the database occasionally violate one guarantee. `Run.fired` counts how often the fault had an effect,
+so that a test knows whether there is anything to detect. The module is written for clarity, from the guarantees alone,
+and shares no code with the checkers or with Boreal's adjudicator.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _KEPT_OLD = 3
 
 
 class Fault(enum.Enum):
-    """One broken promise each."""
+    """An injectable fault. Each one violates one guarantee."""
 
     SKIP_CONFLICT = "overlapping writers both commit"
     SKIP_READ_CHECK = "SERIALIZABLE does not validate its reads"
@@ -56,7 +57,7 @@ class Fault(enum.Enum):
 
 @dataclass
 class _Active:
-    """A transaction in flight."""
+    """A transaction in progress."""
 
     isolation: Isolation
     read_path: ReadPath
@@ -74,7 +75,7 @@ class _Active:
 
 @dataclass(frozen=True)
 class Run:
-    """What a run left behind: the recorder's history, the journal's events, and how often the fault made a difference."""
+    """The result of a run: the recorded history, the journal's events, and how often the fault had an effect."""
 
     transactions: list[Transaction]
     events: list[Event]
@@ -82,7 +83,7 @@ class Run:
 
 
 def decode(event: Event) -> Iterator[tuple[Key, Content]]:
-    """The reference database's rows back to recorded keys (a `chain.Decoder`)."""
+    """Yield (workload key, content) for each row that the event wrote. Implements `chain.Decoder`."""
     for key, image, _ in event.writes:
         name = key[len(RELATION) :].decode()
         content = msgspec.msgpack.decode(image)
@@ -90,7 +91,7 @@ def decode(event: Event) -> Iterator[tuple[Key, Content]]:
 
 
 def make_event(position: int, commit_us: int, txid: int, written: dict[Key, Content], previous_hash: bytes) -> Event:
-    """A journal event that sets the keys to these contents."""
+    """Build a journal event that sets each key in `written` to its content."""
     writes = [
         (RELATION + str(key).encode(), msgspec.msgpack.encode(content), int(WriteKind.UPDATE))
         for key, content in written.items()
@@ -108,11 +109,11 @@ class _Database:
         self.versions: dict[Key, list[tuple[int, Content]]] = {}
         self.events: list[Event] = []
         self.acknowledged_us = 0
-        """Commit timestamp of the newest event that a client knows of."""
+        """Commit timestamp of the newest event acknowledged to a client."""
         self.active: dict[int, _Active] = {}
 
     def strikes(self, fault: Fault) -> bool:
-        """Whether the fault is to be made now."""
+        """Decide at random whether to inject `fault` now."""
         return self.fault is fault and self.random.random() < 0.3
 
     @property
@@ -156,7 +157,7 @@ class _Database:
         return seen
 
     def commit(self, transaction: _Active, now_us: int) -> None:
-        """Judge and, if it may, apply."""
+        """Check the transaction for conflicts and apply it if there are none, subject to injected faults."""
         if not transaction.written:
             transaction.outcome = Outcome.COMMITTED
             return
@@ -213,7 +214,7 @@ class _Database:
 
 
 class _Clients:
-    """The schedule: who does what next, and what the recorder writes down."""
+    """The scheduler of client steps, which also records their transactions."""
 
     def __init__(self, database: _Database, keys: int, serializable: float, lists: float) -> None:
         self.database = database
@@ -228,7 +229,7 @@ class _Clients:
         self.recorded: list[Transaction] = []
 
     def step(self, client: int) -> None:
-        """One client does one thing."""
+        """Advance one client by one step."""
         self.now_us += self.random.randint(0, 3)
         transaction = self.database.active.get(client)
         if transaction is None:
@@ -247,7 +248,7 @@ class _Clients:
         random, database = self.random, self.database
         level = Isolation.SERIALIZABLE if random.random() < self.serializable else Isolation.SNAPSHOT
         path, began_us = ReadPath.INDEX, self.now_us
-        # The snapshot is taken a little later than the client's clock was read.
+        # The snapshot is taken slightly after the client reads its clock.
         self.now_us += random.randint(0, 1)
         if database.fault is None and database.events and random.random() < 0.1:
             path, snapshot_us = ReadPath.AS_OF, random.choice(database.events).commit_ts
@@ -275,7 +276,7 @@ class _Clients:
             transaction.operations.append(ReadRegister(key, self.database.read(client, key)))
 
     def acknowledge(self, client: int, transaction: _Active, *, lost: bool) -> None:
-        """The answer arrives, or is lost, and then the client takes a new session."""
+        """Record the finished transaction. If the response is `lost`, the client starts a new session."""
         database = self.database
         del database.active[client]
         if transaction.outcome is Outcome.COMMITTED and transaction.commit_us and not lost:
@@ -311,13 +312,13 @@ def run(
     lists: float = 0.5,
     fault: Fault | None = None,
 ) -> Run:
-    """Let `clients` run `transactions` in all, then read every key once in a last transaction.
+    """Run at least `transactions` transactions on `clients` clients, then one that reads every key.
 
     Args:
-        random: decides everything.
-        keys: how many; the fraction `lists` of them are lists, the others registers.
-        serializable: fraction of the transactions that ask for it.
-        fault: what the database does wrong.
+        random: The source of all randomness.
+        keys: The number of keys. The fraction `lists` of them are lists, and the rest are registers.
+        serializable: The fraction of transactions that request SERIALIZABLE.
+        fault: The fault to inject, or None for a correct database.
     """
     database = _Database(random, fault)
     them = _Clients(database, keys, serializable, lists)

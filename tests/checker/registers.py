@@ -1,19 +1,22 @@
-"""Read-write registers: versions by their unique values, their order from what is known.
+"""Checks for read-write registers, whose versions are identified by their unique values.
 
-A register forgets its past, so a read tells only who wrote what it returned (wr). The order of versions comes from
+A register keeps no history, so a read reveals only the writer of the returned value (wr). The version order is inferred
+from:
 
-1. the journal positions of their writers, where they are known: a total order of those;
-2. *writes follow reads*: who read a version and then replaced it wrote a later one (snapshot isolation: nothing can
-   have come in between);
-3. *real time*: a write that was acknowledged before the transaction of another began is earlier (strong reads: the
-   later one's snapshot contains it);
-4. nothing is earlier than the first write.
+1. The writers' journal positions, where known. They totally order those writers.
+2. *Writes follow reads*: a transaction that read a version and then replaced it wrote a later version (under
+   snapshot isolation, no other version can lie between them).
+3. *Real time*: a write acknowledged before another writer began is earlier (with strong reads, the later
+   writer's snapshot contains it).
+4. The initial state, no row, which precedes the first write.
 
-Points 2 and 3 are Elle's optional assumptions; Boreal promises both. Together they give a partial order. If it is
-cyclic, that itself is an anomaly, and nothing more is concluded from the key's order. A reader of version v gets rw
-edges to the writers of v's direct successors. An edge to a successor that is not the next one stands for rw, ww, …, ww,
-a path with as many anti-dependencies; so it neither makes nor renames a cycle. Readers of "nothing" have the minimal
-versions as successors, at most `FIRST_TARGETS` of them.
+Points 2 and 3 are optional assumptions in Elle; Boreal guarantees both. Together the rules give a partial order. A
+cycle in that order is itself an anomaly, and the key's order is then not used further.
+
+A reader of version v gets rw edges to the writers of v's direct successors. An edge to a successor that is not the very
+next version stands for the path rw, ww, …, ww. That path has the same number of anti-dependencies, so the edge neither
+creates a cycle nor changes its name. For a read that found no row, the successors are the minimal versions, at most
+`FIRST_TARGETS` of them.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ FIRST_TARGETS = 8
 def check_register(
     observations: Observations, of_key: KeyObservations, findings: Findings
 ) -> tuple[list[Edge], KeyVersions | None]:
-    """Anomalies of single reads of a register, its edges, and its versions if they are totally ordered."""
+    """Check the reads of one register, and return its edges and versions (None unless totally ordered)."""
     reads = observations.counted_reads(of_key)
     _check_values(observations, of_key, reads, findings)
     writers = {index: values[-1] for index, values in of_key.written_by.items() if observations.counted[index]}
@@ -51,7 +54,7 @@ def check_register(
 def _check_values(
     observations: Observations, of_key: KeyObservations, reads: list[tuple[int, Content]], findings: Findings
 ) -> None:
-    """Every value read was somebody's last write to the register, and that somebody did not abort."""
+    """Check that every value read was the final write of a transaction that did not abort."""
     key = of_key.key
     for reader, value in reads:
         if value is None or isinstance(value, tuple):
@@ -71,7 +74,7 @@ def _check_values(
 
 
 def _journal_order(observations: Observations, writers: dict[int, Value]) -> list[int]:
-    """The writers whose position is known, by it."""
+    """Return the writers whose journal position is known, sorted by position."""
     positions = {index: observations.transactions[index].position for index in writers}
     known = [(position, index) for index, position in positions.items() if position is not None]
     return [index for _, index in sorted(known)]
@@ -85,7 +88,7 @@ def _successors(
     total: list[int],
     complete: bool,
 ) -> dict[int, list[int]]:
-    """Writer → writers of later versions, direct ones only as far as that is cheap to know."""
+    """Map each writer to the writers of later versions, omitting indirect ones where that is cheap."""
     successors: dict[int, dict[int, None]] = {index: {} for index in writers}
     for source, target in pairwise(total):
         successors[source][target] = None
@@ -100,10 +103,12 @@ def _successors(
 
 
 def _real_time_pairs(observations: Observations, indices: list[int]) -> list[tuple[int, int]]:
-    """The transitive reduction of "acknowledged before … began", by a sweep with a frontier.
+    """Return the transitive reduction of the relation "A was acknowledged before B began".
 
-    The frontier holds the ended transactions that no other ended one follows. Who begins follows all of it; who ends
-    replaces those that it followed. As many pairs as transactions × those in flight at once on this key."""
+    A sweep maintains a frontier of ended transactions that no other ended transaction follows. A transaction that
+    begins follows the whole frontier. When it ends, it replaces the members that it followed. The number of pairs is
+    transactions × concurrent transactions on this key.
+    """
     transactions = observations.transactions
     steps = []
     for index in indices:

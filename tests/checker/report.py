@@ -1,13 +1,13 @@
-"""What the checkers answer: named anomalies, each explained a line at a time.
+"""The checkers' output: named anomalies, each with a line-by-line explanation.
 
     check / prove / check_bank ──▶ Report(examined, anomalies)    report.ok    str(report)
 
-A name is one of `AnomalyKind`, the field's own word where there is one. Cycles that exist only because of session order
-or real-time order carry that order as a suffix: `G-single-realtime` is a cycle with one anti-dependency that needs the
-fact that one transaction had ended before another began.
+Names come from `AnomalyKind`, which uses the term from the literature where one exists. A cycle that exists only
+because of session or real-time order has that order as a suffix. For example, `G-single-realtime` is a cycle with one
+anti-dependency that relies on one transaction having ended before another began.
 
-A damaged run may hold as many anomalies as transactions. `Findings` keeps the first `KEPT_PER_KIND` of each kind and
-counts the rest, so that neither memory nor the reader drowns.
+A faulty run can contain as many anomalies as transactions. To bound memory and keep the report readable, `Findings`
+keeps the first `KEPT_PER_KIND` of each kind and only counts the rest.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ _TRANSACTIONS_SHOWN = 20
 
 
 class AnomalyKind(enum.Enum):
-    """What can be wrong; README.md explains each."""
+    """The kinds of anomaly. README.md explains each one."""
 
-    # Between operations of one transaction.
+    # Within one transaction.
     INTERNAL = "internal inconsistency"
-    # What a read returned.
+    # Invalid read results.
     GARBAGE_READ = "garbage read"
     DUPLICATE_ELEMENT = "duplicate element"
     INCOMPATIBLE_ORDER = "incompatible order"
     CYCLIC_VERSIONS = "cyclic version order"
     G1A = "G1a"
     G1B = "G1b"
-    # Cycles of dependencies.
+    # Dependency cycles.
     G0 = "G0"
     G1C = "G1c"
     G_SINGLE = "G-single"
@@ -53,7 +53,7 @@ class AnomalyKind(enum.Enum):
     READ_INVERSION = "read inversion"
     OWN_WRITES = "own writes"
     MONOTONIC_READS = "monotonic reads"
-    # The journal's proof.
+    # Found by the white-box proof.
     JOURNAL_ORDER = "journal order"
     HASH_CHAIN = "hash chain"
     OVERLAPPING_WRITES = "overlapping writes"
@@ -70,7 +70,7 @@ class AnomalyKind(enum.Enum):
 
 
 class Order(enum.Enum):
-    """Which order beyond the dependencies a cycle needs."""
+    """The ordering that a cycle needs in addition to data dependencies."""
 
     NONE = ""
     SESSION = "-session"
@@ -78,14 +78,14 @@ class Order(enum.Enum):
 
 
 class Anomaly(msgspec.Struct, frozen=True):
-    """One thing that must not be.
+    """One violation of a guarantee.
 
     Attributes:
-        kind: see AnomalyKind.
-        transactions: indices into the history.
-        keys: concerned.
-        lines: the explanation: what, then the transactions, then the edges or facts, one a line.
-        order: see Order.
+        kind: See `AnomalyKind`.
+        transactions: Indices into the history.
+        keys: The keys involved.
+        lines: The explanation: a summary, then one line per transaction, then one line per edge or fact.
+        order: See `Order`.
     """
 
     kind: AnomalyKind
@@ -96,7 +96,7 @@ class Anomaly(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """The kind, with the order that it needs."""
+        """Return the kind's name with the order suffix, such as `G-single-realtime`."""
         return self.kind.value + self.order.value
 
     def __str__(self) -> str:
@@ -104,12 +104,12 @@ class Anomaly(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The verdict.
+    """The result of a check.
 
     Attributes:
-        anomalies: the first few of each kind.
-        counts: by name, all that were found.
-        examined: what was looked at, for people and for tests that must not pass on nothing: (what, how many).
+        anomalies: The first few anomalies of each kind.
+        counts: The total number of anomalies found, by name.
+        examined: (description, count) of the items checked, for display and so that tests do not pass vacuously.
     """
 
     anomalies: tuple[Anomaly, ...]
@@ -118,12 +118,12 @@ class Report(msgspec.Struct, frozen=True):
 
     @property
     def ok(self) -> bool:
-        """Whether nothing is wrong."""
+        """Return whether no anomaly was found."""
         return not self.anomalies
 
     @property
     def names(self) -> frozenset[str]:
-        """Names of the anomalies that were found."""
+        """Return the names of the anomalies that were found."""
         return frozenset(self.counts)
 
     def __str__(self) -> str:
@@ -135,14 +135,14 @@ class Report(msgspec.Struct, frozen=True):
 
 
 class Findings:
-    """Collects anomalies of one history, in the order found, a bounded number of each kind."""
+    """A collector of one history's anomalies, which keeps a bounded number of each kind in discovery order."""
 
     def __init__(self, transactions: Sequence[Transaction]) -> None:
         self.transactions = transactions
         self.kept: list[Anomaly] = []
         self.counts: Counter[str] = Counter()
         self._concerned: set[frozenset[int]] = set()
-        """The transactions of each kept anomaly between several."""
+        """The transaction set of each kept anomaly that involves more than one transaction."""
 
     def add(
         self,
@@ -153,7 +153,10 @@ class Findings:
         facts: Iterable[str] = (),
         order: Order = Order.NONE,
     ) -> None:
-        """Note an anomaly: `what` in one sentence, the transactions concerned, then facts or edges, one a line."""
+        """Record an anomaly that involves the transactions at `indices`.
+
+        `what` is a one-sentence summary, and `facts` are further lines of explanation, such as edges.
+        """
         name = kind.value + order.value
         self.counts[name] += 1
         if self.counts[name] > KEPT_PER_KIND:
@@ -168,16 +171,16 @@ class Findings:
             self._concerned.add(frozenset(concerned))
 
     def includes_any_of(self, transactions: set[int]) -> bool:
-        """Whether an anomaly between several transactions has been kept, all of which are among these."""
+        """Check whether a kept multi-transaction anomaly lies entirely within `transactions`."""
         return any(concerned <= transactions for concerned in self._concerned)
 
     def report(self, *examined: tuple[str, int]) -> Report:
-        """All of it."""
+        """Build the report from the collected anomalies and the `examined` counts."""
         return Report(tuple(self.kept), dict(self.counts), examined)
 
 
 def merge(*reports: Report) -> Report:
-    """Several reports on the same history as one."""
+    """Combine several reports on the same history."""
     counts: Counter[str] = Counter()
     for report in reports:
         counts.update(report.counts)
@@ -186,7 +189,7 @@ def merge(*reports: Report) -> Report:
 
 
 def show_elements(elements: Sequence[object]) -> str:
-    """A list, shortened in the middle if it is long."""
+    """Format a list, eliding the middle if it is long."""
     if len(elements) <= _ELEMENTS_SHOWN:
         return "[" + " ".join(map(str, elements)) + "]"
     half = _ELEMENTS_SHOWN // 2
@@ -195,7 +198,7 @@ def show_elements(elements: Sequence[object]) -> str:
 
 
 def show_operation(operation: Operation) -> str:
-    """An operation in words."""
+    """Return a human-readable description of `operation`."""
     match operation:
         case Append(key, value):
             return f"append {key} {value}"
@@ -209,7 +212,7 @@ def show_operation(operation: Operation) -> str:
 
 
 def describe(index: int, transaction: Transaction) -> str:
-    """A transaction in one line."""
+    """Return a one-line description of a transaction."""
     place = "".join(f" at {name}" for name in (transaction.node or transaction.region,) if name)
     facts = [
         f"{name} {value}"

@@ -1,12 +1,14 @@
-"""READ COMMITTED, told in transactions of one snapshot, which is all that the checks know.
+"""Splitting of READ COMMITTED transactions into single-snapshot ones, the only kind the checkers handle.
 
     r x · r y · w x · r x · f z      ──▶      r x  │  r y  │  w x · r x · f z
-    (f: FOR UPDATE)                           each statement sees what is committed when it begins; what it has written
-                                              or locked nobody else can change, until it commits
+    (f: FOR UPDATE)
 
-So each plain read is a transaction of its own, in the order of the session, and all that the transaction has written or locked makes the last one, which is one of
-snapshot isolation. PostgreSQL's anomalies follow, and no others: reads that do not fit together, and a lost update where a plain read came before the write; but nothing
-that was never committed, no step back in time, and no lost update of what had been locked.
+Under READ COMMITTED, each statement sees the data committed when it begins, and no other transaction can change a
+written or locked row until the commit. Each plain read therefore becomes its own transaction, in session order. The
+operations on written or locked keys form one final transaction under snapshot isolation.
+
+This allows exactly the anomalies that PostgreSQL allows: mutually inconsistent reads, and a lost update if a plain read
+preceded the write. It does not allow reading uncommitted data, non-monotonic reads, or a lost update of a locked row.
 """
 
 from __future__ import annotations
@@ -18,8 +20,11 @@ import msgspec
 from tests.checker.history import Append, Isolation, Key, Operation, Transaction, Write
 
 
-def apart(transactions: Iterable[Transaction]) -> list[Transaction]:
-    """The transactions in their order, those of READ COMMITTED without their plain reads; these follow behind."""
+def split_read_committed(transactions: Iterable[Transaction]) -> list[Transaction]:
+    """Split the plain reads off READ COMMITTED transactions.
+
+    The result has the given transactions at their original indices, followed by one transaction per plain read.
+    """
     whole: list[Transaction] = []
     reads: list[Transaction] = []
     for one in transactions:
@@ -34,7 +39,7 @@ def apart(transactions: Iterable[Transaction]) -> list[Transaction]:
 
 
 def _divided(operations: Iterable[Operation]) -> tuple[list[Operation], list[Operation]]:
-    """Plain reads, and the rest."""
+    """Return (plain reads, all other operations)."""
     plain: list[Operation] = []
     kept: list[Operation] = []
     written: set[Key] = set()

@@ -1,11 +1,12 @@
-"""Every anomaly by name, on histories from the literature, and the same histories without the flaw.
+"""Tests of every anomaly, using histories from the literature and corrected versions of them.
 
-Goal: each kind is found, under its own name and no other, and explained; a neighbour that is allowed passes.
+Goal: each kind of anomaly is detected, reported under its own name only, and explained, while a similar valid history
+passes.
 
-Method: hand-written histories. Sources: Adya, "Weak Consistency" (MIT, 1999);
-Berenson et al. 1995 (P4, A5); Fekete, O'Neil, O'Neil 2004 (read-only anomaly); Sovran et al. 2011 (long fork);
-Kingsbury and Alvaro, "Elle" (2020); Terry et al. 1994 (session guarantees); Herlihy and Wing 1990 (real
-time). Version orders that the papers give as x₁ ≪ x₂ are the order of list elements here.
+Method: handwritten histories. Sources: Adya, "Weak Consistency" (MIT, 1999); Berenson et al. 1995 (P4, A5); Fekete,
+O'Neil, O'Neil 2004 (read-only anomaly); Sovran et al. 2011 (long fork); Kingsbury and Alvaro, "Elle" (2020); Terry et
+al. 1994 (session guarantees); Herlihy and Wing 1990 (real time). A version order that the papers write as x₁ ≪ x₂
+appears here as the order of list elements.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from tests.checker.notation import transaction as t
 from tests.checker.report import KEPT_PER_KIND
 
 CASES: dict[str, tuple[str, list[Transaction], list[Transaction]]] = {
-    # case: (name of the anomaly, history, the same without the flaw)
+    # case: (anomaly name, faulty history, corrected history)
     "write cycle, Adya H_wcycle": (
         "G0",
         [t("a x 1; a y 1"), t("a x 2; a y 2"), t("r x [1 2]; r y [2 1]")],
@@ -332,13 +333,13 @@ def test_anomaly_is_found_by_name(case: str) -> None:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_without_the_flaw_it_passes(case: str) -> None:
+def test_corrected_history_passes(case: str) -> None:
     _, _, history = CASES[case]
     report = check(history)
     assert report.ok, report
 
 
-def test_explanation_can_be_followed() -> None:
+def test_explanation_lists_transactions_and_edges() -> None:
     history = [
         t("a x 1; a y 1", session="alice"),
         t("r x []; r y [1]", session="bob", at=(5, 9)),
@@ -368,14 +369,14 @@ def test_independent_anomalies_are_all_found() -> None:
     assert check(history).names == {"G-single", "G1c", "G0"}
 
 
-def test_reading_the_past_on_purpose_is_no_anomaly() -> None:
+def test_as_of_read_of_old_data_is_not_an_anomaly() -> None:
     history = [
         t("a x 1", at=(0, 10), session="s"),
         t("r x []", at=(20, 30), session="s", read_path=ReadPath.AS_OF),
         t("r x [1]", at=(40, 50), session="s"),
     ]
     assert check(history).ok
-    # Still a snapshot: half a transaction is wrong in the past, too.
+    # An AS OF read is still a snapshot, so seeing half of a transaction is an anomaly.
     torn = [t("a x 1; a y 1", at=(0, 10)), t("r x [1]; r y []", at=(20, 30), read_path=ReadPath.AS_OF)]
     assert check(torn).names == {"G-single"}
 
@@ -388,19 +389,19 @@ def test_read_inversions_can_be_allowed_but_not_stale_reads() -> None:
     assert check(stale, inversions=False).names == {"stale read"}
 
 
-def test_unknown_outcome_concludes_nothing_until_it_is_observed() -> None:
+def test_unknown_outcome_is_ignored_until_its_write_is_read() -> None:
     lost = t("r y []; a x 1", at=(0, 10), outcome=UNKNOWN, session="s")
     assert check([lost, t("r x []", at=(20, 30), session="s")]).ok
-    # Observed, it has committed, and what it read counts: it did not see y, whose writer had been acknowledged.
+    # Once observed, it counts as committed and its reads are checked: it missed the acknowledged write to y.
     assert check([t("a y 5", at=(-20, -10)), lost, t("r x []", at=(20, 30))]).ok
     observed = [t("a y 5", at=(-20, -10)), lost, t("r x [1]; r y [5]", at=(20, 30))]
     assert check(observed).names == {"stale read"}
-    # It may take effect late, after its client has given up: nothing follows it in time.
+    # It may commit after its client gave up, so no transaction follows it in real-time order.
     late = [lost, t("r x []", at=(20, 30), session="s"), t("r x [1]", at=(40, 50))]
     assert check(late).ok
 
 
-def test_observation_makes_a_chain_of_unknown_ones_committed() -> None:
+def test_unknown_outcomes_count_as_committed_transitively() -> None:
     first = t("a x 1; r z [9]", outcome=UNKNOWN)
     second = t("r x [1]; a y 1", outcome=UNKNOWN)
     assert check([first, second, t("r y []")]).ok
@@ -422,7 +423,7 @@ def test_write_skew_needs_a_serializable_reader_at_each_anti_dependency() -> Non
     assert check(skew(True, True)).names == {"G2-item"}
 
 
-def test_a_damaged_run_is_counted_but_not_told_in_full() -> None:
+def test_all_anomalies_are_counted_but_only_the_first_are_kept() -> None:
     history = [t(f"r x [{number}]") for number in range(50)]
     report = check(history)
     assert report.counts["garbage read"] == 50
@@ -439,6 +440,6 @@ def test_a_damaged_run_is_counted_but_not_told_in_full() -> None:
         ([t("a x 1", at=(10, 0))], "ended before it began"),
     ],
 )
-def test_recorders_that_break_the_contract_are_told(history: list[Transaction], message: str) -> None:
+def test_malformed_history_is_rejected(history: list[Transaction], message: str) -> None:
     with pytest.raises(MalformedHistory, match=message):
         check(history)

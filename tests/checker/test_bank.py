@@ -1,7 +1,8 @@
-"""Bank totals.
+"""Tests of the bank checker.
 
-Goal: any snapshot of all accounts that does not sum to the total is found, and nothing else is. Method: three accounts
-with 10 each and histories by hand.
+Goal: every snapshot of all accounts that does not sum to the total is reported, with no false positives.
+
+Method: handwritten histories over three accounts with a balance of 10 each.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ ACCOUNTS = ("a", "b", "c")
         ("missing account", t("r a 10; r b -")),
     ],
 )
-def test_what_must_not_be_seen(name: str, one: Transaction) -> None:
+def test_invalid_balances_are_reported(name: str, one: Transaction) -> None:
     assert check_bank([one], ACCOUNTS, 30).names == {name}
 
 
@@ -42,7 +43,7 @@ def test_what_must_not_be_seen(name: str, one: Transaction) -> None:
         t("r a 5; w a -5", outcome=ABORTED),
     ],
 )
-def test_what_may_be_seen(one: Transaction) -> None:
+def test_valid_balances_pass(one: Transaction) -> None:
     report = check_bank([one], ACCOUNTS, 30)
     assert report.ok, report
 

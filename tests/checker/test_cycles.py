@@ -1,8 +1,9 @@
-"""Components and cycles of random graphs against brute force, and real-time order against its definition.
+"""Property tests of the graph algorithms and of the real-time chain.
 
-Goal: components are exactly the sets of mutually reachable nodes; the cheapest cycle is a cycle, and none is cheaper;
-the chain of moments orders exactly those pairs of transactions of which one ended before the other began. Method:
-hypothesis.
+Goal: components are exactly the sets of mutually reachable nodes. The cheapest cycle is a cycle, and no other is
+cheaper. The real-time chain orders two transactions if and only if one ended before the other began.
+
+Method: Hypothesis generates graphs and times, and the results are compared with brute force and with the definition.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.checker.cycles import cheapest_cycle, strongly_connected
-from tests.checker.dependencies import moments
+from tests.checker.dependencies import real_time_chain
 from tests.checker.notation import transaction
 from tests.checker.observations import Observations
 from tests.checker.report import Findings
@@ -23,7 +24,7 @@ INFINITE = 10**9
 
 @st.composite
 def graphs(draw: st.DrawFn) -> tuple[list[list[int]], list[list[int]]]:
-    """Successors and costs."""
+    """Generate a random graph as (successors, edge costs)."""
     count = draw(st.integers(1, 9))
     pairs = [(one, other) for one in range(count) for other in range(count) if one != other]
     edges = draw(st.lists(st.sampled_from(pairs), unique=True, max_size=2 * count)) if pairs else []
@@ -36,7 +37,7 @@ def graphs(draw: st.DrawFn) -> tuple[list[list[int]], list[list[int]]]:
 
 
 def distances(graph: list[list[int]], costs: list[list[int]]) -> list[list[int]]:
-    """Floyd and Warshall, from each node to each by at least one edge."""
+    """Return the cost of the cheapest non-empty path between every pair of nodes (Floyd-Warshall)."""
     count = len(graph)
     distance = [[INFINITE] * count for _ in range(count)]
     for one, successors in enumerate(graph):
@@ -75,7 +76,7 @@ def test_no_cycle_is_cheaper(given_graph: tuple[list[list[int]], list[list[int]]
         assert cost == min(distance[node][node] for node in part)
 
 
-def test_a_path_deeper_than_pythons_stack() -> None:
+def test_graph_deeper_than_the_recursion_limit_is_handled() -> None:
     count = 100_000
     ring = [[(node + 1) % count] for node in range(count)]
     (component,) = strongly_connected(ring)
@@ -85,9 +86,9 @@ def test_a_path_deeper_than_pythons_stack() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 12), st.integers(0, 8)), min_size=1, max_size=9))
-def test_moments_are_real_time_order(times: list[tuple[int, int]]) -> None:
+def test_real_time_chain_matches_real_time_order(times: list[tuple[int, int]]) -> None:
     history = [transaction("r x []", at=(began, began + length)) for began, length in times]
-    chain = moments(Observations(history, Findings(history)), inversions=True)
+    chain = real_time_chain(Observations(history, Findings(history)), inversions=True)
     reached = {(source, target) for source, entered in chain.entered for left, target in chain.left if entered <= left}
     assert reached == {
         (source, target)

@@ -1,11 +1,13 @@
-"""The checker against the definition of what it checks, by brute force.
+"""Tests of the black-box checker against a brute-force implementation of the isolation definition.
 
-Goal: no false alarm and no oversight on small histories. Method: hypothesis makes histories of up to four transactions,
-right, nearly right and wrong, and one last transaction that reads every key. A depth-first search over all
-interleavings of starts and commits asks the definition: is there one in which each transaction reads its start's state,
-the first committer wins, SERIALIZABLE transactions that wrote find their reads unchanged at commit, and real time is
-respected? For lists (whose last read fixes the order of versions) the checker must say yes exactly if the search does.
-For registers without white-box order it may miss something, but must never raise a false alarm.
+Goal: no false positives and no false negatives on small histories.
+
+Method: Hypothesis generates valid, nearly valid and invalid histories of up to four transactions, plus a final
+transaction that reads every key. A depth-first search looks for an interleaving of starts and commits in which each
+transaction reads the state at its start, the first committer wins, writing SERIALIZABLE transactions find their reads
+unchanged at commit, and real-time order holds. For lists, where the final read fixes the version order, the checker
+must accept a history if and only if the search does. For registers without a white-box order, the checker may miss an
+anomaly but must never report a false one.
 """
 
 from __future__ import annotations
@@ -28,13 +30,13 @@ from tests.checker.history import (
     Write,
 )
 from tests.checker.notation import transaction
-from tests.checker.statements import apart
+from tests.checker.statements import split_read_committed
 
 State = dict[Key, Content]
 
 
 def run_on(snapshot: State, one: Transaction) -> State | None:
-    """What the transaction leaves in the keys that it wrote; None if it reads something else than it should."""
+    """Replay a transaction on `snapshot` and return the contents it writes, or None if a read differs."""
     written: State = {}
     for operation in one.operations:
         now = written.get(operation.key, snapshot.get(operation.key))
@@ -57,7 +59,7 @@ def _precedes(one: Transaction, other: Transaction) -> bool:
 
 
 def allowed(history: Sequence[Transaction]) -> bool:
-    """Whether some interleaving of starts and commits explains the history."""
+    """Check whether some interleaving of starts and commits explains the history."""
     count = len(history)
     before = [{one for one in range(count) if _precedes(history[one], history[other])} for other in range(count)]
     reads = [{op.key for op in one.operations if isinstance(op, ReadList | ReadRegister)} for one in history]
@@ -74,7 +76,8 @@ def allowed(history: Sequence[Transaction]) -> bool:
                 if before[one] <= done:
                     written = run_on(state, history[one])
                     if written == {}:
-                        return search(state, version, started, done | {one}, now)  # it is in nobody's way
+                        # A read-only transaction cannot affect the others.
+                        return search(state, version, started, done | {one}, now)
                     if written is not None and search(state, version, {**started, one: (now, written)}, done, now + 1):
                         return True
                 continue
@@ -93,7 +96,7 @@ def allowed(history: Sequence[Transaction]) -> bool:
 
 @st.composite
 def histories(draw: st.DrawFn, *, lists: bool) -> list[Transaction]:
-    """Nearly right: interleaved snapshot-isolated transactions, but let reads and commits go wrong now and then."""
+    """Generate interleaved snapshot isolation transactions with occasional wrong reads and commits."""
     keys = ["x", "y", "z"][: draw(st.integers(1, 3))]
     count = draw(st.sampled_from([4, 3, 2, 1]))
     correct = draw(st.integers(0, 3)) == 0
@@ -160,7 +163,7 @@ def histories(draw: st.DrawFn, *, lists: bool) -> list[Transaction]:
 
 @st.composite
 def arbitrary_lists(draw: st.DrawFn) -> list[Transaction]:
-    """Hardly ever right: every key has some final order, and every transaction reads prefixes of it as chance will have it."""
+    """Generate a usually invalid history whose reads are random prefixes of a random order per key."""
     keys = ["x", "y"]
     shapes = draw(
         st.lists(
@@ -193,14 +196,14 @@ def arbitrary_lists(draw: st.DrawFn) -> list[Transaction]:
 
 @settings(max_examples=400, deadline=None)
 @given(histories(lists=True) | arbitrary_lists())
-def test_lists_are_judged_exactly_as_the_definition_says(history: list[Transaction]) -> None:
+def test_list_results_match_the_definition_exactly(history: list[Transaction]) -> None:
     report = check(history)
-    assert report.ok == allowed(apart(history)), report
+    assert report.ok == allowed(split_read_committed(history)), report
 
 
 @settings(max_examples=200, deadline=None)
 @given(histories(lists=False))
-def test_registers_are_never_judged_wrong_without_reason(history: list[Transaction]) -> None:
-    if allowed(apart(history)):
+def test_valid_register_history_is_never_rejected(history: list[Transaction]) -> None:
+    if allowed(split_read_committed(history)):
         report = check(history)
         assert report.ok, report

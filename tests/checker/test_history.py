@@ -1,7 +1,9 @@
-"""Histories as files, and the command line that checks them again.
+"""Tests of history files and of the command that rechecks them.
 
-Goal: what was recorded comes back the same; a file that is no history is refused with its line; the exit status tells
-the verdict. Method: hypothesis round trips; the command called in process.
+Goal: a history survives saving and loading, an invalid file is rejected with its line number, and the exit status
+reflects the result.
+
+Method: Hypothesis round trips, and in-process calls of the command.
 """
 
 from __future__ import annotations
@@ -107,7 +109,7 @@ def test_lines_are_short_and_readable() -> None:
         ([b'{"line":"history","version":1}', b"no json"], "line 2"),
     ],
 )
-def test_what_is_no_history_is_refused(lines: list[bytes], message: str) -> None:
+def test_invalid_history_file_is_rejected(lines: list[bytes], message: str) -> None:
     with pytest.raises(MalformedHistory, match=message):
         decode_history(lines)
 
@@ -150,12 +152,12 @@ def test_command_line_on_a_bank(tmp_path: Path, capsys: pytest.CaptureFixture[st
     assert main([str(tmp_path / "bank.jsonl"), "--bank", "20"]) == 0
     assert main([str(tmp_path / "bank.jsonl"), "--bank", "21"]) == 1
     assert "wrong total × 3" in capsys.readouterr().out
-    # As a register history it breaks the contract: values repeat.
+    # As a register history it is malformed, because values repeat.
     assert main([str(tmp_path / "bank.jsonl")]) == 2
     assert "written twice" in capsys.readouterr().err
 
 
-def test_command_line_on_no_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_line_on_a_missing_or_invalid_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([str(tmp_path / "missing.jsonl")]) == 2
     (tmp_path / "other.jsonl").write_text("hello\n")
     assert main([str(tmp_path / "other.jsonl")]) == 2

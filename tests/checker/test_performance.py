@@ -1,9 +1,11 @@
-"""The checkers stay linear.
+"""Tests that the checkers run in linear time.
 
-Goal: 50,000 transactions of four operations are judged, and five times as many take
-about five times as long; nor does a history of which half is wrong take for ever. Method: histories of the reference's
-kind, made directly (one key retires after 100 appends, as a recorder should do it), with 16 clients; CPU time of the
-process, so that a busy machine does not matter. The bounds are generous.
+Goal: the checkers handle 50,000 transactions of four operations each, and five times as many transactions take about
+five times as long. A history in which half of the list reads are wrong is also checked in bounded time.
+
+Method: histories like those of the reference database are generated directly, with 16 clients. A list is retired after
+100 appends, as a recorder should do. The tests measure the process's CPU time, so machine load does not matter. The
+bounds are generous.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ APPENDS_PER_KEY = 100
 
 
 def serial_history(count: int) -> tuple[list[Transaction], list[JournalEvent]]:
-    """Right by construction: executed one after another at points in time, each inside a long interval."""
+    """Build a valid history and its journal by running transactions serially within long intervals."""
     random = Random(1)
     lists: dict[Key, tuple[int, ...]] = {f"l{number}": () for number in range(10)}
     registers: dict[Key, int | None] = {f"r{number}": None for number in range(10)}
@@ -95,7 +97,7 @@ def serial_history(count: int) -> tuple[list[Transaction], list[JournalEvent]]:
 
 
 def seconds(count: int) -> tuple[float, float]:
-    """CPU time of both checkers."""
+    """Return the CPU seconds that `check` and `prove` take on a history of `count` transactions."""
     transactions, journal = serial_history(count)
     start = process_time()
     report = check(transactions)
@@ -108,21 +110,21 @@ def seconds(count: int) -> tuple[float, float]:
     return middle - start, end - middle
 
 
-@pytest.mark.timeout(600)  # by the wall clock, which a busy machine stretches
+@pytest.mark.timeout(600)  # Wall-clock time, which grows on a busy machine.
 def test_many_transactions_in_linear_time() -> None:
-    """Fifty thousand in the soak, ten thousand otherwise."""
+    """Check 50,000 transactions in a soak run, and 10,000 otherwise."""
     count = 50_000 if os.environ.get("BOREAL_SOAK") else 10_000
     small = seconds(count // 5)
     large = seconds(count)
     print(
         f"{count} transactions: check {large[0]:.2f} s, proof {large[1]:.2f} s; a fifth: {small[0]:.2f} s, {small[1]:.2f} s"
     )
-    # Five times the work; three times that for caches and the garbage collector. Quadratic would be 25.
+    # Five times the work, times three for cache and garbage collector effects. Quadratic growth would give 25.
     assert large[0] < 15 * small[0]
     assert large[1] < 15 * small[1]
 
 
-def test_a_history_full_of_errors_is_judged_in_bounded_time() -> None:
+def test_history_full_of_errors_is_checked_in_bounded_time() -> None:
     random = Random(2)
     transactions, journal = serial_history(5_000)
     wrong = [

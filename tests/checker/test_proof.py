@@ -1,8 +1,10 @@
-"""The journal's proof, point by point, and the chain of the journal itself.
+"""Tests of each point of the white-box proof, and of the journal's hash chain check.
 
-Goal: each point of `proof.py` is refuted by the smallest history that breaks it, under its own name, and holds for the
-same history unbroken. Method: journals of a few hand-made, correctly chained events. The conflict table is written out
-from journal/DESIGN.md.
+Goal: for each point of `proof.py`, the smallest violating history is reported under the correct name, and its corrected
+version passes.
+
+Method: journals of a few handwritten, correctly chained events. The conflict table is transcribed from
+journal/DESIGN.md.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from tests.checker.reference import decode, make_event
 
 
 def event(position: int, commit_us: int, txid: int, **contents: Content) -> JournalEvent:
-    """An event that leaves recorded keys with these contents, each of which is a stored row."""
+    """Build an event that sets each workload key, stored as one row, to the given content."""
     touches = tuple((key.encode(), Touch.UPDATE) for key in contents)
     return JournalEvent(
         position=position, commit_us=commit_us, txid=txid, touches=touches, contents=tuple(contents.items())
@@ -215,13 +217,13 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_what_is_broken_is_refuted(case: str) -> None:
+def test_violation_is_reported_by_name(case: str) -> None:
     report = prove(CASES[case].history, CASES[case].journal)
     assert report.names == {CASES[case].name}, report
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_what_is_not_broken_is_proven(case: str) -> None:
+def test_corrected_history_passes(case: str) -> None:
     report = prove(CASES[case].right_history, CASES[case].right_journal)
     assert report.ok, report
 
@@ -231,7 +233,7 @@ def test_read_inversions_can_be_allowed() -> None:
     assert prove(case.history, case.journal, inversions=False).ok
 
 
-def test_what_keys_held_before_the_journal_began_counts() -> None:
+def test_initial_contents_are_used_in_replay() -> None:
     history = [t("r x 5; r y [1]", snapshot=50), t("w x 6; a y 2", snapshot=50, txid=1)]
     journal = [event(7, 100, 1, x=6, y=(1, 2))]
     assert prove(history, journal, {"x": 5, "y": (1,)}).ok
@@ -249,9 +251,9 @@ SET_UP = event(1, 100, 9, x=100, y=100, z=100)
 TRANSFER = t("w x 90; w z 110", at=(110, 210), snapshot=100, txid=2), event(2, 200, 2, x=90, z=110)
 
 
-def test_an_aborted_write_of_the_opening_balance_is_not_the_set_up() -> None:
+def test_aborted_write_of_the_opening_balance_is_not_matched_to_the_setup_event() -> None:
     assert prove([t("w x 100; w y 95", outcome=ABORTED)], [SET_UP]).ok
-    # With one event for each account, only the order in time tells them apart.
+    # With one setup event per account, only time order distinguishes the setup from the aborted write.
     aborted = t("w x 100", outcome=ABORTED, at=(300, 400))
     assert prove([TRANSFER[0], aborted], [event(1, 100, 9, x=100), TRANSFER[1]]).ok
 
@@ -264,7 +266,7 @@ def test_an_aborted_write_of_the_opening_balance_is_found_if_it_was_applied(cont
     assert "event 3 is its" in str(report)
 
 
-def test_the_set_up_does_not_stand_in_for_a_lost_commit() -> None:
+def test_setup_event_does_not_hide_a_lost_commit() -> None:
     assert "no event of the journal is its" in str(prove([t("w x 100")], [SET_UP]))
 
 
@@ -281,12 +283,12 @@ def test_the_report_counts_what_was_proven() -> None:
 
 X, U, S = Touch.EXCLUSIVE, Touch.UPDATE, Touch.SHARE
 EXCLUDED = {(X, X), (X, U), (X, S), (U, X), (U, U), (S, X)}
-"""Architecture §3: (the later one, the one already committed)."""
+"""The conflicting pairs from architecture §3, as (later access, already committed access)."""
 
 
 @pytest.mark.parametrize("later", Touch)
 @pytest.mark.parametrize("earlier", Touch)
-def test_conflicts_are_architectures(earlier: Touch, later: Touch) -> None:
+def test_conflicts_match_the_architecture_table(earlier: Touch, later: Touch) -> None:
     journal = [
         JournalEvent(position=1, commit_us=100, txid=1, touches=((b"k", earlier),)),
         JournalEvent(position=2, commit_us=200, txid=2, touches=((b"k", later),)),
@@ -297,7 +299,7 @@ def test_conflicts_are_architectures(earlier: Touch, later: Touch) -> None:
 
 
 def chained() -> list[Event]:
-    """Three good events."""
+    """Return three valid, correctly chained events."""
     events: list[Event] = []
     for position in (1, 2, 3):
         previous_hash = events[-1].hash if events else GENESIS_HASH
@@ -306,7 +308,7 @@ def chained() -> list[Event]:
 
 
 def chain_again(events: list[Event]) -> list[Event]:
-    """Correct hashes for whatever the events say."""
+    """Recompute the hash chain in place to match the events' current contents, and return the events."""
     previous_hash = GENESIS_HASH
     for one in events:
         body = encode_event_body(
@@ -317,7 +319,7 @@ def chain_again(events: list[Event]) -> list[Event]:
     return events
 
 
-def test_a_good_chain_is_good_from_any_event_on() -> None:
+def test_valid_chain_passes_from_any_starting_event() -> None:
     assert check_chain([]).ok
     assert check_chain(chained()).ok
     assert check_chain(chained()[1:]).ok
@@ -354,7 +356,7 @@ def test_a_removed_or_repeated_event_breaks_the_chain() -> None:
 
 
 def in_parts(*, complete: bool = True) -> list[Event]:
-    """One event in three parts, or only two of them."""
+    """Return the three parts of one event, or only the first two if `complete` is False."""
     whole = [
         msgspec.structs.replace(make_event(1, 100, 1, {f"k{part}": part}, GENESIS_HASH), part=part, more=part < 2)
         for part in range(3)
@@ -362,7 +364,7 @@ def in_parts(*, complete: bool = True) -> list[Event]:
     return chain_again(whole if complete else whole[:2])
 
 
-def test_parts_belong_together() -> None:
+def test_missing_event_parts_are_reported() -> None:
     assert check_chain(in_parts()).ok
     assert check_chain(in_parts(complete=False)).names == {"journal order"}
     first, _, third = in_parts()
@@ -377,7 +379,7 @@ def test_parts_become_one_event() -> None:
 
 
 def test_strengths_of_writes_and_locks() -> None:
-    """As `journal.event` describes its kinds: entries of non-unique indexes and unchecked rows take no part."""
+    """As `journal.event` specifies, non-unique index entries and unchecked rows never conflict."""
     expected = {
         WriteKind.INSERT: X,
         WriteKind.UPDATE: U,
@@ -408,7 +410,7 @@ def test_strengths_of_writes_and_locks() -> None:
     }
 
 
-def test_the_whole_proof_joins_both() -> None:
+def test_prove_journal_checks_both_chain_and_history() -> None:
     events = chained()
     history = [t("w k1 1", at=(0, 110), snapshot=0, txid=1), t("r k1 1; r k2 2", at=(250, 260), snapshot=200)]
     report = prove_journal(history, events, decode)

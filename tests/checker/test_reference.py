@@ -1,11 +1,12 @@
-"""Both checkers on a database that is right, on one that is wrong, and on right histories made wrong.
+"""Tests of both checkers on a correct database, a faulty database, and corrupted valid histories.
 
-Goal: no false alarm, ever; every fault of the reference database is caught by the proof whenever it made a difference,
-and by the black box as often as a black box can; and changes to a right history that contradict the promises are always
-caught.
+Goal: there are never false positives. The proof detects every fault of the reference database that had an effect, and
+the black-box checker detects it as often as a black box can. A change to a valid history that violates the guarantees
+is always detected.
 
-Method: `reference.run` under hypothesis' seeds and sizes. Where a mutation is certain to contradict something (the last
-transaction of each run reads every key, after everything has been acknowledged), the test demands a verdict by name.
+Method: `reference.run` with seeds and sizes from Hypothesis. The last transaction of each run reads every key after
+everything has been acknowledged. Where a mutation is therefore certain to cause a contradiction, the test requires a
+specific anomaly name.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ seeds = st.integers(0, 2**32 - 1)
 
 
 def without_facts(transactions: Sequence[Transaction]) -> list[Transaction]:
-    """The history as a client without privileges records it."""
+    """Return the history without its white-box fields, as an unprivileged client would record it."""
     return [
         msgspec.structs.replace(one, snapshot_us=None, commit_us=None, position=None, txid=None) for one in transactions
     ]
@@ -43,7 +44,7 @@ def without_facts(transactions: Sequence[Transaction]) -> list[Transaction]:
     serializable=st.sampled_from([0.0, 0.5, 1.0]),
     lists=st.sampled_from([0.0, 0.5, 1.0]),
 )
-def test_a_right_database_raises_no_alarm(
+def test_correct_database_has_no_anomalies(
     seed: int, clients: int, keys: int, transactions: int, serializable: float, lists: float
 ) -> None:
     result = run(
@@ -69,16 +70,16 @@ def test_transactions_are_found_in_the_journal_by_what_they_wrote(seed: int) -> 
 
 
 BLACK_BOX_SHARE_MIN = {
-    # A read that is a little too new contradicts nothing unless the same transaction, or its writes, show the older state.
+    # A slightly too new read is detectable only if the same transaction's reads or writes reveal the older state.
     Fault.READ_TOO_NEW: 0.4,
-    # Write skew shows only where both sides read what the other wrote.
+    # Write skew is detectable only if each transaction reads a key that the other wrote.
     Fault.SKIP_READ_CHECK: 0.25,
     Fault.DROP_WRITE: 0.7,
 }
 
 
 @pytest.mark.parametrize("fault", Fault, ids=lambda fault: fault.name.lower())
-def test_a_wrong_database_is_caught(fault: Fault) -> None:
+def test_faulty_database_is_detected(fault: Fault) -> None:
     seen = Counter[str]()
     for seed in range(25):
         result = run(Random(seed), transactions=80, serializable=0.5, fault=fault)
@@ -97,7 +98,7 @@ def right_run(seed: int) -> Run:
 
 
 def replace_read(history: list[Transaction], index: int, place: int, values: tuple[int, ...]) -> list[Transaction]:
-    """The history with another result of one list read."""
+    """Return a copy of the history with the result of one list read replaced by `values`."""
     operations = list(history[index].operations)
     operations[place] = ReadList(operations[place].key, values)
     changed = list(history)
@@ -106,7 +107,10 @@ def replace_read(history: list[Transaction], index: int, place: int, values: tup
 
 
 def a_read(data: st.DataObject, history: Sequence[Transaction], elements_min: int) -> tuple[int, int, tuple[int, ...]]:
-    """Some committed read of an untouched list, not the last transaction's: (transaction, place, elements)."""
+    """Draw a committed list read and return (transaction index, operation index, elements).
+
+    The read is its transaction's only operation on that list, and is not in the final transaction.
+    """
     candidates = []
     for index, one in enumerate(history[:-1]):
         if one.outcome is Outcome.COMMITTED:
@@ -124,7 +128,7 @@ def a_read(data: st.DataObject, history: Sequence[Transaction], elements_min: in
 
 @settings(max_examples=40, deadline=None)
 @given(seed=seeds, data=st.data())
-def test_an_element_dropped_from_a_read(seed: int, data: st.DataObject) -> None:
+def test_element_dropped_from_a_read_is_detected(seed: int, data: st.DataObject) -> None:
     history = right_run(seed).transactions
     index, place, values = a_read(data, history, 2)
     dropped = data.draw(st.integers(0, len(values) - 2))
@@ -134,7 +138,7 @@ def test_an_element_dropped_from_a_read(seed: int, data: st.DataObject) -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(seed=seeds, data=st.data())
-def test_two_elements_swapped(seed: int, data: st.DataObject) -> None:
+def test_swapped_elements_are_detected(seed: int, data: st.DataObject) -> None:
     history = right_run(seed).transactions
     index, place, values = a_read(data, history, 2)
     at = data.draw(st.integers(0, len(values) - 2))
@@ -144,7 +148,7 @@ def test_two_elements_swapped(seed: int, data: st.DataObject) -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(seed=seeds, data=st.data())
-def test_an_element_duplicated(seed: int, data: st.DataObject) -> None:
+def test_duplicated_element_is_detected(seed: int, data: st.DataObject) -> None:
     history = right_run(seed).transactions
     index, place, values = a_read(data, history, 1)
     at = data.draw(st.integers(0, len(values) - 1))
@@ -154,7 +158,7 @@ def test_an_element_duplicated(seed: int, data: st.DataObject) -> None:
 
 @settings(max_examples=40, deadline=None)
 @given(seed=seeds, data=st.data())
-def test_an_acknowledged_append_vanishes_from_all_reads(seed: int, data: st.DataObject) -> None:
+def test_acknowledged_append_missing_from_all_reads_is_a_lost_write(seed: int, data: st.DataObject) -> None:
     history = right_run(seed).transactions
     appends = [
         operation
@@ -182,7 +186,7 @@ def test_an_acknowledged_append_vanishes_from_all_reads(seed: int, data: st.Data
 
 @settings(max_examples=40, deadline=None)
 @given(seed=seeds, data=st.data())
-def test_a_strong_read_from_an_older_snapshot(seed: int, data: st.DataObject) -> None:
+def test_strong_read_from_an_older_snapshot_is_detected(seed: int, data: st.DataObject) -> None:
     history = right_run(seed).transactions
     *_, last = history
     known = {
@@ -199,14 +203,14 @@ def test_a_strong_read_from_an_older_snapshot(seed: int, data: st.DataObject) ->
     ]
     assume(candidates)
     place, values = data.draw(st.sampled_from(candidates))
-    # The missed append is seen by others, or by nobody.
+    # The anomaly's name depends on whether any other read shows the missed append.
     names = check(replace_read(history, len(history) - 1, place, values[:-1])).names
     assert names & {"stale read", "lost write", "G1b"}
 
 
 @settings(max_examples=40, deadline=None)
 @given(seed=seeds, data=st.data())
-def test_a_transaction_called_aborted_is_visible(seed: int, data: st.DataObject) -> None:
+def test_visible_write_of_an_aborted_transaction_is_detected(seed: int, data: st.DataObject) -> None:
     history = list(right_run(seed).transactions)
     writers = [index for index, one in enumerate(history) if one.outcome is Outcome.COMMITTED and one.writes]
     assume(writers)
@@ -218,7 +222,7 @@ def test_a_transaction_called_aborted_is_visible(seed: int, data: st.DataObject)
 @settings(max_examples=40, deadline=None)
 @given(seed=seeds, data=st.data())
 def test_a_read_of_another_version_fails_the_proof(seed: int, data: st.DataObject) -> None:
-    """One version too old or too new, with everything else in place: the proof needs no luck."""
+    """The proof always detects a read of an older or newer version, even if all else is consistent."""
     result = right_run(seed)
     index, place, values = a_read(data, result.transactions, 0)
     key = result.transactions[index].operations[place].key
@@ -232,7 +236,7 @@ def test_a_read_of_another_version_fails_the_proof(seed: int, data: st.DataObjec
 @settings(max_examples=40, deadline=None)
 @given(seed=seeds, data=st.data())
 def test_an_older_snapshot_fails_the_proof(seed: int, data: st.DataObject) -> None:
-    """A strong transaction whose snapshot lacks an acknowledged event is stale even if it reads nothing of it."""
+    """A strong snapshot that lacks an acknowledged event is stale even if no key of that event is read."""
     result = right_run(seed)
     history = list(result.transactions)
     acknowledged = [one for one in history if one.commit_us is not None]
@@ -246,5 +250,5 @@ def test_an_older_snapshot_fails_the_proof(seed: int, data: st.DataObject) -> No
     index, snapshot_us = data.draw(st.sampled_from(pairs))
     history[index] = msgspec.structs.replace(history[index], snapshot_us=snapshot_us)
     names = prove_journal(history, result.events, decode).names
-    # Its own session may have missed it, too, or another reader have shown it first.
+    # The missed event may also belong to the same session, or another reader may have seen it first.
     assert names & {"stale read", "own writes", "monotonic reads", "read inversion"}

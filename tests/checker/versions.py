@@ -1,7 +1,7 @@
-"""The versions of one key in their order, as far as it is known: what lists and registers have in common.
+"""The known version order of one key, shared by the list and register checks.
 
-`KeyVersions` is what the recency checks need: versions numbered 0 (nothing), 1, 2, …; who wrote which, who saw which.
-`lost_updates` needs even less: two committed transactions that saw the same version and both replaced it.
+`KeyVersions` is the input of the recency checks: versions numbered 0 (no row), 1, 2, …, with their writers and readers.
+`lost_updates` needs no order. It looks for two committed transactions that read the same version and both replaced it.
 """
 
 from __future__ import annotations
@@ -20,11 +20,10 @@ class KeyVersions(NamedTuple):
     """A key whose versions are totally ordered.
 
     Attributes:
-        key: the key.
-        reads: (transaction, number of the version it saw), of those who count.
-        writes: (transaction, number of the version it made), of those who count.
-        unseen: number of the first version that nobody has read, though committed transactions wrote some; they are numbered
-            from here on.
+        key: The key.
+        reads: (transaction, number of the version it read), for transactions that count as committed.
+        writes: (transaction, number of the version it wrote), for transactions that count as committed.
+        unseen: The first version number used for committed writes that no transaction read.
     """
 
     key: Key
@@ -34,13 +33,16 @@ class KeyVersions(NamedTuple):
 
 
 def lost_updates(key: Key, saw: Iterable[tuple[int, Hashable]], wrote: Iterable[int], findings: Findings) -> None:
-    """P4: of two transactions that replaced the same version, the second has overwritten what it had not seen.
+    """Report lost updates (P4): two transactions that read the same version and both replaced it.
+
+    The second writer overwrote data that it had not seen. `saw` and `wrote` must contain only transactions that count
+    as committed.
 
     Args:
-        key: the key.
-        saw: (transaction, the version that it saw before it wrote).
-        wrote: those who wrote the key. Both only of those who count.
-        findings: where to note it.
+        key: The key.
+        saw: (transaction, the version that it read before writing) pairs.
+        wrote: The transactions that wrote the key.
+        findings: The collector that receives the anomalies.
     """
     writers = set(wrote)
     replaced: dict[Hashable, list[int]] = defaultdict(list)

@@ -1,9 +1,13 @@
-"""python -m tests.cluster.many_events DIR EVENTS: a local cluster whose journal holds many events, made quickly.
+"""Quickly build a local cluster whose journal holds many events.
 
-Its three nodes run in this one process, and every event is a transaction that inserts one row, proposed at the leader's replica as its
-gateway would propose it, in blocks: judged, replicated, synchronized, applied to both views and compacted by the product itself. What is
-left out is what a client costs: pgbench makes 3,000 a second, this about 9,000. `boreal cluster start --data DIR`, and so
-`python -m loadtest.regions join --directory DIR`, go on with what is there.
+Usage: python -m tests.cluster.many_events DIR EVENTS
+
+All three nodes run in this process. Each event is a single-row insert, proposed in batches at the leader's replica just
+as its gateway would propose it. The production code adjudicates, replicates, fsyncs, applies to both storage views and
+compacts. Only the cost of a client is omitted: pgbench reaches 3,000 events per second, and this tool about 9,000.
+
+`boreal cluster start --data DIR`, and therefore `python -m loadtest.regions join --directory DIR`, can then use the
+resulting cluster.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ _INT8 = 20
 
 
 async def run(directory: Path, events: int) -> None:
-    """Make the cluster, unless it is there, and commit until its journal is at position `events`."""
+    """Create the cluster if it does not exist, and commit until its journal reaches position `events`."""
     is_new = not (directory / "cluster.json").exists()
     if is_new:
         cluster = LocalCluster.make(directory, settings={"leader_preferred": "n1"})
@@ -45,7 +49,7 @@ async def run(directory: Path, events: int) -> None:
     nodes = [Node(load(directory / place.name / "boreal.toml", {}, {})) for place in cluster.nodes]
     async with contextlib.AsyncExitStack() as stack:
         await asyncio.gather(*(node.start() for node in nodes))
-        for node in nodes:  # the leader is the last to stop
+        for node in nodes:  # the leader stops last
             stack.push_async_callback(node.stop)
         leader = nodes[0]
         async with asyncio.timeout(LEADER_SECONDS_MAX):
@@ -63,8 +67,13 @@ def _make_tables(dsn: str) -> None:
 
 
 async def fill(node: Node, events: int) -> None:
-    """Propose until the position is `events`. Raises RuntimeError if something is refused for another reason than that the leader
-    has changed, which is no loss here: as many are proposed again."""
+    """Propose single-row inserts until the journal reaches position `events`.
+
+    Proposals that are rejected because of a leader change are replaced by new ones.
+
+    Raises:
+        RuntimeError: A proposal was rejected for any other reason.
+    """
     view, replica = node.view, node.replica
     assert view is not None
     table = next(
@@ -107,7 +116,7 @@ async def fill(node: Node, events: int) -> None:
 
 
 def main() -> int:
-    """The command."""
+    """Run the command and return its exit status."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.cluster.many_events",
         description=__doc__,

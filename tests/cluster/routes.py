@@ -1,9 +1,10 @@
-"""The way of a statement through the code, as a running cluster goes it: `python -m tests.cluster.routes`.
+"""Trace the code path of a statement in a running cluster: `python -m tests.cluster.routes`.
 
-Three members, one of them a witness. A client sends a point read, BEGIN and COMMIT, at the leader and at the other full member, while both
-write down the functions that they call (`traced_node.py`). What is not called each time is left out: heartbeats, housekeeping.
+The cluster has three members, one of them a witness. A client sends a point read, BEGIN and COMMIT to the leader and to
+the other full member, while both nodes record the functions they call (`traced_node.py`). Calls that do not occur in
+every round, such as heartbeats and housekeeping, are omitted.
 
-docs/architecture.md shows the output (`--write` puts it there); `test_routes.py` compares.
+docs/architecture.md shows the output, `--write` updates it there, and `test_routes.py` checks that it is current.
 """
 
 from __future__ import annotations
@@ -26,15 +27,15 @@ from deploy.sandbox.local_cluster import LocalCluster
 
 ROUNDS = 20
 REST_SECONDS = 0.05
-"""Between two statements: what the first leaves to do is done."""
+"""Pause between two statements, so that deferred work of the first one can finish."""
 
 MARGIN_SECONDS = 0.003
-"""After a statement. It is short, so that no timer ends in it each time."""
+"""How long tracing continues after a statement. It is short so that no timer fires within it in every round."""
 
 ANSWER_SECONDS_MAX = 60.0
 
 ARRIVALS = ("PostgresConnection.data_received", "PeerReader.feed_data")
-"""A route begins where the client's message, or another member's, arrives."""
+"""The functions at which a route begins: the arrival of a message from the client or from another member."""
 
 DOCUMENT = Path(__file__).parent.parent.parent / "docs" / "architecture.md"
 BEGINNING, END = "<!-- routes -->", "<!-- end of routes -->"
@@ -43,11 +44,11 @@ Call = tuple[str, str]
 
 
 class Route(NamedTuple):
-    """What one node does for a statement.
+    """The code path that one node executes for a statement.
 
     Attributes:
-        entries: (file, the first function that is called in it), in the order in which the files are entered.
-        calls_count: calls of functions of the product.
+        entries: (file, first function called in it), in the order in which the files are entered.
+        calls_count: Number of calls to Boreal's own functions.
     """
 
     statement: str
@@ -73,8 +74,8 @@ class _Traced:
                 env=os.environ | {"TEST_ROUTE": str(self._file)},
             )
 
-    def turn(self) -> list[Call]:
-        """Begin to write down, or end; returns what was written down."""
+    def toggle_tracing(self) -> list[Call]:
+        """Start or stop tracing, and return the calls recorded since the first message arrived."""
         self._lines_count += 1
         self.process.send_signal(signal.SIGUSR1)
         deadline = time.monotonic() + ANSWER_SECONDS_MAX
@@ -101,7 +102,7 @@ def _cluster(directory: Path) -> Iterator[tuple[LocalCluster, list[_Traced]]]:
 
 
 def measure() -> list[Route]:
-    """Every route, at every node that has a part in it."""
+    """Trace each statement and return its route on every node that takes part in it."""
     routes = []
     with (
         tempfile.TemporaryDirectory(prefix="boreal-routes-") as directory,
@@ -126,15 +127,15 @@ def measure() -> list[Route]:
                         "COMMIT",
                     ):
                         if turn < 2 or statement.startswith("UPDATE"):
-                            connection.execute(statement.encode())  # what is done only once is done now
+                            connection.execute(statement.encode())  # untraced: gets one-time work done
                             continue
                         time.sleep(REST_SECONDS)
                         for node in nodes:
-                            node.turn()
+                            node.toggle_tracing()
                         connection.execute(statement.encode())
                         time.sleep(MARGIN_SECONDS)
                         for node in nodes:
-                            seen.setdefault((statement, node.name), []).append(node.turn())
+                            seen.setdefault((statement, node.name), []).append(node.toggle_tracing())
             where = "at the leader" if place is leader else "at another member"
             for (statement, name), rounds in sorted(seen.items(), key=lambda each: each[0][1] != place.name):
                 route = _common(f"{statement.split()[0]} {where}", name, rounds)
@@ -144,7 +145,7 @@ def measure() -> list[Route]:
 
 
 def _common(statement: str, node: str, rounds: list[list[Call]]) -> Route:
-    """What all rounds have in common, in the order of the shortest."""
+    """Return the route of the calls common to all rounds, in the order of the shortest round."""
     always = set.intersection(*[set(calls) for calls in rounds])
     shortest = [call for call in min(rounds, key=len) if call in always and "<module>" not in call[1]]
     entries: dict[str, str] = {}
@@ -154,7 +155,7 @@ def _common(statement: str, node: str, rounds: list[list[Call]]) -> Route:
 
 
 def as_text(routes: list[Route]) -> str:
-    """As docs/architecture.md shows them."""
+    """Format the routes as Markdown for docs/architecture.md."""
     lines = ["| statement | member | files | calls |", "| --- | --- | --- | --- |"]
     lines += [f"| {each.statement} | {each.node} | {len(each.entries)} | {each.calls_count} |" for each in routes]
     for route in routes:
@@ -166,7 +167,7 @@ def as_text(routes: list[Route]) -> str:
 
 
 def main() -> None:
-    """Print them; with --write, into the document."""
+    """Print the routes. With --write, also update docs/architecture.md."""
     text = as_text(measure())
     print(text)
     if "--write" in sys.argv[1:]:

@@ -1,8 +1,10 @@
-"""Consumers of the change stream in a cluster of three regions.
+"""Change stream (CDC) consumers in a three-region cluster.
 
-Goal: every door tells the same transactions in the same order, at whatever node; and a consumer that keeps its cursor with its work has everything
-exactly once, however often it and its nodes are killed. Method: pgbench in both full regions. The LSNs that lines of JSON, server-sent events, a
-WebSocket and pgoutput tell are compared. Then a program of a dozen lines copies a table into SQLite.
+Goal: every endpoint on every node delivers the same transactions in the same order. A consumer that stores its cursor
+atomically with its output receives each change exactly once, however often it or the nodes are killed.
+
+Method: run pgbench in both full regions and compare the LSNs delivered by NDJSON, server-sent events, WebSocket and
+pgoutput. Then let a short program copy a table into SQLite.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ import pytest
 from deploy.sandbox.local_cluster import LocalCluster, NodePlace
 from loadtest.replication import ReplicationClient, ReplicationError
 from loadtest.target import Target
-from tests.frontend.http.receiving import Receiver
+from tests.frontend.http.webhook_receiver import Receiver
 from tests.oracle import client
 from tests.soak import soak
 from tests.stopwatch import stopwatch
@@ -79,55 +81,55 @@ def number(lsn: str) -> int:
     return int(high, 16) << 32 | int(low, 16)
 
 
-class Door:
-    """One consumer's LSNs of the transactions that it was told."""
+class Consumer:
+    """The LSNs of the transactions that one consumer has received."""
 
     def __init__(self, node: NodePlace) -> None:
         self.node = node
         self.lsns: list[str] = []
 
-    def hear(self, line: str | bytes) -> None:
+    def receive(self, line: str | bytes) -> None:
         told = json.loads(line)
-        if told.get("changes"):  # pgoutput does not tell of transactions without
+        if told.get("changes"):  # pgoutput skips transactions without changes
             self.lsns.append(told["lsn"])
 
 
-async def lines(door: Door, session: aiohttp.ClientSession, begin: str) -> None:
-    async with session.get(f"{door.node.url}/v1/stream", params={"from": begin}) as response:
+async def lines(consumer: Consumer, session: aiohttp.ClientSession, begin: str) -> None:
+    async with session.get(f"{consumer.node.url}/v1/stream", params={"from": begin}) as response:
         async for line in response.content:
-            door.hear(line)
+            consumer.receive(line)
 
 
-async def events(door: Door, session: aiohttp.ClientSession, begin: str) -> None:
+async def events(consumer: Consumer, session: aiohttp.ClientSession, begin: str) -> None:
     headers = {"Accept": "text/event-stream"}
-    async with session.get(f"{door.node.url}/v1/stream", params={"from": begin}, headers=headers) as response:
+    async with session.get(f"{consumer.node.url}/v1/stream", params={"from": begin}, headers=headers) as response:
         async for line in response.content:
             if line.startswith(b"data: "):
-                door.hear(line[6:])
+                consumer.receive(line[6:])
 
 
-async def socket(door: Door, session: aiohttp.ClientSession, begin: str) -> None:
-    async with session.ws_connect(f"{door.node.url}/v1/stream", params={"from": begin}) as connection:
+async def socket(consumer: Consumer, session: aiohttp.ClientSession, begin: str) -> None:
+    async with session.ws_connect(f"{consumer.node.url}/v1/stream", params={"from": begin}) as connection:
         async for message in connection:
-            door.hear(message.data)
+            consumer.receive(message.data)
 
 
 class Subscriber(threading.Thread):
-    """The same by pgoutput."""
+    """A thread that collects commit LSNs through logical replication (pgoutput)."""
 
-    def __init__(self, door: Door, slot: str) -> None:
+    def __init__(self, consumer: Consumer, slot: str) -> None:
         super().__init__(daemon=True)
-        self.door = door
-        self._client = ReplicationClient(Target("", "127.0.0.1", door.node.pg_port))
+        self.consumer = consumer
+        self._client = ReplicationClient(Target("", "127.0.0.1", consumer.node.pg_port))
         self._client.start(slot, "everything")
 
     def run(self) -> None:
-        with suppress(ReplicationError):  # the nodes stop in the end
+        with suppress(ReplicationError):  # raised when the nodes shut down
             while True:
-                self.door.lsns += [f"{lsn >> 32:X}/{lsn & 0xFFFFFFFF:X}" for lsn in self._client.receive_commits()]
+                self.consumer.lsns += [f"{lsn >> 32:X}/{lsn & 0xFFFFFFFF:X}" for lsn in self._client.receive_commits()]
 
 
-def test_all_doors_tell_the_same(cluster: LocalCluster) -> None:
+def test_all_endpoints_deliver_the_same_transactions(cluster: LocalCluster) -> None:
     first, second = full_nodes(cluster)
     assert pgbench(first, "-i", "-q", "-s", "1").wait() == 0
     value_of(first, "create publication everything for all tables; select 1")
@@ -135,7 +137,7 @@ def test_all_doors_tell_the_same(cluster: LocalCluster) -> None:
     control.command("CREATE_REPLICATION_SLOT doors LOGICAL pgoutput (SNAPSHOT 'nothing')")
     control.close()
     begin = str(value_of(first, "select confirmed_flush_lsn from pg_replication_slots"))
-    by_lines, by_events, by_socket, by_subscriber = doors = [Door(node) for node in (first, second, first, second)]
+    by_lines, by_events, by_socket, by_subscriber = doors = [Consumer(node) for node in (first, second, first, second)]
     Subscriber(by_subscriber, "doors").start()
 
     async def follow() -> None:
@@ -241,7 +243,7 @@ def test_exactly_once(cluster: LocalCluster, tmp_path: Path) -> None:
 
 
 @soak
-def test_the_next_leader_goes_on_with_a_webhook(cluster: LocalCluster) -> None:
+def test_new_leader_continues_webhook_delivery(cluster: LocalCluster) -> None:
     first, second = full_nodes(cluster)
     receiver = Receiver()
     try:

@@ -1,10 +1,12 @@
-"""What disks do to databases: each fault is detected and named, and either nothing is lost or the node stops.
+"""Disk faults are detected and reported, and either no data is lost or the node stops.
 
-Method: a real node writes rows whose content is a function of their number, so that a wrong answer can be told from a right one.
-Then its files are treated as a failing disk or a power cut would treat them, and the node is started again. Two outcomes are
-allowed: every acknowledged row is there and right and `boreal verify` passes; or the node has stopped with the exit status that
-docs/operating.md gives for the case, naming the file. Power cuts that lose un-synchronized writes need a disk that can lose them:
-there the node runs in this process on `journal.runtime.simulated.SimulatedDisk`.
+Method: a real node writes rows whose content is a function of their id, so that wrong results can be recognized. Its
+files are then damaged as a failing disk or a power failure would damage them, and the node is restarted. Two outcomes
+are allowed. Either every acknowledged row is present and correct and `boreal verify` passes, or the node stops with the
+exit status that docs/operating.md gives for the case and names the file.
+
+Power failures that lose writes before fsync need a disk that can lose them. Those tests run the node in this process on
+`journal.runtime.simulated.SimulatedDisk`.
 """
 
 from __future__ import annotations
@@ -38,18 +40,18 @@ from tests.soak import soak
 SOAK = bool(os.environ.get("BOREAL_SOAK"))
 ROWS = 2000
 SOCKETS = shutil.ignore_patterns(".s.PGSQL.*")
-"""Of a node that was killed; they cannot be copied."""
+"""Socket files left by a killed node, which cannot be copied."""
 
 pytestmark = [pytest.mark.xdist_group("faults"), pytest.mark.timeout(600 if SOAK else 120)]
 
 
 def payload(number: int) -> str:
-    """The content of row `number`: does not compress, and nothing else gives it."""
+    """Return the content of row `number`, which is unique to the row and hard to compress."""
     return hashlib.sha256(b"%d" % number).hexdigest() * 3
 
 
 def insert(connection: psycopg.Connection[tuple[object, ...]], first: int, count: int, batch: int = 50) -> None:
-    """Rows in transactions of `batch`."""
+    """Insert `count` rows starting at id `first`, in transactions of `batch` rows."""
     with connection.cursor() as cursor:
         for start in range(first, first + count, batch):
             with connection.transaction():
@@ -58,7 +60,7 @@ def insert(connection: psycopg.Connection[tuple[object, ...]], first: int, count
 
 
 def copy(connection: psycopg.Connection[tuple[object, ...]], first: int, count: int) -> None:
-    """Rows in one transaction, fast."""
+    """Load `count` rows starting at id `first` with a single COPY."""
     with connection.cursor() as cursor, cursor.copy("COPY t FROM STDIN") as stream:
         for number in range(first, first + count):
             stream.write_row((number, payload(number)))
@@ -70,14 +72,14 @@ def rows_of(server: Server) -> list[tuple[object, ...]]:
 
 
 def assert_rows(found: list[tuple[object, ...]], count: int) -> None:
-    """All of the first `count` rows, possibly more, and every one right."""
+    """Assert that the first `count` rows are present and that all rows, including later ones, are correct."""
     assert len(found) >= count
     assert found == [(number, payload(number)) for number in range(len(found))]
 
 
 @pytest.fixture(scope="module")
 def written(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The data directory of a node that was killed after `ROWS` rows, 200 of them since its last start."""
+    """Return the data directory of a node killed after writing `ROWS` rows, 200 since its last start."""
     server = Server(tmp_path_factory.mktemp("written"))
     server.start()
     with server.connect() as connection:
@@ -87,14 +89,14 @@ def written(tmp_path_factory: pytest.TempPathFactory) -> Path:
     server.start()
     with server.connect() as connection:
         insert(connection, ROWS - 200, 200)
-        time.sleep(0.5)  # the event log is written behind the verdicts, within a turn of the loop; here it has to be
+        time.sleep(0.5)  # the event log is written one loop iteration after the verdicts; wait for that
     server.kill()
     return server.data
 
 
 @pytest.fixture
 def server(written: Path, tmp_path: Path) -> Iterator[Server]:
-    """A stopped node on a copy of those files."""
+    """Yield a stopped node with its own copy of the `written` data directory."""
     shutil.copytree(written, tmp_path / "data", ignore=SOCKETS)
     copy = Server(tmp_path)
     yield copy
@@ -106,7 +108,7 @@ def newest(directory: Path, pattern: str) -> Path:
 
 
 def records(path: Path) -> list[Record]:
-    """Every record of a segment."""
+    """Return all records of a log segment."""
     file = SystemDisk().open(str(path))
     try:
         return list(scan(file, str(path), int(path.stem.split("-")[1]), last=True))
@@ -121,7 +123,7 @@ def overwrite(path: Path, offset: int, data: bytes) -> None:
 
 
 def flip(path: Path, offset: int) -> None:
-    """Change one bit."""
+    """Flip one bit of the byte at `offset`."""
     with path.open("r+b") as file:
         file.seek(offset)
         byte = file.read(1)[0]
@@ -130,7 +132,7 @@ def flip(path: Path, offset: int) -> None:
 
 
 def refuses_to_start(server: Server, *named: str) -> None:
-    """The node does not start, says why, with the journal's exit status."""
+    """Assert that startup fails with the journal's exit status and a message that contains `named`."""
     done = subprocess.run(
         [sys.executable, "-m", "deploy.cli", "start", "--data", str(server.data), "--pg-port", "0", "--http-port", "0"],
         capture_output=True,
@@ -147,7 +149,7 @@ def refuses_to_start(server: Server, *named: str) -> None:
 
 
 def recovers(server: Server, count: int = ROWS) -> None:
-    """The node starts, has every row, and its files hold what they should."""
+    """Assert that the node starts, returns all rows, stops cleanly and passes `boreal verify`."""
     server.start()
     assert_rows(rows_of(server), count)
     assert server.stop() == 0
@@ -155,11 +157,11 @@ def recovers(server: Server, count: int = ROWS) -> None:
     assert report["ok"], report
 
 
-# ── the journal's files ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Journal files ──
 
 
 def test_torn_last_record_of_the_raft_log(server: Server) -> None:
-    """The machine stopped in the middle of writing a block that nobody was told of."""
+    """The machine crashed while writing a batch that had not been acknowledged."""
     path = newest(server.data / "journal/raft", "raft-*.log")
     last = records(path)[-1]
     block = encode_record(
@@ -181,7 +183,7 @@ def test_flipped_bit_in_the_raft_log(server: Server, place: str, part: str) -> N
     record = {"first": found[0], "middle": found[len(found) // 2], "last": found[-1]}[place]
     flip(path, record.offset + (5 if part == "header" else HEADER_BYTES + len(record.payload) // 2))
     if (place, part) == ("last", "header"):
-        # A wrong length in the very last header looks like a torn write; that the event log has more gives it away.
+        # A wrong length in the last header looks like a torn write. It is detected because the event log is ahead.
         refuses_to_start(server, str(path.parent), "event log has applied")
         return
     refuses_to_start(server, str(path), f"offset {record.offset}")
@@ -204,7 +206,7 @@ def test_flipped_bit_in_the_event_log(server: Server, place: str) -> None:
 
 @pytest.mark.parametrize("lost", [1, 3] if SOAK else [3])
 def test_lost_suffix_of_the_event_log(server: Server, lost: int) -> None:
-    """The event log is not synchronized with every commit: what it lost comes back from the Raft log."""
+    """The event log is not fsynced on every commit, so its lost events are recovered from the Raft log."""
     path = newest(server.data / "journal/events", "events-*.log")
     found = records(path)
     overwrite(path, found[-lost].offset, bytes(found[-1].end - found[-lost].offset))
@@ -221,7 +223,7 @@ def test_torn_last_record_of_the_event_log(server: Server) -> None:
 
 
 def test_event_log_is_missing(server: Server) -> None:
-    """All of it is still in the Raft log, which is enough."""
+    """The event log is rebuilt, because the Raft log still holds all events."""
     shutil.rmtree(server.data / "journal/events")
     recovers(server)
 
@@ -231,12 +233,16 @@ def test_raft_log_is_missing(server: Server) -> None:
     refuses_to_start(server, "journal/raft")
 
 
-# ── the view's files ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Storage view files ──
 
 
 def survives_damage_of_the_view(server: Server) -> None:
-    """Either the damage is met before clients are served, and the view replayed; or a reader meets it, gets an error, the
-    node stops, and replays at the next start; or nobody reads there and all answers are right."""
+    """Assert that a damaged storage view leads to one of three allowed outcomes.
+
+    1. The damage is found at startup, and the storage view is rebuilt from the journal.
+    2. A query hits the damage and fails, the node stops, and the next start rebuilds the storage view.
+    3. No query reads the damaged part, and all results are correct.
+    """
     server.start()
     assert server.process is not None
     try:
@@ -254,7 +260,7 @@ def survives_damage_of_the_view(server: Server) -> None:
 
 @soak
 def test_flipped_bits_in_the_view(server: Server, tmp_path: Path) -> None:
-    """In the middle of the rows: a reader must meet it. Then anywhere."""
+    """First flip a bit in the row data, which a query must hit. Then flip bits at random offsets."""
     server.start()
     assert server.stop() == 0
     for path in (server.data / "view").glob("*.sst"):
@@ -290,7 +296,7 @@ def test_flipped_bits_in_the_view(server: Server, tmp_path: Path) -> None:
     if SOAK
     else [("missing", "CURRENT"), ("garbage", "*.sst")],
 )
-def test_a_file_of_the_view_is_unusable(server: Server, name: str, fault: str) -> None:
+def test_storage_view_with_an_unusable_file_is_rebuilt(server: Server, name: str, fault: str) -> None:
     server.start()
     assert server.stop() == 0
     path = max((server.data / "view").glob(name), key=lambda each: each.stat().st_size)
@@ -303,17 +309,17 @@ def test_a_file_of_the_view_is_unusable(server: Server, name: str, fault: str) -
     assert "replayed" in server.log.read_text()
 
 
-def test_the_view_is_missing(server: Server) -> None:
+def test_missing_storage_view_is_rebuilt(server: Server) -> None:
     shutil.rmtree(server.data / "view")
     recovers(server)
 
 
-# ── errors while it runs ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── I/O errors at run time ──
 
 
 @pytest.fixture(scope="module")
 def shim(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The compiled fault_shim.c."""
+    """Compile fault_shim.c and return the path of the shared library."""
     compiler = shutil.which("gcc") or shutil.which("cc")
     if compiler is None:
         pytest.skip("no C compiler here")
@@ -325,7 +331,7 @@ def shim(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize("part", ["journal/raft/", "journal/events/"])
 def test_failed_fsync(tmp_path: Path, shim: Path, part: str) -> None:
-    """After a failed fsync nobody knows what is on disk: no commit is acknowledged any more, and the node stops."""
+    """After a failed fsync the disk contents are unknown, so the node stops acknowledging commits and exits."""
     trigger = tmp_path / "trigger"
     server = Server(tmp_path)
     server.environment = {"LD_PRELOAD": str(shim), "FAULT_TRIGGER": str(trigger), "FAULT_PATH": part}
@@ -356,7 +362,7 @@ def test_failed_fsync(tmp_path: Path, shim: Path, part: str) -> None:
 
 @contextmanager
 def small_disk(directory: Path, megabytes: int) -> Iterator[Callable[[int], None]]:
-    """A tmpfs of that size; the function resizes it."""
+    """Mount a tmpfs of the given size and yield a function that resizes it, in megabytes."""
     directory.mkdir()
     command = ["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "none", str(directory)]
     if os.geteuid() != 0 or not shutil.which("mount") or subprocess.run(command, check=False).returncode:
@@ -386,7 +392,7 @@ def test_full_disk(tmp_path: Path, megabytes: int) -> None:
             assert server.process is not None
             print(f"{acknowledged} rows acknowledged, then {caught.value!r}, exit status {server.process.poll()}")
             if isinstance(caught.value, psycopg.errors.DiskFull):
-                # Refused and still serving: what was acknowledged can be read, and with more space it goes on.
+                # The node rejected the write but still runs. Reads work, and writes resume once there is space.
                 assert_rows(rows_of(server), acknowledged)
                 resize(1000)
                 with server.connect() as connection:
@@ -394,7 +400,7 @@ def test_full_disk(tmp_path: Path, megabytes: int) -> None:
                 acknowledged += 100
                 assert server.stop() == 0
             else:
-                # Whichever finds the disk full first: the journal, or the view.
+                # The exit status depends on whether the journal or the storage view hit the full disk first.
                 assert server.process.wait(10) in (EXIT_JOURNAL, EXIT_FAILURE)
                 assert "No space left" in server.log.read_text()
                 resize(1000)
@@ -403,16 +409,18 @@ def test_full_disk(tmp_path: Path, megabytes: int) -> None:
             server.kill()
 
 
-# ── power cuts, in process ─────────────────────────────────────────────────────────────────────────────────────────────
+# ── Power failures, simulated in this process ──
 
 
-async def life(
+async def run_until_power_failure(
     disk: SimulatedDisk, directory: Path, work: Callable[[Node, psycopg.AsyncConnection], Awaitable[None]]
 ) -> Node:
-    """A node in this process on a simulated disk, its view on the real one, until `work` returns; then it is as if the power
-    had failed: nothing is closed in order."""
+    """Run a node in this process until `work` returns, then abandon it as in a power failure.
+
+    The journal is on the simulated disk and the storage view on the real one. Nothing is shut down cleanly.
+    """
     environment = Environment(SystemClock(), random.SystemRandom(), disk, SystemNetwork())
-    # No copies: a process that pytest runs in is nothing to fork.
+    # Disable forked workers: the pytest process must not be forked.
     node = Node(Config(data_directory=str(directory), pg_port=0, http_port=0, copies_max=0), environment)
     await node.start()
     connection = await psycopg.AsyncConnection.connect(
@@ -428,8 +436,10 @@ async def life(
 
 @pytest.mark.parametrize("loss", list(Loss))
 def test_power_cuts(tmp_path: Path, loss: Loss) -> None:
-    """Whatever a power cut does to un-synchronized writes, what was acknowledged is there. The view may even survive with more
-    than the journal: then it is thrown away."""
+    """Acknowledged commits survive, whatever a power failure does to writes that were not fsynced.
+
+    If the surviving storage view is ahead of the journal, it is discarded.
+    """
     disk = SimulatedDisk()
     seed = random.randrange(1 << 32)
     print("seed", seed)
@@ -446,7 +456,7 @@ def test_power_cuts(tmp_path: Path, loss: Loss) -> None:
         for _ in range(chance.randrange(1, 60)):
             await connection.execute("INSERT INTO t VALUES (%s, %s)", (acknowledged, payload(acknowledged)))
             acknowledged += 1
-        # One more is under way when the power fails; nobody was told that it is committed.
+        # One more insert is in flight, and not yet acknowledged, when the power fails.
         pending = asyncio.ensure_future(
             connection.execute("INSERT INTO t VALUES (%s, %s)", (acknowledged, payload(acknowledged)))
         )
@@ -457,7 +467,7 @@ def test_power_cuts(tmp_path: Path, loss: Loss) -> None:
 
     async def lives() -> None:
         for _ in range(30 if SOAK else 4):
-            await life(disk, tmp_path, write)
+            await run_until_power_failure(disk, tmp_path, write)
             disk.crash(chance, loss)
 
     asyncio.run(lives())
@@ -465,7 +475,7 @@ def test_power_cuts(tmp_path: Path, loss: Loss) -> None:
 
 @pytest.mark.parametrize("operation", ["synchronize", "write"])
 def test_errors_of_the_simulated_disk(tmp_path: Path, operation: str) -> None:
-    """EIO on any write or synchronization of the Raft log: the client is told that the outcome is unknown, the node stops."""
+    """After EIO on a write or fsync of the Raft log, the client gets an unknown outcome and the node stops."""
     disk = SimulatedDisk()
 
     async def write(node: Node, connection: psycopg.AsyncConnection) -> None:
@@ -480,4 +490,4 @@ def test_errors_of_the_simulated_disk(tmp_path: Path, operation: str) -> None:
         await asyncio.wait_for(node.stopped.wait(), 5)
         assert "Input/output error" in str(node.fatal)
 
-    asyncio.run(life(disk, tmp_path, write))
+    asyncio.run(run_until_power_failure(disk, tmp_path, write))

@@ -1,10 +1,13 @@
-"""Hostile bytes on both listeners of a real node: nothing crashes, nothing leaks, nobody else notices.
+"""Malformed input on either listener of a real node causes no crash, no leak and no effect on other sessions.
 
-Method: valid conversations (every PostgreSQL frontend message; HTTP requests) are mutated (bits flipped, pieces cut, repeated,
-exchanged, lengths replaced, random bytes put in) or replaced by random bytes, sent whole, and the answer is read to its end. While
-that goes on, other sessions ask questions whose answers are known and must come in time. In the end the process is the same one,
-every stranger's session is gone, its memory has not grown, and its log holds no traceback. Five seconds each in `make test`, sixty
-with BOREAL_SOAK; the seed is printed, and FUZZ_SEED repeats a run.
+Method: valid conversations (every PostgreSQL frontend message, and HTTP requests) are mutated or replaced by random
+bytes. Mutations flip bits, cut, repeat or swap parts, replace lengths and insert random bytes. Each stream is sent and
+its response read to the end. Meanwhile, other sessions run queries with known results and a latency limit. At the end
+the process must be the same one, all fuzzing sessions must be gone, memory use must not have grown, and the log must
+contain no traceback.
+
+Each listener is fuzzed for five seconds in `make test`, and for sixty with BOREAL_SOAK. The seed is printed; set
+FUZZ_SEED to repeat a run.
 """
 
 from __future__ import annotations
@@ -74,7 +77,7 @@ QUERIES = (
     "COPY fuzzed TO STDOUT",
 )
 
-# Mutated queries may well be endless: the node ends them.
+# A mutated query may never finish, so set a statement timeout.
 START = startup("user", "postgres", "database", "postgres", "options", "-c statement_timeout=500 -c work_mem=8MB")
 
 CONVERSATIONS: tuple[list[bytes], ...] = (
@@ -133,7 +136,7 @@ LENGTHS = (0, 1, 3, 4, 5, 0x7F, 0xFFFF, 0x7FFFFFFF, 0x80000000, 0xFFFFFFFF, 1 <<
 
 
 def mutate(pieces: list[bytes], chance: random.Random) -> bytes:
-    """One hostile stream."""
+    """Return a randomly mutated byte stream of the conversation `pieces`, or purely random bytes."""
     if chance.random() < 0.1:
         return chance.randbytes(chance.choice((1, 4, 8, 100, 5000)))
     pieces = list(pieces)
@@ -161,28 +164,28 @@ def mutate(pieces: list[bytes], chance: random.Random) -> bytes:
 
 
 def send(port: int, data: bytes, chance: random.Random) -> None:
-    """One stranger: everything at once or in pieces, then wait for the end."""
-    with socket.create_connection(("127.0.0.1", port), timeout=REPLY_SECONDS_MAX) as stranger:
+    """Send `data` on a new connection, in one or two writes, and usually read the response to its end."""
+    with socket.create_connection(("127.0.0.1", port), timeout=REPLY_SECONDS_MAX) as connection:
         try:
             if chance.random() < 0.3 and len(data) > 2:
                 cut = chance.randrange(1, len(data))
-                stranger.sendall(data[:cut])
+                connection.sendall(data[:cut])
                 time.sleep(0.001)
                 data = data[cut:]
-            stranger.sendall(data)
+            connection.sendall(data)
             if chance.random() < 0.1:
-                return  # gone without a word
-            stranger.shutdown(socket.SHUT_WR)
-            while stranger.recv(65536):
+                return  # disconnect abruptly
+            connection.shutdown(socket.SHUT_WR)
+            while connection.recv(65536):
                 pass
         except TimeoutError:
-            print(f"still busy after {REPLY_SECONDS_MAX} s: {data!r}")  # an endless query without its timeout; we leave
+            print(f"still busy after {REPLY_SECONDS_MAX} s: {data!r}")  # an endless query with no timeout
         except OSError:
             pass  # the node has closed the connection already
 
 
-class Witness(threading.Thread):
-    """A well-behaved session beside the strangers: right answers, in time."""
+class ProbeSession(threading.Thread):
+    """A well-behaved session that checks its results and measures its latency while the fuzzer runs."""
 
     def __init__(self, server: Server, number: int) -> None:
         super().__init__(daemon=True)
@@ -229,21 +232,21 @@ def status(server: Server) -> dict[str, object]:
 
 
 def fuzz(server: Server, stream: Callable[[random.Random], bytes], port: int) -> None:
-    """Strangers for SECONDS, witnesses beside them, then the books."""
+    """Fuzz `port` for `SECONDS` while probe sessions run, then check latency, memory, sessions and the log."""
     seed = int(os.environ.get("FUZZ_SEED") or random.randrange(1 << 32))
     print("FUZZ_SEED =", seed)
     chance = random.Random(seed)
     assert server.process is not None
     process = server.process.pid
     log_before = len(server.log.read_text())
-    for _ in range(300):  # caches fill before memory is measured
+    for _ in range(300):  # fill the caches before measuring memory
         send(port, stream(chance), chance)
     before = server.resident_bytes
     with server.connect() as connection:
         connection.execute("UPDATE witness SET seen = 0")
-    witnesses = [Witness(server, number) for number in (10, 20, 30)]
-    for witness in witnesses:
-        witness.start()
+    probes = [ProbeSession(server, number) for number in (10, 20, 30)]
+    for probe in probes:
+        probe.start()
     end = time.monotonic() + SECONDS
     count = 0
     try:
@@ -251,23 +254,23 @@ def fuzz(server: Server, stream: Callable[[random.Random], bytes], port: int) ->
             send(port, stream(chance), chance)
             count += 1
     finally:
-        for witness in witnesses:
-            witness.stopping = True
-        for witness in witnesses:
-            witness.join(10)
-    for witness in witnesses:
-        assert witness.error is None, witness.error
-        assert witness.answers > 20
-        assert witness.slowest_seconds < ANSWER_SECONDS_MAX
+        for probe in probes:
+            probe.stopping = True
+        for probe in probes:
+            probe.join(10)
+    for probe in probes:
+        assert probe.error is None, probe.error
+        assert probe.answers > 20
+        assert probe.slowest_seconds < ANSWER_SECONDS_MAX
     after = server.resident_bytes
-    slowest = max(witness.slowest_seconds for witness in witnesses)
+    slowest = max(probe.slowest_seconds for probe in probes)
     print(
         f"{count} streams; slowest answer to others {slowest * 1000:.0f} ms; memory {before >> 20} → {after >> 20} MiB"
     )
     assert server.process.poll() is None
     assert server.process.pid == process
     assert after - before < GROWTH_BYTES_MAX
-    deadline = time.monotonic() + 60  # for those that left while their query ran, too
+    deadline = time.monotonic() + 60  # allow for clients that disconnected during a query
     while status(server)["sessions"] != 0:
         assert time.monotonic() < deadline, status(server)
         time.sleep(0.05)
@@ -286,8 +289,8 @@ def test_http_listener(server: Server) -> None:
     fuzz(server, lambda chance: mutate(chance.choice(REQUESTS), chance), server.http_port)
 
 
-def test_answers_are_still_right(server: Server) -> None:
-    """After the above: one whole program by a well-behaved client."""
+def test_queries_still_work_after_fuzzing(server: Server) -> None:
+    """After the fuzzing tests above, a well-behaved client still gets results and errors normally."""
     with server.connect() as connection:
         found = connection.execute("SELECT count(*), sum(amount) FROM fuzzed WHERE id BETWEEN 1 AND 50").fetchone()
         assert found is not None

@@ -1,7 +1,8 @@
-"""Several gateway processes on one host, behind one port: what docs/operating.md tells those to do who have more cores.
+"""Several gateway processes can share one port on a host, as docs/operating.md recommends for using more cores.
 
-Method: a member that votes and a follower without a vote, real processes; psycopg meets whichever the kernel chooses. The expected
-rows are those that were inserted, through all connections, whoever served them.
+Method: run a voting member and a non-voting follower as real processes. The kernel chooses which one accepts each
+psycopg connection. Every connection must see the rows inserted through all connections, regardless of the process that
+served them.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from deploy.admin.api import MemberOrder, give_order
+from deploy.admin.api import MemberOrder, send_admin_request
 from frontend.wire.cancellation import NODE_SHIFT
 from loadtest.target import free_port
 from tests.server import Server
@@ -28,7 +29,7 @@ def test_two_processes_serve_one_port() -> None:
     common = {"members": f"first=127.0.0.1:{peer_ports[0]}", "peer_tls": "off", "pg_port_shared": "true"}
     second_only = {"roles": "storage,frontend", "peer_host": "127.0.0.1", "peer_port": str(peer_ports[1])}
     with Server(node_id="1", node_name="first", **common) as first:
-        give_order(first.data, MemberOrder("add", "second", "127.0.0.1", peer_ports[1]))
+        send_admin_request(first.data, MemberOrder("add", "second", "127.0.0.1", peer_ports[1]))
         second = Server(node_id="2", node_name="second", **common, **second_only)
         second.port = first.port
         with second:

@@ -1,15 +1,16 @@
-"""kill -9 under load: nothing acknowledged is lost, nothing unacknowledged is half there.
+"""kill -9 under load loses no acknowledged transaction and leaves no transaction partially applied.
 
-Method: 16 client threads, each a loop of one transaction that writes its next number to two tables (`first`, `second`) and
-moves an amount between two accounts. The client notes a number as acknowledged only after COMMIT has returned. At a random
-moment the node is killed; after the restart
+Method: each of 16 client threads repeats a transaction that writes its next number to two tables (`first`, `second`)
+and transfers an amount between two accounts. A client counts a number as acknowledged only after COMMIT returns. The
+node is killed at a random time. After the restart:
 
-- every acknowledged number is in both tables,
-- the two tables are equal (no transaction is half visible),
-- at most one number a client is there that was not acknowledged (the one in flight),
-- the sum of all balances is what it was,
+- every acknowledged number is in both tables;
+- the two tables are equal, so no transaction is partially visible;
+- each client has at most one unacknowledged number in the tables, the one that was in flight;
+- the sum of all balances is unchanged.
 
-and, with the node stopped again, `boreal verify` proves view ≡ replay. Three kills in `make test`, twenty in `make soak`.
+The node is then stopped, and `boreal verify` checks that the storage view equals a replay of the journal. The node is
+killed twice in `make test` and twenty times in `make soak`.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ READY_SECONDS_MAX = 3.0
 
 
 class Writer(threading.Thread):
-    """One client; `acknowledged` is the last number whose COMMIT returned."""
+    """A client thread. `acknowledged` is the last number whose COMMIT returned."""
 
     def __init__(self, server: Server, number: int, first: int) -> None:
         super().__init__(daemon=True)
@@ -72,7 +73,7 @@ class Writer(threading.Thread):
 @pytest.mark.xdist_group("kill")
 def test_kill_nine_loses_nothing(tmp_path: Path) -> None:
     server = Server(tmp_path)
-    moments = random.Random(20261123)
+    delays = random.Random(20261123)
     server.start()
     with server.connect() as connection:
         connection.execute("CREATE TABLE first (client int, number int, PRIMARY KEY (client, number))")
@@ -85,7 +86,7 @@ def test_kill_nine_loses_nothing(tmp_path: Path) -> None:
             writers = [Writer(server, number, following[number]) for number in range(CLIENTS)]
             for writer in writers:
                 writer.start()
-            time.sleep(moments.uniform(0.3, 2.5))
+            time.sleep(delays.uniform(0.3, 2.5))
             server.kill()
             for writer in writers:
                 writer.join(30)

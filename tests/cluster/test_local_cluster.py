@@ -1,6 +1,7 @@
-"""`boreal cluster start` and its verbs, as somebody at a terminal meets them; and what they are made of.
+"""Tests of `boreal cluster start` and the other cluster subcommands, and of the `LocalCluster` behind them.
 
-Method: the real command in a session of its own, its verbs from other processes, Ctrl-C at the end. Nothing may be left behind.
+Method: run the real command in its own process, run the other subcommands from separate processes, and finish with
+Ctrl-C. No process may be left running.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def test_wan() -> None:
             parse_wan(wrong, 3)
 
 
-def test_what_is_made(tmp_path: Path) -> None:
+def test_make_writes_node_configurations(tmp_path: Path) -> None:
     made = LocalCluster.make(tmp_path, settings={"leader_preferred": "n1", "fast_commit": "true", "drain_seconds": "2"})
     configs = [load(tmp_path / node.name / "boreal.toml", {}, {}) for node in made.nodes]
     assert [config.is_witness for config in configs] == [False, False, True]
@@ -75,7 +76,7 @@ def test_what_is_made(tmp_path: Path) -> None:
 
 
 def test_stop_ends_nodes_that_joined_later(tmp_path: Path) -> None:
-    """By another process: what stands in for the node is whoever holds the lock on its data directory."""
+    """`stop` finds a node added by another process. A script that locks the data directory simulates the node."""
     made = LocalCluster.make(tmp_path)
     other = LocalCluster.open(tmp_path)
     other.nodes = (*other.nodes, msgspec.structs.replace(other.nodes[0], name="n4", founder=False))
@@ -111,7 +112,7 @@ def test_faults_are_written(tmp_path: Path) -> None:
     made.bridge("n3")
     assert [made.faults(node.name).cut for node in made.nodes] == [("n2",), ("n1",), ()]
     made.heal()
-    made.deafen(["n1"])
+    made.drop_inbound(["n1"])
     made.slow_disk("n2", 80.0)
     made.fill_disk("n3")
     assert [made.faults(node.name).cut for node in made.nodes] == [(), ("n1",), ("n1",)]
@@ -123,13 +124,13 @@ def test_faults_are_written(tmp_path: Path) -> None:
         with pytest.raises(ClusterError):
             made.partition(names)
     for act in (made.kill, made.pause, made.resume):
-        with pytest.raises(ClusterError, match="n1 does not run"):
+        with pytest.raises(ClusterError, match="n1 is not running"):
             act("n1")
 
 
 @pytest.mark.timeout(180)
 @pytest.mark.xdist_group("three_regions")
-def test_a_session_at_the_terminal(tmp_path: Path) -> None:
+def test_cluster_subcommands_end_to_end(tmp_path: Path) -> None:
     data, output = ["--data", str(tmp_path)], tmp_path / "output"
     with output.open("wb") as file:
         process = subprocess.Popen(
@@ -151,20 +152,20 @@ def test_a_session_at_the_terminal(tmp_path: Path) -> None:
             assert f"psql -h 127.0.0.1 -p {node.pg_port}" in output.read_text()
         assert "in use by process" in boreal("start", *data).stderr
         assert boreal("pause", "n3", *data).stdout == "n3 is paused\n"
-        assert boreal("kill", "n2", *data).stdout == "n2 is killed\n"
+        assert boreal("kill", "n2", *data).stdout == "n2 was killed\n"
         done = boreal("status", "--json", *data)
         assert done.returncode == 1
         statuses = json.loads(done.stdout)
         assert statuses["n1"]["name"] == "n1"
         assert (statuses["n2"], statuses["n3"]) == (None, None)
-        assert boreal("resume", "n3", *data).stdout == "n3 goes on\n"
+        assert boreal("resume", "n3", *data).stdout == "n3 was resumed\n"
         done = boreal("revive", "n2", *data)
         assert done.returncode == 0, done.stderr
         found.wait_until_ready(["n1", "n2", "n3"])
         table = boreal("status", *data)
         assert table.returncode == 0, table.stdout
         assert table.stdout.count("ready") == 3
-        assert "n2 has ended with -9" in output.read_text()
+        assert "n2 exited with status -9" in output.read_text()
         assert boreal("kill", "n7", *data).returncode == 1
         processes = [found.process(node.name) for node in found.nodes]
         assert None not in processes
@@ -180,7 +181,7 @@ def test_a_session_at_the_terminal(tmp_path: Path) -> None:
 
 
 def test_a_node_that_cannot_start_does_not_stop_the_others(tmp_path: Path) -> None:
-    """n3 has a wrong configuration, and n4 was removed: the others do not know it."""
+    """n3 has an invalid configuration. n4 was removed from the cluster, so the other nodes do not know it."""
     made = LocalCluster.make(tmp_path)
     ports = {"pg_port": free_port(), "http_port": free_port(), "peer_port": free_port()}
     made.nodes = (*made.nodes, msgspec.structs.replace(made.nodes[0], name="n4", founder=False, **ports))
@@ -198,7 +199,7 @@ def test_a_node_that_cannot_start_does_not_stop_the_others(tmp_path: Path) -> No
     try:
         until(lambda: "Ctrl-C" in output.read_text() or process.poll() is not None, made)
         assert process.poll() is None, output.read_text()
-        assert "n3 has ended with 1" in output.read_text()
+        assert "n3 exited with status 1" in output.read_text()
         assert "$.cluster" in output.read_text()
         assert "n4 was removed" in output.read_text()
         assert made.process("n4") is None
@@ -213,11 +214,11 @@ def test_a_node_that_cannot_start_does_not_stop_the_others(tmp_path: Path) -> No
 
 
 def test_one_of_three_waits_for_the_others(tmp_path: Path) -> None:
-    """It says so, everywhere, refuses what it must, and can be stopped."""
+    """A node without quorum reports that in its log, status and /ready, rejects queries, and can be stopped."""
     made = LocalCluster.make(tmp_path, settings={"join_seconds": "1"})
     try:
         made.start("n1")
-        until(lambda: "waits for a majority" in made.log("n1").read_text(), made)
+        until(lambda: "waiting for a majority" in made.log("n1").read_text(), made)
         status = made.status("n1", WITHIN_SECONDS)
         assert status is not None
         assert status.cluster is not None
@@ -240,7 +241,7 @@ def test_one_of_three_waits_for_the_others(tmp_path: Path) -> None:
         assert made.stop() == []
 
 
-def test_whoever_waits_can_be_stopped(tmp_path: Path) -> None:
+def test_node_waiting_for_quorum_can_be_stopped(tmp_path: Path) -> None:
     made = LocalCluster.make(tmp_path, settings={"join_seconds": "300"})
     try:
         made.start("n3")
@@ -276,7 +277,7 @@ def until(what: Callable[[], bool], cluster: LocalCluster) -> None:
 
 
 def is_running(process: int) -> bool:
-    """Whether it is a process that has not ended (one without a parent that waits may linger as a zombie)."""
+    """Check whether the process is alive. A zombie that has not been reaped counts as ended."""
     try:
         return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except OSError:

@@ -1,7 +1,10 @@
-"""READ COMMITTED between regions: what a block has seen, written or locked is judged by the journal when its snapshot moves, and not by what the view shows.
+"""READ COMMITTED across regions: advancing a snapshot must adjudicate the transaction's reads, writes and locks.
 
-Method: two full nodes and a witness, real processes. A block at one node; a change at the other, that leaves no newer version of any key that the block has; a statement
-of the block, with which the snapshot moves; COMMIT. Each case once committed something wrong, when a prototype looked for changed rows only.
+Looking for newer row versions in the storage view is not enough, because some conflicts leave none.
+
+Method: two full nodes and a witness run as real processes. A transaction block starts on one node. The other node
+commits a change that creates no newer version of any key that the block uses. The block then runs a statement, which
+advances its snapshot, and commits. A check for changed rows alone would commit a wrong result in these cases.
 """
 
 from __future__ import annotations
@@ -41,14 +44,16 @@ def here_and_there(cluster: LocalCluster) -> Iterator[tuple[Connection, Connecti
 
 
 def after_it_came(here: Connection, there: Connection, change: Callable[[], object]) -> None:
-    """Make a change at the other node, and wait until this one's session could see it."""
+    """Run `change` on the other node, and wait until the session `here` can see its effect."""
     change()
     there.execute("UPDATE t SET v = v + 1 WHERE id = 1")
     expected = value(there, "SELECT v FROM t WHERE id = 1")
     eventually(lambda: value(here, "SELECT v FROM t WHERE id = 1") == expected)
 
 
-def test_a_parent_that_another_region_refers_to(here_and_there: tuple[Connection, Connection]) -> None:
+def test_parent_delete_conflicts_with_child_insert_in_another_region(
+    here_and_there: tuple[Connection, Connection],
+) -> None:
     here, there = here_and_there
     here.execute("BEGIN")
     here.execute("DELETE FROM pa WHERE id = 1")
@@ -59,7 +64,7 @@ def test_a_parent_that_another_region_refers_to(here_and_there: tuple[Connection
     assert value(here, "SELECT count(*) FROM ch JOIN pa ON pa.id = ch.p") == 1
 
 
-def test_an_index_that_another_region_makes(here_and_there: tuple[Connection, Connection]) -> None:
+def test_insert_conflicts_with_create_index_in_another_region(here_and_there: tuple[Connection, Connection]) -> None:
     here, there = here_and_there
     here.execute("BEGIN")
     here.execute("INSERT INTO t VALUES (2, 77)")
@@ -70,7 +75,7 @@ def test_an_index_that_another_region_makes(here_and_there: tuple[Connection, Co
     assert value(here, "SELECT count(*) FROM t WHERE v = 77") == 0
 
 
-def test_a_transaction_that_was_given_up(here_and_there: tuple[Connection, Connection]) -> None:
+def test_transaction_reported_as_aborted_cannot_commit(here_and_there: tuple[Connection, Connection]) -> None:
     here, there = here_and_there
     here.execute("BEGIN")
     here.execute("INSERT INTO t VALUES (3, 0)")
@@ -82,8 +87,10 @@ def test_a_transaction_that_was_given_up(here_and_there: tuple[Connection, Conne
     assert value(there, "SELECT count(*) FROM t WHERE id = 3") == 0
 
 
-def test_a_parent_that_another_region_counts_in(here_and_there: tuple[Connection, Connection]) -> None:
-    """No conflict: an update of columns that are no key."""
+def test_child_insert_does_not_conflict_with_parent_update_in_another_region(
+    here_and_there: tuple[Connection, Connection],
+) -> None:
+    """An update of non-key columns does not conflict with a foreign key check."""
     here, there = here_and_there
     here.execute("BEGIN")
     here.execute("INSERT INTO ch VALUES (4, 1)")
@@ -93,7 +100,10 @@ def test_a_parent_that_another_region_counts_in(here_and_there: tuple[Connection
 
 
 def test_a_locked_table_that_another_region_writes_to(here_and_there: tuple[Connection, Connection]) -> None:
-    """Nobody can keep it from that. So who has locked the table is told, and never computes from half of a change."""
+    """A table lock cannot block writes in another region.
+
+    The lock holder gets a serialization failure instead, so it never commits a result based on a partial change.
+    """
     here, there = here_and_there
     here.execute("BEGIN")
     here.execute("LOCK TABLE pa IN SHARE MODE")
@@ -105,8 +115,8 @@ def test_a_locked_table_that_another_region_writes_to(here_and_there: tuple[Conn
     here.execute("ROLLBACK")
 
 
-def test_table_locks_of_two_regions_go_one_after_the_other(here_and_there: tuple[Connection, Connection]) -> None:
-    """As two deployers of Ecto migrate."""
+def test_conflicting_table_locks_are_serialized_across_regions(here_and_there: tuple[Connection, Connection]) -> None:
+    """Ecto uses such locks when two deployments run migrations concurrently."""
     here, there = here_and_there
     here.execute("BEGIN")
     here.execute("LOCK TABLE t IN SHARE UPDATE EXCLUSIVE MODE")
@@ -125,7 +135,7 @@ def test_table_locks_of_two_regions_go_one_after_the_other(here_and_there: tuple
         there.execute("COMMIT")
 
 
-def test_a_statement_that_has_lost_begins_with_the_session_as_it_was(
+def test_retried_statement_starts_from_the_original_session_state(
     cluster: LocalCluster, here_and_there: tuple[Connection, Connection]
 ) -> None:
     count = 15
@@ -147,8 +157,11 @@ def test_a_statement_that_has_lost_begins_with_the_session_as_it_was(
 
 
 @pytest.mark.parametrize("begin", ["SELECT", "BEGIN"])
-def test_a_do_that_loses_halfway_runs_again(here_and_there: tuple[Connection, Connection], begin: str) -> None:
-    """Another region changes the row while the body waits for an advisory lock. Its handler hears nothing of it."""
+def test_do_block_is_retried_after_a_conflict(here_and_there: tuple[Connection, Connection], begin: str) -> None:
+    """Another region updates the row while the DO block waits for an advisory lock.
+
+    The block's exception handler does not see the conflict.
+    """
     here, there = here_and_there
     here.execute("SET my.runs = 0")
     there.execute("SELECT pg_advisory_lock(7)")
@@ -173,7 +186,7 @@ def test_a_do_that_loses_halfway_runs_again(here_and_there: tuple[Connection, Co
 
 
 def test_single_statements_never_fail(cluster: LocalCluster, here_and_there: tuple[Connection, Connection]) -> None:
-    """Two regions change one row, add the same keys and the same table's columns."""
+    """Two regions concurrently update one row, upsert the same keys, and add columns to the same table."""
     count = 15
 
     def work(name: str, number: int) -> None:

@@ -1,9 +1,10 @@
-"""A cluster whose members have removed old events takes in a member that has nothing.
+"""A member with an empty disk can join a cluster whose members have removed their old events.
 
-Method: two full nodes and a witness, real processes that forget everything but the last seconds. One after the other loses its disk, is removed, and
-added again, while a client writes. No journal goes back far enough for it, so it gets the base. In the end all have the same rows, which are
-those that were written, and `boreal verify` finds every directory whole. With `BOREAL_SOAK=1` this goes on for many rounds, and the member or its source
-is killed in the middle of it.
+Method: two full nodes and a witness run as real processes and retain only the last few seconds of history. While a
+client writes, one member after another loses its disk, is removed and is added again. No journal reaches back far
+enough, so the member receives a base snapshot. At the end all nodes must have the rows that were written, and `boreal
+verify` must pass on their data directories. With `BOREAL_SOAK=1` this repeats for many rounds, and the joining member
+or its source is killed during the transfer.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.admin.api import ControlError, MemberOrder, give_order
+from deploy.admin.api import ControlError, MemberOrder, send_admin_request
 from loadtest.target import free_port
 from tests.server import Server
 
@@ -37,7 +38,7 @@ pytestmark = [pytest.mark.xdist_group("old events"), pytest.mark.timeout(300 * R
 
 
 class Writer:
-    """Writes at the first node as long as it lives; what was acknowledged is in `rows`."""
+    """A background writer that reconnects to its node as needed. `rows` holds the acknowledged values."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -81,7 +82,7 @@ def servers() -> Iterator[list[Server]]:
             members=members,
             peer_tls="off",
             leader_preferred="n1",
-            join_seconds="25",  # a node that is ready without the others says something else
+            join_seconds="25",  # a node that starts without the others prints a different ready line
             retention_hours="0.0002",
             journal_retention_hours="0.0005",
             conflict_window_seconds="1",
@@ -107,7 +108,7 @@ def status(server: Server) -> dict[str, Any]:
 
 
 def wait_for(what: str, *servers: Server, least: int) -> None:
-    """Until the figure of these nodes' status is at least so much."""
+    """Wait until the status field `what` is at least `least` on all `servers`."""
     deadline = time.monotonic() + SECONDS_MAX
     for server in servers:
         while True:
@@ -119,12 +120,12 @@ def wait_for(what: str, *servers: Server, least: int) -> None:
             time.sleep(0.2)
 
 
-def order(server: Server, wanted: MemberOrder) -> None:
-    """The node takes orders once it leads again (`leader_preferred`)."""
+def change_membership(server: Server, wanted: MemberOrder) -> None:
+    """Send a membership request, retrying until the node is the leader again (`leader_preferred`)."""
     deadline = time.monotonic() + SECONDS_MAX
     while True:
         try:
-            give_order(server.data, wanted)
+            send_admin_request(server.data, wanted)
             return
         except ControlError:
             if time.monotonic() > deadline:
@@ -133,13 +134,13 @@ def order(server: Server, wanted: MemberOrder) -> None:
 
 
 def lose_disk(server: Server, others: Server) -> None:
-    """The node's data are gone; it is removed, and added again."""
+    """Delete the node's data, then remove the node from the cluster and add it again."""
     name = server.settings["node_name"]
     port = int(server.settings["members"].split(f"{name}=127.0.0.1:")[1].split(",")[0].split("/")[0])
     server.kill()
     shutil.rmtree(server.data)
-    order(others, MemberOrder("remove", name))
-    order(others, MemberOrder("add", name, "127.0.0.1", port, name == "n3"))
+    change_membership(others, MemberOrder("remove", name))
+    change_membership(others, MemberOrder("add", name, "127.0.0.1", port, name == "n3"))
     server.settings["joining"] = "true"
 
 
@@ -167,7 +168,7 @@ def test_a_member_with_an_empty_disk(servers: list[Server]) -> None:
                     server.start()
                 wait_for("journal_position", server, least=status(first)["journal_position"])
                 assert status(server)["journal_begins"] > 1
-                order(first, MemberOrder("promote", server.settings["node_name"]))
+                change_membership(first, MemberOrder("promote", server.settings["node_name"]))
     wait_for("journal_position", *servers, least=status(first)["journal_position"])
     for server in servers[:2]:
         with server.connect() as client:

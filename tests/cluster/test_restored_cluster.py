@@ -1,11 +1,12 @@
-"""All hosts of a cluster are lost, and a new one begins with the backup.
+"""After all hosts of a cluster are lost, a new cluster can be started from the backup.
 
-Method: two full nodes and a witness, real processes. A client writes while one member's backup follows, which is then killed with all the others. What was backed up is
-restored on three new hosts, to the same second. The new cluster has what was committed until then in both regions, and takes in a further member. Whoever
-is started without having been restored is turned away.
+Method: two full nodes and a witness run as real processes. A client writes while a continuous backup follows one
+member, and then the backup and all nodes are killed. The backup is restored to the same point in time on three new
+hosts. In both regions the new cluster must have everything committed up to that time, and it must accept an additional
+member. A member that starts without having been restored is rejected.
 
-With `BOREAL_SOAK=1` there are a million rows more, the backup lies in a real object store, clients write in both regions until the end, and what is restored is compared with
-the lost cluster's journal. It tells how long that took.
+With `BOREAL_SOAK=1`, a further test uses a million rows, a real object store, and clients that write in both regions
+until the end. It compares the restored journal with that of the lost cluster and prints how long the restore took.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ pytestmark = [pytest.mark.xdist_group("restored cluster"), pytest.mark.timeout(1
 NAMES = ("n1", "n2", "n3")
 COMMAND = [sys.executable, "-m", "deploy.cli"]
 FOLLOW = ["--follow", "--every", "0.1"]
-MOMENT = """SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')"""
+CURRENT_TIME_QUERY = """SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')"""
 
 
 def restore(cluster: LocalCluster, name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -57,7 +58,7 @@ def restore(cluster: LocalCluster, name: str, *arguments: str) -> subprocess.Com
 
 @pytest.fixture
 def backup(tmp_path: Path) -> tuple[Path, str]:
-    """Of a cluster that is lost, and a moment in it: then there were 300 rows."""
+    """Return the backup directory of a lost cluster, and a timestamp at which its table had 300 rows."""
     lost = LocalCluster.make(tmp_path / "lost", settings={"cluster": "shop"})
     try:
         for name in NAMES:
@@ -69,7 +70,7 @@ def backup(tmp_path: Path) -> tuple[Path, str]:
             follow = subprocess.Popen([*COMMAND, "backup", target, "--data", lost.data("n1"), *FOLLOW])
             for number in range(300):
                 client.execute("INSERT INTO item VALUES (%s)", [number])
-            found = client.execute(MOMENT).fetchone()
+            found = client.execute(CURRENT_TIME_QUERY).fetchone()
             assert found is not None
             time.sleep(0.01)
             client.execute("DELETE FROM item")
@@ -89,7 +90,7 @@ def _listed(target: str) -> Any:
 
 
 @soak
-def test_a_cluster_begins_with_the_backup(backup: tuple[Path, str], tmp_path: Path) -> None:
+def test_new_cluster_starts_from_the_backup(backup: tuple[Path, str], tmp_path: Path) -> None:
     target, moment = backup
     new = LocalCluster.make(tmp_path / "new")
     try:
@@ -111,8 +112,11 @@ def test_a_cluster_begins_with_the_backup(backup: tuple[Path, str], tmp_path: Pa
 
 
 @soak
-def test_who_was_not_restored_does_not_belong(backup: tuple[Path, str], tmp_path: Path) -> None:
-    """Two empty members would be a majority, and the database empty. And the old name is refused: its members may live."""
+def test_member_that_was_not_restored_is_rejected(backup: tuple[Path, str], tmp_path: Path) -> None:
+    """Two empty members would otherwise form a quorum with an empty database.
+
+    Restoring under the old cluster name is also refused, because members of the old cluster may still be running.
+    """
     target, _ = backup
     old = LocalCluster.make(tmp_path / "old", settings={"cluster": "shop"})
     assert "'shop' is the one that was backed up" in restore(old, "n1", str(target)).stderr
@@ -161,10 +165,10 @@ def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str]) -> Non
     with ThreadPoolExecutor() as threads:
         written = [threads.submit(_write, lost.node(name).dsn, number) for number, name in enumerate(("n1", "n2"))]
         time.sleep(WRITE_SECONDS / 2)
-        moment_us = time.time_ns() // 1000
-        moment = exact_time(moment_us)
+        restore_time_us = time.time_ns() // 1000
+        restore_time = exact_time(restore_time_us)
         transactions = sum([each.result() for each in written])
-    while _listed("s3://backups/shop")["spans"][-1]["through_us"] < moment_us:
+    while _listed("s3://backups/shop")["spans"][-1]["through_us"] < restore_time_us:
         time.sleep(0.5)
     for name in NAMES:
         lost.kill(name)
@@ -174,7 +178,7 @@ def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str]) -> Non
     try:
         began = time.monotonic()
         with ThreadPoolExecutor() as threads:
-            for done in threads.map(lambda name: restore(new, name, "s3://backups/shop", "--at", moment), NAMES):
+            for done in threads.map(lambda name: restore(new, name, "s3://backups/shop", "--at", restore_time), NAMES):
                 assert done.returncode == 0, done.stderr
         restored_seconds = time.monotonic() - began
         for name in NAMES:
@@ -186,7 +190,7 @@ def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str]) -> Non
     finally:
         new.stop()
     (position, hash_value) = [
-        (event.position, event.hash) for event in _events(lost.data("n1")) if event.commit_ts <= moment_us
+        (event.position, event.hash) for event in _events(lost.data("n1")) if event.commit_ts <= restore_time_us
     ][-1]
     assert [event.hash for event in _events(new.data("n1")) if event.position == position] == [hash_value]
     done = subprocess.run([*COMMAND, "verify", "--data", new.data("n1")], capture_output=True, text=True)
@@ -199,7 +203,7 @@ def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str]) -> Non
 
 
 def _write(dsn: str, region: int) -> int:
-    """Transactions of one client, on rows of its own."""
+    """Update rows that only this region writes for `WRITE_SECONDS`. Return the transaction count."""
     deadline = time.monotonic() + WRITE_SECONDS
     count = 0
     with psycopg.connect(dsn, autocommit=True) as client:
@@ -211,7 +215,7 @@ def _write(dsn: str, region: int) -> int:
 
 
 def _events(data: Path) -> list[Event]:
-    """Of a stopped node, the last part of each."""
+    """Return the last part of each event of a stopped node, without its writes."""
     log = EventLog(SystemDisk(), str(data / "journal" / "events"), segment_bytes=0)
     events = [msgspec.structs.replace(event, writes=[]) for event in log.proven() if not event.more]
     log.abandon()

@@ -1,7 +1,8 @@
-"""docs/architecture.md shows the way of a COMMIT as a running cluster goes it.
+"""The code path of a COMMIT shown in docs/architecture.md matches a running cluster.
 
-What the client's member does outside of the journal is the same each time, and must be as shown, in the same order. The journal's part depends on
-timers and on who is faster, so there every function that is shown must exist.
+Outside the journal, the client's node makes the same calls every time, so they must match the document in order. The
+calls inside the journal depend on timers and races, so for those the test only checks that every documented function
+exists.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def documented() -> str:
     return DOCUMENT.read_text().split(BEGINNING)[1].split(END)[0]
 
 
-def test_every_function_of_the_way_exists() -> None:
+def test_every_documented_function_exists() -> None:
     calls = shown(documented())
     assert calls
     for file, function in calls:
@@ -35,7 +36,7 @@ def test_every_function_of_the_way_exists() -> None:
 
 
 @pytest.mark.skipif("BOREAL_SOAK" not in os.environ, reason="make soak")
-def test_the_way_outside_of_the_journal_is_as_shown() -> None:
+def test_code_path_outside_the_journal_matches_the_document() -> None:
     def outside(text: str) -> list[tuple[str, str]]:
         return [call for call in shown(text) if call[0].startswith(("frontend", "storage"))]
 

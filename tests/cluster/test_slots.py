@@ -1,6 +1,9 @@
 """Replication slots belong to the database, not to a node.
 
-Goal: a consumer whose node is gone, or that connects to another one for any other reason, goes on with its slot at once, and misses nothing. Method: a member that votes and a follower without a vote, real processes, and libpq's own calls on replication connections.
+Goal: a consumer that reconnects to another node, because its node failed or for any other reason, resumes from its slot
+immediately and misses no change.
+
+Method: a voting member and a non-voting follower run as real processes. Replication connections use libpq directly.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ import re
 import pytest
 from psycopg import pq
 
-from deploy.admin.api import MemberOrder, give_order
+from deploy.admin.api import MemberOrder, send_admin_request
 from loadtest.target import free_port
 from tests.server import Server
 from tests.soak import soak
@@ -28,7 +31,10 @@ def following(node: Server) -> pq.abc.PGconn:
 
 
 def read(connection: pq.abc.PGconn, first: int, last: int) -> None:
-    """Everything up to a value, which is confirmed. What was confirmed in the last second may come again, but nothing is left out."""
+    """Read and confirm the changes up to the value `last`, and assert that none from `first` on is missing.
+
+    Changes that were confirmed within the last second may be delivered again.
+    """
     found: list[int] = []
     while True:
         message = connection.get_copy_data(0)[1].tobytes()
@@ -44,12 +50,12 @@ def read(connection: pq.abc.PGconn, first: int, last: int) -> None:
 
 
 @soak
-def test_a_consumer_goes_on_at_another_node() -> None:
+def test_consumer_resumes_on_another_node() -> None:
     peer_ports = free_port(), free_port()
     common = {"members": f"first=127.0.0.1:{peer_ports[0]}", "peer_tls": "off"}
     second_only = {"roles": "storage,frontend", "peer_host": "127.0.0.1", "peer_port": str(peer_ports[1])}
     with Server(node_id="1", node_name="first", **common) as first, first.connect() as client:
-        give_order(first.data, MemberOrder("add", "second", "127.0.0.1", peer_ports[1]))
+        send_admin_request(first.data, MemberOrder("add", "second", "127.0.0.1", peer_ports[1]))
         with Server(node_id="2", node_name="second", **common, **second_only) as second:
             client.execute("CREATE TABLE t (v text)")
             client.execute("CREATE PUBLICATION p FOR TABLE t")

@@ -1,9 +1,10 @@
-"""Clients that say nothing, or hardly anything, keep nobody out and stop no node.
+"""Silent or very slow clients cannot lock out other clients or stop a node.
 
-Goal: beside more bad connections than the node may open files, on each of its ports, an administrator logs in, commits are made durable in
-new files, the other ports answer, and the node goes on afterwards. Method: a node that may open few files; a crowd that connects, begins
-one of several first messages, goes on byte by byte, and comes again when it is sent away. Some hundred connections in `make test`, thousands
-in `make soak`.
+Goal: while any one port has more bad connections than the node has file descriptors, an administrator can log in,
+commits become durable in new files, the other ports respond, and the node keeps running afterwards.
+
+Method: start a node with a low file descriptor limit. Many connections each send the start of a first message, continue
+byte by byte, and reconnect when they are closed. `make test` uses hundreds of connections and `make soak` thousands.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ SOAK = bool(os.environ.get("BOREAL_SOAK"))
 CROWD = 3000 if SOAK else 700
 DESCRIPTORS = 1024 if SOAK else 512
 LOGIN_SECONDS_MAX = 20
-"""Far below the 60 s after which the silent ones are sent away anyway."""
+"""Far below the 60 s after which the node closes silent connections anyway."""
 
 SSL_REQUEST = struct.pack("!II", 8, messages.SSL_REQUEST)
 BEGINNINGS = {
@@ -42,7 +43,7 @@ BEGINNINGS = {
 
 
 class Crowd(threading.Thread):
-    """Connections to one port that never get anywhere."""
+    """A thread that keeps many connections to one port open without ever completing a request."""
 
     def __init__(self, port: int, beginnings: tuple[bytes, ...]) -> None:
         super().__init__(daemon=True)
@@ -77,7 +78,7 @@ class Crowd(threading.Thread):
             connection.connect(("127.0.0.1", self.port))
             connection.setblocking(False)
             connection.send(self.beginnings[place % len(self.beginnings)])
-        except OSError:  # the queue is full, or it was sent away already
+        except OSError:  # the listen queue is full, or the node has already closed the connection
             connection.close()
             return None
         return connection
@@ -121,7 +122,7 @@ def besieged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("port", BEGINNINGS)
-def test_an_administrator_gets_in_and_the_node_goes_on(besieged: Server, port: str) -> None:
+def test_administrator_can_log_in_during_a_connection_flood(besieged: Server, port: str) -> None:
     number = {
         "postgresql": besieged.port,
         "http": besieged.http_port,
@@ -141,8 +142,11 @@ def test_an_administrator_gets_in_and_the_node_goes_on(besieged: Server, port: s
     assert besieged.process.poll() is None
 
 
-def test_connections_beyond_are_refused(besieged: Server) -> None:
-    """As many sessions as descriptors allow, and the last for superusers, instead of an error that stops the node."""
+def test_connections_beyond_the_limit_are_refused(besieged: Server) -> None:
+    """Sessions are limited to fit the file descriptor limit, with the last slots reserved for superusers.
+
+    Without this limit, running out of descriptors would stop the node.
+    """
     with besieged.connect() as connection:
         connection.execute("drop role if exists guest")
         connection.execute("create role guest login")

@@ -1,8 +1,10 @@
-"""A PostgreSQL that follows a database of three regions, while everything breaks.
+"""A PostgreSQL subscriber follows a three-region cluster through repeated failures.
 
-Goal: its tables are equal to the database's in the end. Method: writers in both full regions; the subscriber's connection names both, and each time it
-connects it takes one at random; the subscriber, the node that it follows, the other one and the connection are killed in turn, again and again. In
-`make soak` (BOREAL_SOAK=1).
+Goal: at the end, the subscriber's tables equal the cluster's.
+
+Method: clients write in both full regions. The subscriber's connection string lists both nodes, and each connection
+picks one at random. The test repeatedly kills either node, the subscriber and the replication connection. It runs only
+in `make soak` (BOREAL_SOAK=1).
 """
 
 from __future__ import annotations
@@ -30,10 +32,10 @@ pytestmark = [pytest.mark.xdist_group("subscription_regions"), pytest.mark.timeo
 
 
 class Writer(threading.Thread):
-    """Counts rows up at one node, and tries again whatever fails.
+    """A thread that runs transfers between rows on one node, and keeps trying after any failure.
 
     Attributes:
-        count: transactions that have committed, as far as it knows.
+        count: Number of transactions that committed or ended with a serialization failure.
     """
 
     def __init__(self, dsn: str, number: int) -> None:
@@ -64,7 +66,7 @@ def contents(dsn: str) -> tuple[object, ...]:
 
 
 @pytest.mark.skipif(not SOAK, reason="takes half a minute; tests/compat/test_subscription.py has one node")
-def test_equal_in_the_end(tmp_path: Path) -> None:
+def test_subscriber_converges_despite_failures(tmp_path: Path) -> None:
     cluster = LocalCluster.make(tmp_path / "cluster")
     full = [node for node in cluster.nodes if not node.witness]
     chance = random.Random(5)

@@ -1,8 +1,8 @@
-"""Three regions, real processes: two full nodes and a witness, with certificates, on loopback (`deploy.sandbox.local_cluster`).
+"""Tests of a three-region cluster: two full nodes and a witness, as real processes with TLS on loopback.
 
-Method: one cluster for the module, hurt in one test after another, each of which leaves it whole. What a client saw is compared
-with what every full node holds afterwards. How long things took is printed (`-s` shows it) and bounded generously: slow machines
-are no failures.
+Method: the module shares one cluster (`deploy.sandbox.local_cluster`). Each test injects its faults and leaves the cluster healthy.
+What a client observed is compared with the data on every full node afterwards. Durations are printed (use `-s`) and
+have generous limits, so that slow machines do not cause failures.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.admin.api import ControlError, LeaderOrder, MemberOrder, give_order
+from deploy.admin.api import ControlError, LeaderOrder, MemberOrder, send_admin_request
 from deploy.data.verify import verify_directory
 from deploy.node.exit_status import EXIT_JOURNAL
 from deploy.sandbox.local_cluster import LocalCluster
@@ -33,7 +33,7 @@ from tests.stopwatch import stopwatch
 
 WITHIN_SECONDS = 15.0
 FAULTS_SECONDS = 0.3
-"""How long nodes take to notice what `partition` has told them; a cut-off leader does not know yet by then."""
+"""Time for the nodes to apply an injected fault. By then an isolated leader has not yet noticed its isolation."""
 
 pytestmark = [pytest.mark.xdist_group("three_regions"), pytest.mark.timeout(120)]
 
@@ -62,7 +62,7 @@ def connect(cluster: LocalCluster, name: str) -> psycopg.Connection[tuple[object
 
 
 def eventually(what: Callable[[], bool], seconds_max: float = WITHIN_SECONDS) -> float:
-    """Seconds until it is so."""
+    """Wait until `what` returns True, and return the elapsed seconds."""
     began = time.monotonic()
     while not what():
         assert time.monotonic() - began < seconds_max, "did not happen in time"
@@ -71,7 +71,7 @@ def eventually(what: Callable[[], bool], seconds_max: float = WITHIN_SECONDS) ->
 
 
 def exit_status(cluster: LocalCluster, name: str) -> int:
-    """Of a node that is about to end."""
+    """Wait for the node to exit, and return its exit status."""
     found: dict[str, int] = {}
 
     def ended() -> bool:
@@ -88,8 +88,11 @@ def value(connection: psycopg.Connection[tuple[object, ...]], sql: str) -> Any:
     return row[0]
 
 
-def farewell(connection: psycopg.Connection[tuple[object, ...]]) -> str:
-    """What the server says when it ends a session that asks for nothing. (libpq would ask first, and lose the answer to the reset.)"""
+def read_termination_message(connection: psycopg.Connection[tuple[object, ...]]) -> str:
+    """Return the message that the server sends when it terminates an idle session.
+
+    Read from the raw socket, because libpq would first send a query and then lose the message to the TCP reset.
+    """
     with socket.socket(fileno=os.dup(connection.fileno())) as raw:
         raw.settimeout(WITHIN_SECONDS)
         return raw.recv(1000).decode(errors="replace")
@@ -105,13 +108,13 @@ def full_nodes(cluster: LocalCluster) -> list[str]:
 
 
 def lead(cluster: LocalCluster) -> str:
-    """The leader, which is a full node: a witness hands over as soon as it can."""
+    """Wait until a full node is the leader, and return its name. A witness hands over as soon as it can."""
     eventually(lambda: cluster.leader() in full_nodes(cluster))
     return str(cluster.leader())
 
 
 def insert_until_committed(cluster: LocalCluster, name: str, number: int) -> float:
-    """Seconds until the row is there, trying again after whatever says that it is not."""
+    """Insert a row, retrying on operational errors, and return the elapsed seconds."""
     began = time.monotonic()
     while True:
         try:
@@ -119,31 +122,34 @@ def insert_until_committed(cluster: LocalCluster, name: str, number: int) -> flo
                 connection.execute("INSERT INTO t VALUES (%s)", (number,))
             return time.monotonic() - began
         except psycopg.errors.UniqueViolation:
-            return time.monotonic() - began  # an unknown outcome had been a commit
+            return time.monotonic() - began  # an earlier attempt with unknown outcome had committed
         except psycopg.OperationalError:
             assert time.monotonic() - began < WITHIN_SECONDS
             time.sleep(0.02)
 
 
-def test_a_database_is_everywhere(cluster: LocalCluster) -> None:
-    """As soon as it is made; nobody drops it while others are there, wherever; and who slips through ends."""
+def test_create_and_drop_database_apply_to_all_regions(cluster: LocalCluster) -> None:
+    """A new database is immediately usable on every node.
+
+    DROP DATABASE fails while any node has a session in it, and a session that outlasts the drop is terminated.
+    """
     here, there = full_nodes(cluster)
     elsewhere = cluster.node(there).dsn.replace("dbname=postgres", "dbname=shop")
     with connect(cluster, here) as connection:
         connection.execute("CREATE DATABASE shop")
-        with psycopg.connect(elsewhere, autocommit=True) as other:  # which reads strongly
+        with psycopg.connect(elsewhere, autocommit=True) as other:  # login uses a strong read
             other.execute("CREATE TABLE goods (id int PRIMARY KEY)")
             with pytest.raises(psycopg.errors.ObjectInUse, match="accessed by other users") as refused:
-                time.sleep(2)  # so that it is known
+                time.sleep(2)  # let the other node learn of this session
                 connection.execute("DROP DATABASE shop")
             assert refused.value.diag.message_detail == "There are sessions at 1 other node using the database."
             connection.execute("DROP DATABASE shop WITH (FORCE)")
-            assert "57P01" in farewell(other)
+            assert "57P01" in read_termination_message(other)
         with pytest.raises(psycopg.OperationalError, match='database "shop" does not exist'):
             psycopg.connect(elsewhere)
         connection.execute("CREATE DATABASE shop")
         psycopg.connect(elsewhere).close()
-        connection.execute("DROP DATABASE shop")  # it waits until others have left
+        connection.execute("DROP DATABASE shop")  # waits until the other sessions have ended
 
 
 def test_both_regions_read_and_write(cluster: LocalCluster) -> None:
@@ -158,7 +164,7 @@ def test_both_regions_read_and_write(cluster: LocalCluster) -> None:
 
 
 def test_notifications_reach_all_regions(cluster: LocalCluster) -> None:
-    """In the order of the commits, the same everywhere; and who hears of a row can read it."""
+    """Every region receives notifications in commit order, and a listener can read the announced row."""
     first, second = full_nodes(cluster)
     listeners = [connect(cluster, name) for name in (first, second)]
     senders = [connect(cluster, name) for name in (second, first)]
@@ -178,8 +184,8 @@ def test_notifications_reach_all_regions(cluster: LocalCluster) -> None:
         connection.close()
 
 
-def test_one_region_migrates_at_a_time(cluster: LocalCluster) -> None:
-    """With pg_advisory_lock, as deployers do it; every node says who has it, and a deadlock between regions is found."""
+def test_advisory_locks_are_cluster_wide(cluster: LocalCluster) -> None:
+    """Migration tools rely on pg_advisory_lock. Every node reports the holder and detects cross-region deadlocks."""
     first, second = full_nodes(cluster)
     with connect(cluster, first) as one, connect(cluster, second) as other, connect(cluster, second) as third:
         assert value(one, "SELECT pg_try_advisory_lock(4711)")
@@ -224,7 +230,7 @@ def test_a_region_that_is_gone_loses_its_locks(cluster: LocalCluster, fate: str)
         value(other, "SELECT pg_advisory_lock(4712)")
         print(f"a lock of a region that was {fate} passed on after {time.monotonic() - began:.1f} s")
         if fate == "cut off":
-            assert "its advisory locks were lost" in farewell(one)
+            assert "its advisory locks were lost" in read_termination_message(one)
         {"killed": cluster.start, "cut off": lambda name: cluster.heal(), "paused": cluster.resume}[fate](first)
         with pytest.raises(psycopg.Error):
             one.execute("COMMIT")
@@ -234,7 +240,7 @@ def test_a_region_that_is_gone_loses_its_locks(cluster: LocalCluster, fate: str)
 
 
 def test_a_cancel_request_that_reaches_another_region(cluster: LocalCluster) -> None:
-    """As when clients come through a balancer, which knows nothing of the key."""
+    """This happens behind a load balancer, which does not route by cancel key."""
     first, second = (("127.0.0.1", cluster.node(name).pg_port) for name in full_nodes(cluster))
     for here, there in ((first, second), (second, first)):
         with closing_raw(RawClient.to(here)) as client, closing_raw(RawClient.to(there)) as other:
@@ -261,8 +267,8 @@ def test_many_writes_of_each_region(cluster: LocalCluster) -> None:
         assert [row for row in rows(cluster, name) if 1000 <= row < 2000] == list(range(1000, 1100))
 
 
-def test_what_is_acknowledged_in_one_region_is_read_in_the_other(cluster: LocalCluster) -> None:
-    """Strong reads: no commit that has been acknowledged is missing from a read that begins afterwards, anywhere."""
+def test_commit_in_one_region_is_visible_in_the_other(cluster: LocalCluster) -> None:
+    """Strong reads: a read in any region sees every commit that was acknowledged before the read began."""
     first, second = full_nodes(cluster)
     with connect(cluster, first) as one, connect(cluster, second) as other:
         paths = [each.execute("SHOW boreal.read_path").fetchone() for each in (one, other)]
@@ -288,8 +294,8 @@ def test_status_of_every_node(cluster: LocalCluster) -> None:
         assert known == [node.name == leader] * 3
 
 
-def test_strangers_get_not_a_byte(cluster: LocalCluster) -> None:
-    """Beyond TLS's own handshake, which has to say that a certificate is wanted, nothing comes."""
+def test_peer_port_sends_nothing_to_unauthenticated_connections(cluster: LocalCluster) -> None:
+    """The node sends nothing except the TLS handshake, which has to request a client certificate."""
     trusted = cluster.directory / "certificates" / "ca.pem"
     for node in cluster.nodes:
         with socket.create_connection(("127.0.0.1", node.peer_port), 5) as plain:
@@ -298,7 +304,7 @@ def test_strangers_get_not_a_byte(cluster: LocalCluster) -> None:
         stranger = ssl.create_default_context(cafile=str(trusted))
         with socket.create_connection(("127.0.0.1", node.peer_port), 5) as connection:
             try:
-                # TLS 1.3: the client's side of the handshake ends before the server has refused it.
+                # In TLS 1.3 the client completes its handshake before the server rejects it.
                 with stranger.wrap_socket(connection, server_hostname="127.0.0.1") as secured:
                     secured.sendall(b"\x00\x00\x00\x10" + bytes(16))
                     assert_no_answer(secured)
@@ -308,7 +314,7 @@ def test_strangers_get_not_a_byte(cluster: LocalCluster) -> None:
 
 
 def assert_no_answer(connection: socket.socket) -> None:
-    """The connection ends, and nothing but a TLS alert may have come."""
+    """Assert that the connection is closed with no response other than a TLS alert."""
     connection.settimeout(10)
     try:
         data = connection.recv(100)
@@ -335,10 +341,12 @@ def test_kill_nine_of_the_leader(cluster: LocalCluster) -> None:
         assert {3000, 3001, 3002} <= set(rows(cluster, name))
 
 
-def test_an_unknown_outcome_is_known_elsewhere_later(cluster: LocalCluster) -> None:
-    """The leader's region is paused with COMMITs under way, and its clients get no answer. Every one of them, asked for on the other
-    full node by the id that the client knew beforehand, has committed or aborted, as the data says, then and after the region is
-    back; also what was never proposed."""
+def test_unknown_outcome_is_resolved_on_another_node(cluster: LocalCluster) -> None:
+    """Pause the leader with COMMITs in flight, so that its clients get no response.
+
+    The other full node reports each transaction, by the id fetched earlier, as committed or aborted. That includes
+    transactions that were never proposed. The status matches the data and is the same after the paused node resumes.
+    """
     leader = lead(cluster)
     other = next(name for name in full_nodes(cluster) if name != leader)
     clients = [connect(cluster, leader) for _ in range(8)]
@@ -376,8 +384,10 @@ def test_an_unknown_outcome_is_known_elsewhere_later(cluster: LocalCluster) -> N
 
 
 def test_a_commit_that_is_cut_off_ends_and_names_its_transaction(cluster: LocalCluster) -> None:
-    """A COMMIT ordered by a leader that nobody hears: it ends with 40001, 57P03 or 40003 and, in the latter case, with the id to
-    ask for. The minority does not claim to know; the majority does."""
+    """A COMMIT on an isolated leader fails with 40001, 57P03 or 40003. The 40003 error names the transaction id.
+
+    The minority side does not report an outcome for the transaction, but the majority side does.
+    """
     leader = lead(cluster)
     other = next(name for name in full_nodes(cluster) if name != leader)
     with connect(cluster, leader) as client:
@@ -400,7 +410,7 @@ def test_a_commit_that_is_cut_off_ends_and_names_its_transaction(cluster: LocalC
     with connect(cluster, leader) as asker, pytest.raises(psycopg.errors.CannotConnectNow):
         value(asker, f"SELECT sys.transaction_status({txid})")
     with connect(cluster, leader) as asker:
-        asker.execute("BEGIN AS OF POSITION 1")  # reads in the past are served, and know no more
+        asker.execute("BEGIN AS OF POSITION 1")  # AS OF reads still work, but cannot know the outcome
         assert value(asker, f"SELECT sys.transaction_status({txid})") == "unknown"
     with connect(cluster, other) as asker:
         assert value(asker, f"SELECT sys.transaction_status({txid})") == "aborted"
@@ -412,7 +422,7 @@ def test_a_commit_that_is_cut_off_ends_and_names_its_transaction(cluster: LocalC
 
 
 def test_draining_ends_sessions_with_57p01(cluster: LocalCluster) -> None:
-    """An idle session ends at once, an open transaction may still commit, and then ends with the same."""
+    """An idle session ends immediately. An open transaction may still commit, and its session then ends too."""
     leader = lead(cluster)
     process = cluster.process(leader)
     assert process is not None
@@ -420,14 +430,12 @@ def test_draining_ends_sessions_with_57p01(cluster: LocalCluster) -> None:
     working.execute("BEGIN")
     working.execute("INSERT INTO t VALUES (800)")
     os.kill(process, signal.SIGTERM)
-    assert "C57P01" in farewell(idle)
+    assert "C57P01" in read_termination_message(idle)
     told: list[str | None] = []
     working.add_notice_handler(lambda notice: told.append(notice.sqlstate))
     working.execute("COMMIT")
-    if (
-        not working.closed
-    ):  # it may have come together with COMMIT's answer: then libpq has it, and says so here or nowhere
-        told.append("57P01" if "C57P01" in farewell(working) else None)
+    if not working.closed:  # if the error arrived with the COMMIT response, libpq reports it as a notice or not at all
+        told.append("57P01" if "C57P01" in read_termination_message(working) else None)
     with pytest.raises(psycopg.OperationalError):
         working.execute("SELECT 1")
     assert set(told) <= {"57P01", None}
@@ -435,14 +443,14 @@ def test_draining_ends_sessions_with_57p01(cluster: LocalCluster) -> None:
     elapsed = stopwatch()
     with pytest.raises(psycopg.OperationalError):
         connect(cluster, leader)
-    assert elapsed() < 5  # who comes to a dead gateway learns it at once
+    assert elapsed() < 5  # connecting to a stopped gateway fails immediately
     cluster.start(leader)
     cluster.wait_until_ready([leader])
     assert 800 in rows(cluster, leader)
 
 
 def test_a_minority_refuses_writes(cluster: LocalCluster) -> None:
-    """The leader, cut off from both others, must say 57P03; the rest goes on; afterwards it follows again by itself."""
+    """An isolated leader returns 57P03 while the majority continues, and rejoins once the partition heals."""
     leader = lead(cluster)
     other = next(name for name in full_nodes(cluster) if name != leader)
     with connect(cluster, leader) as connection:
@@ -491,8 +499,10 @@ def test_a_minority_refuses_writes(cluster: LocalCluster) -> None:
 
 
 def test_wide_area(cluster: LocalCluster) -> None:
-    """Round trips of 40 ms to the witness and between the full nodes: a commit costs one in the leader's region, and two
-    in the other, or rather from there to the leader and back, and from the leader to a majority and back."""
+    """With 40 ms round trips between all nodes, a commit takes one in the leader's region and two in the other.
+
+    The two are from the gateway to the leader and back, and from the leader to a quorum and back.
+    """
     leader = lead(cluster)
     other = next(name for name in full_nodes(cluster) if name != leader)
     cluster.set_wan({(0, 1): 40_000, (0, 2): 40_000, (1, 2): 40_000})
@@ -513,9 +523,11 @@ def test_wide_area(cluster: LocalCluster) -> None:
     assert medians[other] >= 80
 
 
-def test_a_table_made_in_one_region_is_known_in_the_other_at_once(cluster: LocalCluster) -> None:
-    """Also to a statement that is prepared before it is run, to one that is described again later, and to one that reads at the position
-    of its making. So is a role, to a login."""
+def test_ddl_in_one_region_is_immediately_visible_in_the_other(cluster: LocalCluster) -> None:
+    """A new table is also visible to prepared statements, a later Describe, and a read AS OF its creation.
+
+    Likewise, a new role can log in immediately.
+    """
     leader = lead(cluster)
     other = next(name for name in full_nodes(cluster) if name != leader)
     cluster.set_wan({(0, 1): 40_000})
@@ -569,7 +581,7 @@ def test_draining_the_leader_hands_over(cluster: LocalCluster) -> None:
 
 
 def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:
-    """It joins with an empty directory, reads what is newest, writes through the leader, and stops when it is removed."""
+    """It joins with an empty directory, reads current data, writes through the leader, and stops when removed."""
     began = time.monotonic()
     cluster.join("n4", vote=False)
     print(f"joined after {time.monotonic() - began:.2f} s")
@@ -585,10 +597,10 @@ def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:
     assert [(each.name, each.role) for each in status.cluster.members if not each.voter] == [("n4", "learner")]
     other = next(name for name in full_nodes(cluster) if name not in (leader, "n4"))
     with pytest.raises(ControlError, match=f"the leader is {leader}"):
-        give_order(cluster.data(other), MemberOrder("remove", "n4"))
+        send_admin_request(cluster.data(other), MemberOrder("remove", "n4"))
     with pytest.raises(ControlError, match=f"{leader} leads"):
-        cluster.order(MemberOrder("remove", leader))
-    cluster.order(MemberOrder("remove", "n4"))
+        cluster.send_admin_request(MemberOrder("remove", leader))
+    cluster.send_admin_request(MemberOrder("remove", "n4"))
     assert exit_status(cluster, "n4") == EXIT_JOURNAL
     assert "was removed from the cluster" in cluster.log("n4").read_text()
     cluster.nodes = cluster.nodes[:3]
@@ -600,16 +612,16 @@ def test_a_voter_joins_and_leads(cluster: LocalCluster) -> None:
     assert status is not None
     assert status.cluster is not None
     assert [each.name for each in status.cluster.members if each.voter] == ["n1", "n2", "n3", "n5"]
-    cluster.order(LeaderOrder("n5"))
+    cluster.send_admin_request(LeaderOrder("n5"))
     eventually(lambda: cluster.leader() == "n5")
-    cluster.order(LeaderOrder("n1"))
+    cluster.send_admin_request(LeaderOrder("n1"))
     eventually(lambda: cluster.leader() == "n1")
-    cluster.order(MemberOrder("remove", "n5"))
+    cluster.send_admin_request(MemberOrder("remove", "n5"))
     assert exit_status(cluster, "n5") == EXIT_JOURNAL
     cluster.nodes = cluster.nodes[:3]
 
 
-def test_orders_need_the_token(cluster: LocalCluster) -> None:
+def test_admin_requests_require_the_token(cluster: LocalCluster) -> None:
     leader = cluster.node(lead(cluster))
     file = cluster.data(leader.name) / "control.json"
     assert file.stat().st_mode & 0o777 == 0o600
@@ -620,8 +632,8 @@ def test_orders_need_the_token(cluster: LocalCluster) -> None:
     assert cluster.leader() == leader.name
 
 
-def test_a_lost_view_comes_back(cluster: LocalCluster) -> None:
-    """A killed node whose view is gone replays its event log, and goes on with the others."""
+def test_lost_storage_view_is_rebuilt(cluster: LocalCluster) -> None:
+    """A killed node whose storage view was deleted replays its event log and rejoins the cluster."""
     victim = full_nodes(cluster)[1]
     cluster.kill(victim)
     shutil.rmtree(Path(cluster.data(victim)) / "view")
@@ -632,15 +644,15 @@ def test_a_lost_view_comes_back(cluster: LocalCluster) -> None:
 
 
 def stop(cluster: LocalCluster, name: str) -> None:
-    """Drain one node and wait for its end."""
+    """Drain one node and wait for it to exit."""
     process = cluster.process(name)
     assert process is not None
     os.kill(process, signal.SIGTERM)
     assert exit_status(cluster, name) == 0
 
 
-def test_a_view_that_is_ahead_of_the_journal(cluster: LocalCluster) -> None:
-    """What a crash may leave: the view has been written to disk, the journal behind it has not. The journal catches up."""
+def test_storage_view_ahead_of_the_journal(cluster: LocalCluster) -> None:
+    """A crash can leave the storage view on disk ahead of the journal. The journal then catches up."""
     leader = lead(cluster)
     other = next(name for name in full_nodes(cluster) if name != leader)
     stop(cluster, other)
@@ -665,36 +677,39 @@ def test_a_view_that_is_ahead_of_the_journal(cluster: LocalCluster) -> None:
 
 
 def test_a_lost_disk(cluster: LocalCluster) -> None:
-    """The operator's procedure: remove, add, start on an empty directory, promote. Without it the node refuses."""
+    """Replace a disk by the operator's procedure: remove, add, start on an empty directory, promote.
+
+    Without this procedure the node refuses to start.
+    """
     leader = lead(cluster)
     victim = next(name for name in full_nodes(cluster) if name != leader)
     cluster.kill(victim)
     shutil.rmtree(cluster.data(victim))
-    cluster.order(MemberOrder("remove", victim))
+    cluster.send_admin_request(MemberOrder("remove", victim))
     file = cluster.directory / victim / "boreal.toml"
     file.write_text("joining = true\n" + file.read_text())
     insert_until_committed(cluster, leader, 10_000)
-    cluster.order(MemberOrder("add", victim, "127.0.0.1", cluster.node(victim).peer_port))
+    cluster.send_admin_request(MemberOrder("add", victim, "127.0.0.1", cluster.node(victim).peer_port))
     cluster.start(victim)
     cluster.wait_until_ready([victim])
     assert rows(cluster, victim) == rows(cluster, leader)
 
     def promoted() -> bool:
         try:
-            cluster.order(MemberOrder("promote", victim))
+            cluster.send_admin_request(MemberOrder("promote", victim))
         except ControlError as error:
             assert "caught up" in str(error)
             return False
         return True
 
     eventually(promoted)
-    cluster.order(LeaderOrder(victim))
+    cluster.send_admin_request(LeaderOrder(victim))
     eventually(lambda: cluster.leader() == victim)
     insert_until_committed(cluster, victim, 10_001)
 
 
-def test_all_at_once(cluster: LocalCluster) -> None:
-    """Power failure everywhere: nothing acknowledged is missing when two of three are back, nor when all are."""
+def test_all_nodes_killed_simultaneously(cluster: LocalCluster) -> None:
+    """After a cluster-wide power failure no acknowledged commit is missing, with two or all three nodes back."""
     expected = rows(cluster, lead(cluster))
     for node in cluster.nodes:
         cluster.kill(node.name)

@@ -1,7 +1,7 @@
-"""A node that writes down which functions it calls: `python -m tests.cluster.traced_node start …`.
+"""A node that records the functions it calls: `python -m tests.cluster.traced_node start …`.
 
-SIGUSR1 begins, and the next SIGUSR1 ends. Each appends one line of JSON to the file that TEST_ROUTE names: an empty list, and the functions of
-the product in the order of their calls, each as [file, qualified name].
+SIGUSR1 starts tracing and the next SIGUSR1 stops it. Each signal appends one JSON line to the file named by TEST_ROUTE.
+Starting writes an empty list. Stopping writes the Boreal functions in call order, each as [file, qualified name].
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def _note(frame: FrameType, event: str, _: Any) -> None:
         _calls.append((code.co_filename.removeprefix(_ROOT), code.co_qualname if sys.version_info >= (3, 11) else ""))
 
 
-def _turn(*_: object) -> None:
+def _toggle_tracing(*_: object) -> None:
     global _is_tracing
     _is_tracing = not _is_tracing
     if not _is_tracing:
@@ -42,5 +42,5 @@ def _turn(*_: object) -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGUSR1, _turn)
+    signal.signal(signal.SIGUSR1, _toggle_tracing)
     main.main()

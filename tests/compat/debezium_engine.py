@@ -1,6 +1,8 @@
-"""Debezium's engine with a connector, as a process of its own: `python debezium_engine.py FILE < PROPERTIES`, in an environment with pydbzengine.
+"""Script that runs a connector in Debezium's embedded engine, as a separate process.
 
-Each event becomes a line of FILE: a JSON list of its topic, key and value. The connector's own log goes to stdout. Ends by a signal only.
+Run it as `python debezium_engine.py FILE < PROPERTIES` in an environment that has pydbzengine. Each change event is
+appended to FILE as one line: a JSON list of topic, key and value. The connector logs to stdout. The process runs until
+a signal stops it.
 """
 
 import sys
@@ -9,7 +11,10 @@ from pydbzengine import BasePythonChangeHandler, DebeziumEngine
 
 
 class Writer(BasePythonChangeHandler):
-    """Writes a batch before Debezium notes that it is done. Keys and values are JSON already, in one line each."""
+    """Handler that flushes each batch to the file before Debezium marks the batch as processed.
+
+    Keys and values arrive as single-line JSON and are written unchanged.
+    """
 
     def __init__(self, file):
         self._file = file

@@ -1,17 +1,18 @@
-"""One script, two servers: what each says to every statement, and where they differ.
+"""Differential testing: run one SQL script on Boreal and on PostgreSQL, and compare every response.
 
-A script is SQL text. A line that ends with a semicolon ends a query, and a query may hold several statements (it is then one
-implicit transaction, as the simple protocol has it). Comments steer:
+A line that ends with a semicolon ends a query. A query may contain several statements, which then form one implicit
+transaction, as in the simple query protocol. Comments in the script act as directives:
 
-    -- unordered            the rows may come in any order
-    -- connection two       this and all further queries go to a connection of that name ("one" at the start)
-    -- connection two as r  the same, which logs in as the role r where it is opened
-    -- diverges: reason     Boreal is meant to differ here, and docs/compatibility.md says so; the test fails if it does not
-    -- diverges extended: reason    the same in the extended protocol only
-    COPY … FROM STDIN; is followed by its data, which a line of \\. ends
+    -- unordered                  ignore the row order of the next query
+    -- connection two             send all following queries to this connection (initially "one")
+    -- connection two as r        the same, logging in as role r when the connection is opened
+    -- diverges: reason           an intended difference, listed in docs/compatibility.md; fails if there is none
+    -- diverges extended: reason  the same, for the extended query protocol only
 
-An `Answer` is everything of a reply that a program can see: notices, column names and types, rows in text or binary, command
-tags, errors with all their fields, and the state of the transaction afterwards.
+`COPY … FROM STDIN;` is followed by its data, terminated by a line that contains only `\\.`.
+
+An `Answer` holds everything in a response that a client can observe: notices, column names and types, rows in text or
+binary format, command tags, errors with all their fields, and the resulting transaction status.
 """
 
 from __future__ import annotations
@@ -45,13 +46,16 @@ ERROR_FIELDS = {
 
 
 PLACED = ("SELECT", "INSERT", "UPDATE", "DELETE", "WITH", "VALUES", "TABLE", "(")
-"""Statements whose errors are compared with their position. In utility statements PostgreSQL itself gives some and some not."""
+"""Prefixes of the statements whose error positions are compared.
+
+PostgreSQL reports a position for only some errors in utility statements.
+"""
 
 
 FIRST_USER_OID = 16384
 
 _TEMPORARY_SCHEMA = re.compile(r"pg_temp_\d+")
-"""Each session has its own."""
+"""Matches the name of a temporary schema, which differs between sessions."""
 
 
 @dataclass
@@ -67,13 +71,13 @@ class Query:
     divergence_extended: str = ""
 
     def diverges(self, mode: str) -> bool:
-        """Whether the servers are meant to differ."""
+        """Check whether the servers are expected to respond differently in protocol mode `mode`."""
         return bool(self.divergence or (mode != "simple" and self.divergence_extended))
 
 
 @dataclass
 class Result:
-    """One statement's outcome."""
+    """The result or error of one statement."""
 
     tag: str = ""
     columns: list[tuple[str, int, int, int]] = field(default_factory=list)
@@ -84,14 +88,14 @@ class Result:
 
 @dataclass
 class Answer:
-    """The whole reply to a Query message."""
+    """The complete response to a Query message."""
 
     results: list[Result]
     notices: list[dict[str, str]]
     transaction: str
 
     def comparable(self, unordered: bool) -> list[object]:
-        """Nested lists that are equal exactly where the answers are."""
+        """Return nested lists that compare equal exactly when two responses are equivalent."""
         shown: list[object] = []
         for result in self.results:
             rows: Sequence[object] = sorted(result.rows, key=repr) if unordered else result.rows
@@ -99,7 +103,7 @@ class Answer:
         return [shown, self.notices, self.transaction]
 
     def describe(self) -> str:
-        """For the eye, in failures."""
+        """Format the response for a failure message."""
         lines = [f"notice: {notice}" for notice in self.notices]
         for result in self.results:
             if result.error:
@@ -120,7 +124,7 @@ def _shown(value: bytes | None) -> str:
 
 
 def parse_script(text: str) -> list[Query]:
-    """Queries of a script in order."""
+    """Split a script into its queries, in order, and apply the directives to them."""
     queries: list[Query] = []
     connection, unordered, divergence, extended = "one", False, "", ""
     pending: list[str] = []
@@ -164,10 +168,10 @@ def parse_script(text: str) -> list[Query]:
 
 
 class Side:
-    """One server's half of a run.
+    """The connections to one of the two servers while a script runs.
 
     Args:
-        mode: "simple", "extended" (text results) or "binary" (extended, binary results).
+        mode: "simple", "extended" (text results) or "binary" (extended protocol, binary results).
     """
 
     def __init__(self, dsn: str, schema: str, mode: str) -> None:
@@ -178,7 +182,7 @@ class Side:
         self.notices: list[dict[str, str]] = []
 
     def connection(self, name: str) -> pq.abc.PGconn:
-        """The named connection, opened at first use with the script's schema in its search path."""
+        """Return the named connection, opening it on first use with the script's schema as search path."""
         name, _, role = name.partition(" as ")
         found = self.connections.get(name)
         if found is None:
@@ -196,7 +200,7 @@ class Side:
         self.notices.append(_fields(result))
 
     def ask(self, query: Query) -> Answer:
-        """Send the query, collect everything that comes back."""
+        """Send `query` and return the complete response."""
         connection = self.connection(query.connection)
         self.notices = []
         sql = query.sql.encode()
@@ -254,7 +258,7 @@ def _decoded(name: bytes | None) -> str:
 
 
 def _known(oid: int) -> int:
-    """The OID of a built-in type; user objects have their own on each server."""
+    """Return a built-in OID unchanged, and FIRST_USER_OID for user types, whose OIDs vary by server."""
     return oid if oid < FIRST_USER_OID else FIRST_USER_OID
 
 
@@ -264,7 +268,10 @@ def _fields(result: pq.abc.PGresult) -> dict[str, str]:
 
 
 def differences(script: Path, boreal_dsn: str, oracle_dsn: str, mode: str) -> list[str]:
-    """Run a script on both servers; a description of each query whose answers differ, or agree where they should not."""
+    """Run a script on both servers and return a description of each mismatch.
+
+    A mismatch is a query whose responses differ, or one marked `diverges` whose responses are equal.
+    """
     schema = script.stem
     boreal, oracle = Side(boreal_dsn, schema, mode), Side(oracle_dsn, schema, mode)
     found: list[str] = []

@@ -1,9 +1,11 @@
-"""Statement × right × role: what PostgreSQL and Boreal say to each, as SQLSTATEs.
+"""A matrix of statements × privileges × roles, for comparing the errors of PostgreSQL and Boreal.
 
-    for each (rights granted, role) of CASES:   BEGIN; GRANT …; SET LOCAL ROLE …; every statement behind a savepoint; ROLLBACK
+Each case from `cases()` runs as:
 
-Nothing lasts, so every cell begins with the same objects. Statements are grouped as the right that they need; a statement that is
-new in Boreal belongs here, which `test_privileges.py` sees to.
+    BEGIN; GRANT …; SET LOCAL ROLE …; each statement, rolled back to a savepoint; ROLLBACK
+
+Nothing is committed, so every cell starts with the same objects. Statements are grouped by the privilege that they
+need. Every statement type that Boreal supports must appear here; `tests.compat.test_privileges` checks that.
 """
 
 from __future__ import annotations
@@ -16,10 +18,10 @@ from psycopg import pq
 
 ROLES = {
     "owner": "",
-    "friend": "IN ROLE rm_owner",  # has the owner's rights
-    "reader": "",  # whom things are granted to
+    "friend": "IN ROLE rm_owner",  # Inherits the owner's privileges.
+    "reader": "",  # The grantee.
     "member": "IN ROLE rm_reader",
-    "setter": "NOINHERIT IN ROLE rm_reader",  # a member without the rights
+    "setter": "NOINHERIT IN ROLE rm_reader",  # A member that does not inherit privileges.
     "stranger": "",
     "all_reader": "IN ROLE pg_read_all_data",
     "all_writer": "IN ROLE pg_write_all_data",
@@ -351,11 +353,11 @@ GRANTS = [
     "CREATE ON DATABASE postgres", "SELECT ON pg_authid", "EXECUTE ON FUNCTION pg_ls_dir(text)", "UPDATE ON pg_class",
     "USAGE ON TYPE mood", "ALL ON TYPE mood WITH GRANT OPTION",
 ]  # fmt: skip
-"""What is granted to rm_reader, each in a case of its own."""
+"""Privileges granted to rm_reader, one entry per case."""
 
 
 class Case(NamedTuple):
-    """Who asks, after which GRANTs and REVOKEs."""
+    """The role that runs the statements, and the GRANT and REVOKE statements that run first."""
 
     role: str
     changes: tuple[str, ...] = ()
@@ -370,7 +372,11 @@ def _grant(what: str, to: str) -> str:
 
 
 def cases() -> Iterator[Case]:
-    """Every role with nothing granted, one role with each right, and the other ways in which a right may come or not."""
+    """Yield all cases of the matrix.
+
+    These are every role without grants, the reader role with each entry of `GRANTS`, and privileges that are inherited,
+    granted to PUBLIC or revoked.
+    """
     yield from [Case(role) for role in ROLES]
     yield from [Case("reader", (_grant(what, "rm_reader"),)) for what in GRANTS]
     everything = ("GRANT ALL ON ALL TABLES IN SCHEMA rm TO rm_reader", "GRANT ALL ON SCHEMA rm_empty TO rm_reader")
@@ -386,14 +392,14 @@ def cases() -> Iterator[Case]:
 
 
 def make_roles(connection: psycopg.Connection[tuple[object, ...]]) -> None:
-    """The roles and objects of the matrix."""
+    """Create the roles and objects that the matrix uses."""
     for name, options in ROLES.items():
         connection.execute(f"CREATE ROLE rm_{name} {options}")
     connection.execute(SETUP)
 
 
 def remove_roles(connection: psycopg.Connection[tuple[object, ...]]) -> None:
-    """Nothing of the matrix remains."""
+    """Drop the roles and objects that the matrix uses."""
     connection.execute("ROLLBACK; RESET ALL; RESET ROLE")
     connection.execute("DROP PUBLICATION rm_all, rm_schema")
     names = ", ".join([f"rm_{name}" for name in ROLES])
@@ -402,7 +408,7 @@ def remove_roles(connection: psycopg.Connection[tuple[object, ...]]) -> None:
 
 
 def answers(connection: psycopg.Connection[tuple[object, ...]], case: Case, statements: Sequence[str]) -> list[str]:
-    """SQLSTATE and message of every statement in one case; empty for success."""
+    """Run the statements under `case` and return "SQLSTATE message" for each, or "" on success."""
     server = connection.pgconn
 
     def outcome(result: pq.abc.PGresult) -> str:
@@ -433,7 +439,7 @@ def answers(connection: psycopg.Connection[tuple[object, ...]], case: Case, stat
     ):
         said = run(sql)
         assert not said, f"{sql}: {said}"
-    # One message a cell, since most of its time is the way there and back.
+    # Send one message per cell, because the round trip dominates its run time.
     found = [run(f"ROLLBACK TO cell; {statement}") for statement in statements]
     run("ROLLBACK")
     run("DEALLOCATE ALL")

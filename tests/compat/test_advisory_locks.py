@@ -1,7 +1,7 @@
-"""Advisory locks, as PostgreSQL has them.
+"""Advisory locks behave as in PostgreSQL.
 
-Goal: who has which lock, who waits and in which order, and what ends it. Method: each play runs on PostgreSQL and on Boreal, and is told in the same
-words (`tests.compat.stage`).
+Goal: lock ownership, the order of waiters and lock release all match. Method: each scenario runs on PostgreSQL and on
+Boreal, and the results of all steps must be equal (`tests.compat.scenarios`).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from tests.compat.stage import Stage
+from tests.compat.scenarios import Stage
 from tests.oracle import Oracle
 from tests.server import Server
 
@@ -90,19 +90,22 @@ PLAYS = {
 }  # fmt: skip
 
 
-def told(dsn: str, play: str) -> list[object]:
+def run_scenario(dsn: str, play: str) -> list[object]:
     stage = Stage(lambda: psycopg.connect(dsn, autocommit=True))
     with closing(stage):
         return stage.play(play)
 
 
 @pytest.mark.parametrize("name", PLAYS)
-def test_play(boreal: Server, oracle: Oracle, name: str) -> None:
-    assert told(boreal.dsn, PLAYS[name]) == told(oracle.dsn, PLAYS[name])
+def test_scenario_matches_postgresql(boreal: Server, oracle: Oracle, name: str) -> None:
+    assert run_scenario(boreal.dsn, PLAYS[name]) == run_scenario(oracle.dsn, PLAYS[name])
 
 
-def test_a_statement_that_runs_again_has_its_locks_once(boreal: Server) -> None:
-    """It has waited for a row when it had a lock already. PostgreSQL looks at the condition again, and has the lock twice."""
+def test_retried_statement_holds_its_advisory_lock_once(boreal: Server) -> None:
+    """The statement takes an advisory lock and then waits for a row lock.
+
+    PostgreSQL re-evaluates the condition after the wait and so holds the advisory lock twice.
+    """
     stage = Stage(boreal.connect)
     with closing(stage):
         stage.play("a: CREATE TABLE advisory_again (n int) | a: INSERT INTO advisory_again VALUES (1)")
@@ -112,7 +115,7 @@ def test_a_statement_that_runs_again_has_its_locks_once(boreal: Server) -> None:
         assert stage.play("a: SELECT n FROM advisory_again | a: DROP TABLE advisory_again")[0] == [(3,)]
 
 
-def test_a_cancelled_statement_waits_no_more(boreal: Server) -> None:
+def test_canceled_statement_leaves_the_wait_queue(boreal: Server) -> None:
     stage = Stage(boreal.connect)
     with closing(stage):
         stage.play("a: SELECT pg_advisory_lock(1) | b! SELECT pg_advisory_lock(1)")
@@ -121,7 +124,7 @@ def test_a_cancelled_statement_waits_no_more(boreal: Server) -> None:
         assert stage.play("locks | a: SELECT pg_advisory_unlock(1) | locks")[-1] == []
 
 
-def test_who_blocks_whom(boreal: Server) -> None:
+def test_pg_blocking_pids_reports_the_lock_holder(boreal: Server) -> None:
     stage = Stage(boreal.connect)
     with closing(stage):
         stage.play("a: SELECT pg_advisory_lock(1) | b! SELECT pg_advisory_lock(1)")
@@ -130,8 +133,8 @@ def test_who_blocks_whom(boreal: Server) -> None:
         stage.play("a- | b.")
 
 
-def test_a_commit_under_way_keeps_its_lock(boreal: Server) -> None:
-    """A client that sends its COMMIT and leaves: whoever is next sees what was committed."""
+def test_lock_is_held_until_commit_completes_after_disconnect(boreal: Server) -> None:
+    """If a client sends COMMIT and disconnects, the next lock holder sees the committed row."""
     with boreal.connect() as other:
         other.execute("create table if not exists advisory_left (n int primary key)")
         other.execute("truncate advisory_left")

@@ -1,7 +1,8 @@
-"""Goal: long lists of VALUES, which are read without a syntax tree, have PostgreSQL's answers, errors and positions included.
+"""Long VALUES lists, which are parsed without building a syntax tree, behave as in PostgreSQL.
 
-Method: statements with many rows on both servers; all that comes back and what the tables hold afterwards must be equal. `read` itself says which
-texts go this way, so that none of them is compared by accident with the ordinary way only.
+Goal: results, errors and error positions are the same. Method: statements with many rows run on both servers, and the
+responses and resulting table contents must be equal. Each case also calls `read` directly to check which parser handles
+it, so that no case accidentally exercises only the regular parser.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ CREATE TABLE c (id int UNIQUE, p int REFERENCES p, n int NOT NULL DEFAULT 7 CHEC
 
 Row = Callable[[int], str]
 
-# head, one row, tail
+# Each case is (text before the rows, function that builds row i, text after the rows).
 LITERAL: dict[str, tuple[str, Row, str]] = {
     "strings": (
         "INSERT INTO t (n, b, f, d, s, w, ok, day, at, j, u, a, m, x, y, i) VALUES",
@@ -131,7 +132,7 @@ LITERAL: dict[str, tuple[str, Row, str]] = {
     "no expression": ("SELECT 'VALUES", lambda i: f"({i})", "'"),
 }
 
-# These are read as any other text.
+# These statements fall back to the regular parser.
 ORDINARY: dict[str, tuple[str, Row, str]] = {
     "rows of different length": ("INSERT INTO t (n, b) VALUES", lambda i: f"({i}{', 1' if i != 50 else ''})", ""),
     "several kinds": (
@@ -211,7 +212,7 @@ EXPRESSIONS: dict[str, tuple[str, Row, str]] = {
     "expressions": ("INSERT INTO t (n, w) VALUES", lambda i: f"({i} + 1, lower('A'))", " RETURNING n, w"),
     "a sign before a cast": ("SELECT * FROM (VALUES", lambda i: f"(-{i}::smallint)", ") v"),
 }
-"""Each row computes the same of other literals."""
+"""Statements in which every row has the same expressions, with different literals."""
 
 DIFFERENT: dict[str, tuple[str, Row, str]] = {
     "types that decide which function it is": (
@@ -243,7 +244,7 @@ DIFFERENT: dict[str, tuple[str, Row, str]] = {
     "quoted names": ("INSERT INTO t (w) VALUES", lambda i: f'("lower"(\'A{i}\') COLLATE "C")', " RETURNING w"),
     "no end": ("INSERT INTO t (n) VALUES", lambda i: f"({i} + 1{'' if i == ROWS - 1 else ')'}", ""),
 }
-"""Some rows mean something else, or might, so that they are read one by one."""
+"""Statements whose rows differ, or might differ, in more than their literals, and so are parsed row by row."""
 
 READ_AND_FORGET = (
     "SELECT * FROM t ORDER BY id",
@@ -259,7 +260,7 @@ def _text(head: str, row: Row, tail: str) -> str:
 
 @pytest.fixture(scope="module", params=["simple", "extended"])
 def sides(request: pytest.FixtureRequest, boreal: Server, oracle: Oracle) -> Iterator[tuple[Side, Side]]:
-    """Both servers with the same tables."""
+    """Yield connections to both servers, with the same tables."""
     made = tuple([Side(server.dsn, "long_values", request.param) for server in (boreal, oracle)])
     for side in made:
         for statement in SCHEMA.split(";\n"):
@@ -277,7 +278,7 @@ ALL = (
 
 
 @pytest.mark.parametrize(("parts", "reader"), [pytest.param(each, reader, id=name) for name, each, reader in ALL])
-def test_answers_are_those_of_postgresql(
+def test_results_match_postgresql(
     sides: tuple[Side, Side], parts: tuple[str, Row, str], reader: Callable[[str], object] | None
 ) -> None:
     different: list[str] = []
@@ -289,8 +290,8 @@ def test_answers_are_those_of_postgresql(
     assert not different
 
 
-def test_read_gives_columns_and_a_text_with_one_row() -> None:
-    """By the definition of each kind of literal in PostgreSQL's manual (4.1.2)."""
+def test_read_returns_columns_and_a_one_row_template() -> None:
+    """The expected types follow the definition of each kind of literal in the PostgreSQL manual (4.1.2)."""
     text = "INSERT INTO t VALUES " + ", ".join(
         [f"({i}, 'a''{i}', NULL, TRUE, ${i * 2 + 1}::date, 0.5, DEFAULT, ${i * 2 + 2})" for i in range(ROWS)]
     )
@@ -306,7 +307,10 @@ def test_read_gives_columns_and_a_text_with_one_row() -> None:
 
 
 def _given(i: int) -> tuple[object, ...]:
-    """psycopg declares an integer as the smallest type that holds it, strings and None as unknown."""
+    """Return the parameters for row `i`.
+
+    psycopg declares an integer as the smallest type that can hold it, and strings and None as unknown.
+    """
     return (
         i * 10 ** (i % 8), None if i % 3 else i * 10 ** (i % 12), i / 4, Decimal(i) / 8 if i % 2 else None, f"s{i}", None if i % 5 else "it's", i % 2 == 0,
         date(2024, 1, 1 + i % 28), datetime(2024, 1, 1, i % 24, tzinfo=UTC), Jsonb({"a": i}), UUID(int=i), [i, i + 1], "happy",
@@ -360,8 +364,8 @@ PREPARED: dict[str, tuple[str, str, str, Callable[[int], tuple[object, ...]]]] =
 
 @pytest.mark.parametrize("name", PREPARED)
 @pytest.mark.parametrize("binary", [False, True])
-def test_parameters_are_taken_as_by_postgresql(boreal: Server, oracle: Oracle, name: str, binary: bool) -> None:
-    """The same statement with two numbers of rows, so that the second finds the first one's plan."""
+def test_parameters_match_postgresql(boreal: Server, oracle: Oracle, name: str, binary: bool) -> None:
+    """Run the statement with two different row counts, so that the second run reuses the cached plan."""
     head, row, tail, given = PREPARED[name]
     answers: list[list[object]] = []
     for server in (boreal, oracle):
@@ -391,12 +395,12 @@ def test_parameters_are_taken_as_by_postgresql(boreal: Server, oracle: Oracle, n
     assert not different
 
 
-def test_texts_are_cut_in_portions_as_they_are_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Wherever a portion ends: in a string, a number, a cast."""
+def test_chunk_size_does_not_affect_parsing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A chunk may end anywhere: inside a string, a number or a cast."""
     texts = [_text(*each) for _, each, _ in ALL]
     whole = [(read(text), read_expressions(text)) for text in texts]
     for size in (16, 50, 99, 1000):
-        monkeypatch.setattr(bulk_values, "CUT_AT_ONCE", size)
-        monkeypatch.setattr(long_expressions, "CUT_AT_ONCE", size)
+        monkeypatch.setattr(bulk_values, "CHUNK_CHARACTERS", size)
+        monkeypatch.setattr(long_expressions, "CHUNK_CHARACTERS", size)
         for text, found in zip(texts, whole, strict=True):
             assert (read(text), read_expressions(text)) == found, (size, text[:100])

@@ -1,8 +1,8 @@
-"""Several databases, as PostgreSQL has them.
+"""Multiple databases behave as in PostgreSQL.
 
-Goal: whatever is done in one database is neither seen nor felt in another, what all share is the same everywhere, and who may do what with a database is
-PostgreSQL's. Method: each play runs on PostgreSQL and on Boreal and must be answered alike; random ones, too. PostgreSQL's own programs make, dump, restore
-and drop databases.
+Goal: changes in one database are invisible in the others and do not affect them, shared objects look the same in all
+databases, and database privileges match PostgreSQL's. Method: fixed and random scenarios run on PostgreSQL and on
+Boreal and must give the same results. PostgreSQL's client programs create, dump, restore and drop databases.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.compat.stage import run
+from tests.compat.scenarios import run
 from tests.oracle import Oracle, client
 from tests.server import Server
 from tests.soak import soak
 
 
 class Sessions:
-    """Of one server, one for each role and database, connected when it is first needed.
+    """Sessions on one server: one per database and role, connected on first use.
 
-    A step is `database: SQL` or `database/role: SQL`, and `database-` or `database/role-` the end of that session.
+    A step is `database: SQL` or `database/role: SQL`. `database-` or `database/role-` closes that session.
     """
 
     def __init__(self, dsn: str) -> None:
@@ -39,13 +39,13 @@ class Sessions:
         self._open: dict[str, psycopg.Connection[Any]] = {}
 
     def close(self) -> None:
-        """Everybody leaves."""
+        """Close all sessions."""
         for session in self._open.values():
             session.close()
         self._open.clear()
 
     def step(self, text: str) -> object:
-        """What it shows."""
+        """Run one step and return its result, or the FATAL message if the connection is rejected."""
         place, separator, sql = text.partition(": ")
         if not separator:
             self._open.pop(place.removesuffix("-")).close()
@@ -61,15 +61,15 @@ class Sessions:
         return run(self._open[place], sql)
 
     def session(self, place: str) -> psycopg.Connection[Any]:
-        """One that is open."""
+        """Return the open session for `place`, which is `database` or `database/role`."""
         return self._open[place]
 
     def play(self, text: str) -> list[object]:
-        """What all of them show, a line each."""
+        """Run one step per line and return their results."""
         return [self.step(line.strip()) for line in text.strip().splitlines() if line.strip()]
 
     def clean(self) -> None:
-        """Leave nothing to the next play: databases, then roles that owned them."""
+        """Drop the scenario's databases, then the roles that may have owned them."""
         self.close()
         with psycopg.connect(self._dsn, autocommit=True) as connection:
             for (name,) in connection.execute("SELECT datname FROM pg_database WHERE datname LIKE 'db%'").fetchall():
@@ -305,14 +305,14 @@ PLAYS = {
 
 
 @pytest.mark.parametrize("name", PLAYS)
-def test_play(both: tuple[Sessions, Sessions], name: str) -> None:
-    with ThreadPoolExecutor(2) as pool:  # both wait for some seconds until sessions have left
+def test_scenario_matches_postgresql(both: tuple[Sessions, Sessions], name: str) -> None:
+    with ThreadPoolExecutor(2) as pool:  # Both servers wait several seconds for sessions to exit.
         ours, theirs = pool.map(lambda sessions: sessions.play(PLAYS[name]), both)
     for step, our, their in zip(PLAYS[name].strip().splitlines(), ours, theirs, strict=True):
         assert (step, our) == (step, their)
 
 
-# ── at random ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── random scenarios ──────────────────────────────────────────────────────────────────────────────────────────────
 
 SEEDS = range(200 if "BOREAL_SOAK" in os.environ else 4)
 STEPS = 120
@@ -356,7 +356,10 @@ TEMPLATES = (
 
 
 def random_play(seed: int) -> Iterator[str]:
-    """The same few names in all databases. Who is in a block keeps nobody else waiting: they are in other databases."""
+    """Yield random steps that use the same few object names in all databases.
+
+    An open transaction never blocks another session, because each session is in a different database.
+    """
     chance = random.Random(seed)
     for _ in range(STEPS):
         words = {name: chance.choice(("leak_a", "leak_b")) for name in "nm"}
@@ -377,8 +380,8 @@ CLEANING = """
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nothing_leaks(both: tuple[Sessions, Sessions], seed: int) -> None:
-    """What PostgreSQL answers is the state of one database alone, so that the same answer is free of any other's."""
+def test_databases_are_isolated(both: tuple[Sessions, Sessions], seed: int) -> None:
+    """PostgreSQL's results reflect one database only, so equal results show that no state leaks."""
     ours, theirs = both
     prepare = [f"postgres: CREATE DATABASE {name}" for name in DATABASES[:2]]
     try:
@@ -389,11 +392,11 @@ def test_nothing_leaks(both: tuple[Sessions, Sessions], seed: int) -> None:
             sessions.play(CLEANING)
 
 
-# ── programs ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── client programs ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def call(server: Server, *words: str, given: str | None = None) -> str:
-    """What one of PostgreSQL's programs prints, which must not fail."""
+    """Run a PostgreSQL client program, assert that it succeeds, and return its stdout."""
     environment = {**os.environ, "PGHOST": "127.0.0.1", "PGPORT": str(server.port), "PGUSER": "postgres"}
     environment["PGDATABASE"] = "postgres"
     command = [client(words[0]), *words[1:]]
@@ -402,8 +405,8 @@ def call(server: Server, *words: str, given: str | None = None) -> str:
     return done.stdout
 
 
-def test_programs(boreal: Server) -> None:
-    """createdb, a dump that makes its database again, and dropdb."""
+def test_client_programs(boreal: Server) -> None:
+    """Run createdb, dump the database with --create, restore the dump, and run dropdb."""
     with closing(Sessions(boreal.dsn)) as sessions:
         call(boreal, "createdb", "-E", "UTF8", "-T", "template0", "db1", "described")
         sessions.play("""
@@ -426,11 +429,11 @@ def test_programs(boreal: Server) -> None:
         call(boreal, "dropdb", "--force", "db1")
 
 
-# ── whoever follows ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── change streams and notifications ──────────────────────────────────────────────────────────────────────────────
 
 
 def streamed(server: Server, query: str) -> list[str]:
-    """Tables and operations that the change stream tells of, from the beginning to now."""
+    """Return "operation table" for each change in the HTTP change stream, from the beginning until now."""
     url = f"http://127.0.0.1:{server.http_port}/v1/stream?from=beginning&heartbeat=0.1&{query}"
     told = []
     with urllib.request.urlopen(url, timeout=30) as lines:
@@ -442,8 +445,11 @@ def streamed(server: Server, query: str) -> list[str]:
 
 
 @soak
-def test_followers_hear_of_their_database(tmp_path: Path) -> None:
-    """By every door, from the beginning, and after a restart; and the journal proves all of it."""
+def test_consumers_receive_only_their_own_database(tmp_path: Path) -> None:
+    """Covers LISTEN, the HTTP stream, logical slots, sys.journal, and AS OF after a restart.
+
+    The journal must pass verification afterwards.
+    """
     with Server(tmp_path) as server, closing(Sessions(server.dsn)) as sessions:
         sessions.play("""
             postgres: CREATE DATABASE db1

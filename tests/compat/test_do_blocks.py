@@ -1,7 +1,8 @@
-"""DO as deployers run it: several at once, each with the same definitions and rows.
+"""DO blocks as deployment scripts run them: concurrently, with the same DDL and on the same rows.
 
-Goal: what a block catches is caught, and undone, also when it has had to wait for another transaction and ran again; nothing is lost, and nothing fails.
-What single blocks answer is compared in sql/do_blocks.sql.
+Goal: exception handlers catch errors and roll back the failed work, even if the block waited for another transaction
+and was retried. No update is lost and no block fails. The results of individual blocks are compared with PostgreSQL's
+in sql/do_blocks.sql.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ COUNT = """DO $$ BEGIN
 END $$"""
 
 
-def test_at_once(boreal: Server) -> None:
+def test_concurrent_blocks_lose_no_updates(boreal: Server) -> None:
     def deploy(_: int) -> None:
         with boreal.connect() as connection:
             connection.execute(DEFINE)
@@ -74,8 +75,8 @@ UNSUPPORTED = [
 
 
 @pytest.mark.parametrize("statement", UNSUPPORTED)
-def test_no_handler_catches_a_refusal(boreal: Server, oracle: Oracle, statement: str) -> None:
-    """PostgreSQL runs each of these. Boreal does not, and must not let the block succeed."""
+def test_handlers_do_not_catch_unsupported_features(boreal: Server, oracle: Oracle, statement: str) -> None:
+    """PostgreSQL runs each of these statements. Boreal cannot, and must not let the block succeed."""
     work = f"CREATE TEMP TABLE t (a int); {statement};"
     with psycopg.connect(oracle.dsn) as connection:
         connection.execute(f"DO $$ BEGIN {work} END $$")
@@ -86,6 +87,6 @@ def test_no_handler_catches_a_refusal(boreal: Server, oracle: Oracle, statement:
 
 
 def test_no_handler_catches_an_internal_error(boreal: Server) -> None:
-    """The statement gives XX000, as in PostgreSQL, where a handler may catch it."""
+    """The statement raises XX000 as in PostgreSQL, but PostgreSQL lets a handler catch it."""
     with boreal.connect() as connection, pytest.raises(psycopg.errors.InternalError_):
         connection.execute("DO $$ BEGIN GRANT pg_database_owner TO postgres; EXCEPTION WHEN OTHERS THEN NULL; END $$")

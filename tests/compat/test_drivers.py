@@ -1,7 +1,7 @@
-"""The drivers people come with, each running a realistic program: create, fill, query, change, retry, tidy up.
+"""Popular Python drivers each run a realistic program: create, load, query, update, retry and clean up.
 
-Goal: an unmodified PostgreSQL program works. Method: a small shop (customers, orders, lines with all common types) in a schema of
-its own for each driver; the same assertions as one would write against PostgreSQL.
+Goal: an unmodified PostgreSQL application works. Method: each driver uses a small shop database (customers and
+purchases, with all common types) in its own schema. The assertions are those that one would write for PostgreSQL.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ CREATE INDEX purchase_by_customer ON purchase (customer, placed DESC);
 
 @pytest.fixture
 def shop(boreal: Server, request: pytest.FixtureRequest) -> Iterator[str]:
-    """A fresh schema with the shop's tables; its name."""
+    """Create a new schema with the shop's tables and yield its name."""
     name = "shop_" + request.node.name.replace("[", "_").replace("]", "")[:40]
     with boreal.connect() as connection:
         connection.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE")
@@ -295,7 +295,7 @@ def test_sqlalchemy(boreal: Server, driver: str) -> None:
         connection.execute(sa.schema.DropSchema(schema, cascade=True, if_exists=True))
         connection.execute(sa.schema.CreateSchema(schema))
     Base.metadata.create_all(engine)
-    Base.metadata.create_all(engine)  # checks first: nothing to do
+    Base.metadata.create_all(engine)  # Finds the existing tables and does nothing.
     with orm.Session(engine) as session:
         session.add(
             Author(

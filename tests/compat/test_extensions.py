@@ -1,6 +1,7 @@
-"""CREATE EXTENSION: what programs find when they ask for one, and what a dump carries over.
+"""CREATE EXTENSION: the objects that each extension provides, and how extensions are dumped and restored.
 
-The answers are those of PostgreSQL 15 with its own extensions; the tests' PostgreSQL has none.
+The expected values come from PostgreSQL 15 with its contrib extensions, because the tests' reference PostgreSQL has
+none installed.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ Connection = psycopg.Connection[tuple[object, ...]]
 
 @pytest.fixture
 def session(boreal: Server) -> Iterator[Connection]:
-    """In a schema of its own, with all extensions there."""
+    """Yield a connection whose search path is a new schema with the extensions under test installed."""
     name = f"extensions_{random.randrange(10**9)}"
     with boreal.connect() as connection:
         connection.execute(f"CREATE SCHEMA {name}; SET search_path = {name}")
@@ -70,7 +71,7 @@ ANSWERS = {
 
 
 def test_functions(session: Connection) -> None:
-    """One statement, so that a function that is not found by name shows at once."""
+    """Evaluate all expressions in one statement, so that a missing function fails immediately."""
     columns = ", ".join([f"({expression})::text" for expression in ANSWERS])
     assert dict(zip(ANSWERS, session.execute(f"SELECT {columns}").fetchone() or (), strict=True)) == ANSWERS  # type: ignore[call-overload]
 
@@ -94,14 +95,18 @@ def test_functions(session: Connection) -> None:
         ("ALTER EXTENSION pgcrypto UPDATE TO '7'", "22023"),
     ],
 )
-def test_refused(session: Connection, statement: str, sqlstate: str) -> None:
+def test_invalid_statements_are_rejected(session: Connection, statement: str, sqlstate: str) -> None:
     with pytest.raises(psycopg.Error) as caught:
         session.execute(statement)  # type: ignore[call-overload]
     assert caught.value.sqlstate == sqlstate
 
 
-def test_used_by_definitions(session: Connection) -> None:
-    """Defaults, constraints, indexes and views find their functions on any search path, are shown without what is not needed, and go with them."""
+def test_schema_objects_that_use_extension_functions(session: Connection) -> None:
+    """Defaults, constraints, indexes and views resolve extension functions under any search path.
+
+    The functions are printed schema-qualified only where necessary, and DROP EXTENSION … CASCADE drops the dependent
+    objects.
+    """
     session.execute(
         """CREATE TABLE t (id uuid DEFAULT uuid_generate_v4(), a text CHECK (length(digest(a, 'md5')) = 16));
            CREATE INDEX i ON t (digest(a, 'sha1'));
@@ -135,7 +140,7 @@ PATTERNS = ("%word77 %", "word7_ other%", "%r77%", "%77", "a", "%", "", r"%\_üb
 
 @soak
 def test_trigram_index(session: Connection) -> None:
-    """An index on text gives LIKE, ILIKE and % the rows that they have without it, and is used for what it can tell apart."""
+    """A trigram index does not change the results of LIKE, ILIKE and %, and serves selective patterns."""
     session.execute(
         """CREATE TABLE t (id int PRIMARY KEY, a text);
            INSERT INTO t SELECT i, 'word' || i % 500 || ' other-text ' || i % 17 || CASE WHEN i % 50 = 0 THEN ' Ärger_über%' ELSE '' END
@@ -153,7 +158,7 @@ def test_trigram_index(session: Connection) -> None:
         session.execute("DROP EXTENSION pg_trgm")
 
 
-def test_index_of_names_and_texts(session: Connection) -> None:
+def test_gin_index_on_hstore(session: Connection) -> None:
     session.execute(
         """CREATE TABLE h (id int PRIMARY KEY, d hstore);
            INSERT INTO h SELECT i, hstore('k' || i % 7, i::text) || 'all=>NULL' FROM generate_series(1, 3000) i;
@@ -175,8 +180,8 @@ def test_index_of_names_and_texts(session: Connection) -> None:
     assert "Bitmap Index Scan on i" in str(session.execute("EXPLAIN SELECT * FROM h WHERE d @> 'k3=>3'").fetchall())
 
 
-def test_operator_classes_are_in_the_catalogue(session: Connection) -> None:
-    """Where SQLAlchemy, Django and dumps look for them."""
+def test_operator_classes_are_in_the_catalog(session: Connection) -> None:
+    """SQLAlchemy, Django and pg_dump look up operator classes in the system catalogs."""
     session.execute("CREATE EXTENSION btree_gin")
     session.execute("CREATE TABLE t (a text, i int); CREATE INDEX x ON t USING gin (a gin_trgm_ops, i)")
     found = session.execute(
@@ -197,7 +202,7 @@ def test_operator_classes_are_in_the_catalogue(session: Connection) -> None:
         assert session.execute(definition, (f"{schema}.x",)).fetchone() == (f"CREATE INDEX x ON {whole}",)
 
 
-def test_scalar_columns_in_inverted_indexes(session: Connection) -> None:
+def test_scalar_columns_in_gin_indexes(session: Connection) -> None:
     session.execute("CREATE EXTENSION btree_gin")
     session.execute(
         """CREATE TABLE t (id int PRIMARY KEY, a int, b text, c text[]);
@@ -216,8 +221,8 @@ def test_scalar_columns_in_inverted_indexes(session: Connection) -> None:
     assert "index i depends on operator class int4_ops for access method gin" in str(caught.value)
 
 
-def test_texts_whose_case_does_not_matter(session: Connection) -> None:
-    """A key finds them however they are written, and they stay as they were written."""
+def test_citext_is_case_insensitive(session: Connection) -> None:
+    """Key lookups ignore case, and stored values keep their original case."""
     session.execute(
         """CREATE TABLE u (email citext PRIMARY KEY, tags citext[], n int);
            INSERT INTO u VALUES ('Joe@X.org', '{A,b}', 1), ('zed', '{a}', 2);
@@ -249,11 +254,11 @@ def test_texts_whose_case_does_not_matter(session: Connection) -> None:
 
 
 OF_POSTGRESQL = "c30d040903027c181e15da0b28a377d243010edee438d7e6983340c5609f2abfb8764458c00a1f8c1ac1ee80b2285c0e92a8dfcff0865fbfb466ea484244f8715960334564f555d26a79422f1a89866e2e4b0535"
-"""What its pgp_sym_encrypt('grüße', 'key', 'cipher-algo=aes256, compress-algo=2') has given."""
+"""PostgreSQL's output for pgp_sym_encrypt('grüße', 'key', 'cipher-algo=aes256, compress-algo=2')."""
 
 
-def test_passwords_and_messages(session: Connection) -> None:
-    """Hashes and messages that PostgreSQL has made are good here, and our own are."""
+def test_password_hashes_and_pgp_messages(session: Connection) -> None:
+    """Boreal accepts hashes and encrypted messages produced by PostgreSQL, as well as its own."""
     for stored in (
         "$2a$06$abcdefghijklmnopqrstuuXOw8daVruAKMR3X3ty3bsuEmsp0E2Ba",
         "$1$abcdefgh$IQtUouv7y7Q9dRWkQEPCc.",
@@ -276,8 +281,11 @@ def test_passwords_and_messages(session: Connection) -> None:
         session.execute("SELECT pgp_sym_decrypt(pgp_sym_encrypt('a', 'key'), 'other')")
 
 
-def test_each_database_has_its_own() -> None:
-    """The types of an extension have the same OIDs everywhere. What one database does with them, or a restart, is nothing to the others."""
+def test_extensions_are_per_database() -> None:
+    """Extension types have the same OIDs in all databases, yet the databases stay independent.
+
+    Dropping or moving an extension in one database does not affect the others, even after a restart.
+    """
     uses = "SELECT a = 'ABC', h -> 'a', (SELECT count(*) FROM pg_type WHERE typname IN ('citext', 'hstore')) FROM t"
     with Server() as server:
         with server.connect() as postgres:
@@ -309,7 +317,10 @@ def test_each_database_has_its_own() -> None:
 
 
 def test_dump() -> None:
-    """A dump has the extensions that were created, and nothing of Boreal's own; it loads where they are not."""
+    """A dump contains the created extensions and no Boreal-specific objects.
+
+    It can be restored into a database in which the extensions are not installed.
+    """
     script = """CREATE EXTENSION pgcrypto; CREATE EXTENSION "uuid-ossp"; CREATE EXTENSION btree_gin; CREATE EXTENSION citext;
         CREATE TABLE t (name citext DEFAULT 'X', id uuid PRIMARY KEY DEFAULT uuid_generate_v4(), a bytea DEFAULT digest('x', 'md5'));
         INSERT INTO t DEFAULT VALUES;"""

@@ -1,9 +1,11 @@
-"""Random statements answer as PostgreSQL answers: over wide tables full of NULLs, however they are asked.
+"""Random statements over wide tables with many NULLs return the same results as in PostgreSQL.
 
-Method: tests/compat/generated. The expected answer is a real PostgreSQL's, for the statement as it is; Boreal gives its own over plain
-and over indexed tables, through views, over its own uncommitted writes, for a prepared statement, under EXPLAIN ANALYZE, and with ten
-other sets of literals. Changes are made on both, and every row compared after each transaction. What may differ is listed with its reason (`comparison.EXPLAINED`).
-GENERATED_SEED repeats a seed that has failed; with BOREAL_SOAK there are 100,000 statements.
+Method: see tests/compat/generated. A real PostgreSQL provides the expected result of each query. Boreal runs the query
+on plain tables, on indexed tables, through views, over its own uncommitted writes, as a prepared statement, under
+EXPLAIN ANALYZE, and with ten other sets of literals. DML runs on both servers, and all rows are compared after each
+transaction. `comparison.EXPLAINED` lists the allowed differences with their reasons.
+
+Set GENERATED_SEED to reproduce a failure. With BOREAL_SOAK, the test runs 100,000 statements.
 """
 
 from __future__ import annotations

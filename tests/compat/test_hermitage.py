@@ -1,11 +1,13 @@
-"""Hermitage: ten anomalies, interleaved by hand on a real node.
+"""The Hermitage isolation tests: ten anomalies, as hand-written interleavings on a real node.
 
-Goal: exactly Aurora DSQL's answers under REPEATABLE READ and SERIALIZABLE (for READ COMMITTED see test_interleavings.py). Snapshot isolation prevents G0, G1a, G1b, G1c, OTV, PMP, P4 and G-single and allows
-write skew (G2-item, G2), which SERIALIZABLE and FOR UPDATE prevent. Every loser fails at COMMIT with 40001; no statement
-ever waits, which the statement timeout proves.
+Goal: the same outcomes as Aurora DSQL under REPEATABLE READ and SERIALIZABLE (for READ COMMITTED, see
+test_interleavings.py). Snapshot isolation prevents G0, G1a, G1b, G1c, OTV, PMP, P4 and G-single. It allows write skew
+(G2-item, G2), which SERIALIZABLE and FOR UPDATE prevent. A conflicting transaction always fails at COMMIT with 40001.
+No statement ever blocks, which the statement timeout verifies.
 
-Method: Martin Kleppmann's test cases (github.com/ept/hermitage) in psycopg: two rows (1, 10), (2, 20), statements of
-several transactions in the order of the case. The expected values are the case's own, for snapshot isolation.
+Method: Martin Kleppmann's test cases (github.com/ept/hermitage), ported to psycopg. Each starts with the rows (1, 10)
+and (2, 20) and runs the statements of several transactions in a fixed order. The expected values are Hermitage's for
+snapshot isolation.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ LEVELS = ["ISOLATION LEVEL REPEATABLE READ", "ISOLATION LEVEL SERIALIZABLE"]
 
 
 class Actor:
-    """One transaction of a case."""
+    """One transaction of a test case, on its own connection."""
 
     def __init__(self, server: Server, level: str) -> None:
         self.connection = server.connect()
@@ -44,7 +46,7 @@ class Actor:
 
 
 class Stage:
-    """The table of every case and as many actors as it needs."""
+    """The test table and the transactions of one test case."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -264,7 +266,7 @@ def test_g2_serializable_prevents(stage: Stage) -> None:
     two.commit_fails()
 
 
-def test_loser_is_told_table_key_and_winner(stage: Stage) -> None:
+def test_conflict_error_names_table_and_key(stage: Stage) -> None:
     one, two = stage.begin()
     one.run("UPDATE test SET value = 11 WHERE id = 1")
     two.run("UPDATE test SET value = 12 WHERE id = 1")

@@ -1,7 +1,8 @@
-"""Values that do not come as literals: parameters and the fields of COPY.
+"""Input values that arrive as parameters or COPY fields rather than as literals.
 
-Goal: bulk readers accept what the types' input functions accept, and domains are checked inside of containers.
-Method: the same bytes go to PostgreSQL and to Boreal, which must store the same values or give the same SQLSTATE.
+Goal: the bulk parsers accept the same input as the types' input functions, and domain constraints are checked inside
+arrays and composite values. Method: the same bytes go to PostgreSQL and to Boreal, which must store the same values or
+return the same SQLSTATE.
 """
 
 from __future__ import annotations
@@ -36,14 +37,14 @@ NUMBERS = [
     "32768",
     "9" * 31,
 ]
-MOMENTS = [
+DATETIMES = [
     "2024-02-30", "2024-02-2 ", "٢٠٢٤-02-29", "2024-02-29 10:11:12,5", "2024-02-29 10:11:12.5Z", "2024-02-29 24:00:00",
     "2024-02-29 10:11:60", "2024-02-29 10:11:12+16", "2024-02-29 10:11:12+02+03", "2024-02-29 10:11:12.5 1",
     "2024-02-29 10:11:12.123456x", "0000-01-01", "2024-02-29 10:11:12.5 +02",
 ]  # fmt: skip
 FIELDS = {
     **dict.fromkeys(("int2", "int4", "int8", "numeric", "numeric(9,2)", "float4", "float8", "bool"), ("1", NUMBERS)),
-    **dict.fromkeys(("date", "timestamp", "timestamptz"), ("2024-01-01", MOMENTS)),
+    **dict.fromkeys(("date", "timestamp", "timestamptz"), ("2024-01-01", DATETIMES)),
 }
 
 
@@ -58,7 +59,7 @@ def both(boreal: Server, oracle: Oracle) -> Iterator[tuple[Connection, Connectio
 
 
 def copied(connection: Connection, table: str, data: bytes, options: str = "") -> object:
-    """Return what a COPY into an empty table stores, or the SQLSTATE of its error."""
+    """Return the rows that a COPY into an empty table stores, or the SQLSTATE of its error."""
     try:
         with connection.transaction(force_rollback=True):
             with connection.cursor().copy(f"COPY {table} FROM STDIN {options}") as copy:
@@ -69,7 +70,7 @@ def copied(connection: Connection, table: str, data: bytes, options: str = "") -
 
 
 @pytest.mark.parametrize("kind", FIELDS)
-def test_odd_fields_among_usual_ones(both: tuple[Connection, Connection], kind: str) -> None:
+def test_unusual_copy_field_among_normal_ones(both: tuple[Connection, Connection], kind: str) -> None:
     usual, odd = FIELDS[kind]
     answers = []
     for connection in both:
@@ -79,7 +80,7 @@ def test_odd_fields_among_usual_ones(both: tuple[Connection, Connection], kind: 
 
 
 def _null_members(connection: Connection) -> list[object]:
-    """Send containers with a NULL of a NOT NULL domain in every way; return the SQLSTATEs."""
+    """Send arrays and composites with a NULL of a NOT NULL domain by every path; return the SQLSTATEs."""
     connection.execute(
         "CREATE DOMAIN nn AS int NOT NULL; CREATE TYPE boxed AS (a nn);"
         "CREATE TABLE arrays (v nn[]); CREATE TABLE boxes (v boxed); CREATE TABLE scalars (v nn)"
@@ -100,7 +101,7 @@ def _null_members(connection: Connection) -> list[object]:
                 found.append(result.error_field(psycopg.pq.DiagnosticField.SQLSTATE))
         row = struct.pack(">hi", 1, len(binary)) + binary
         found.append(copied(connection, table, b"PGCOPY\n\xff\r\n\0" + bytes(8) + row + b"\xff\xff", "(FORMAT binary)"))
-        rows = ", ".join([f"('{text.decode()}')"] * 300)  # long enough to be read column by column
+        rows = ", ".join([f"('{text.decode()}')"] * 300)  # Long enough to be parsed column-wise.
         result = connection.pgconn.exec_(f"INSERT INTO {table} VALUES {rows}".encode())
         found.append(result.error_field(psycopg.pq.DiagnosticField.SQLSTATE))
     return [*found, copied(connection, "scalars", b"1\n\\N\n")]

@@ -1,10 +1,12 @@
-"""Interleavings of two and three sessions, each step answered as PostgreSQL answers it: who waits, who goes on, what they see, who is refused.
+"""Interleavings of two or three sessions match PostgreSQL in blocking, results and errors at every step.
 
-`interleavings.txt` has the cases: a line is a session's number and a statement. After each step the transcript says which statements have ended and how, in
-order of the sessions, and which still wait. Whether one waits, the server itself is asked (pg_blocking_pids), so that no time is guessed.
+The fixed cases are in `interleavings.txt`, where each line is a session number and a statement. After each step, the
+transcript records in session order the results of the statements that finished and which ones are still blocked.
+Blocking is detected with pg_blocking_pids, so the tests do not depend on timing.
 
-Others are made up at random: PostgreSQL is played one step after the other, each of a session that does not wait, and Boreal has to answer the same, and to have
-the same in its tables. `BOREAL_SOAK=1` makes up some thousands.
+Further cases are generated at random. Steps run on PostgreSQL one at a time, each in a session that is not blocked.
+Boreal must then give the same transcript and end with the same table contents. `BOREAL_SOAK=1` generates several
+thousand cases.
 """
 
 from __future__ import annotations
@@ -42,12 +44,15 @@ CREATE TABLE q (id int PRIMARY KEY, done bool);
 INSERT INTO q SELECT i, false FROM generate_series(1, 4) i;
 """
 _TABLES = ("t", "u", "pa", "ch", "ca", "de", "q")
-_SETTLED_SECONDS_MAX = 60.0
+_STABLE_SECONDS_MAX = 60.0
 _ENDS = " -- ends"
-"""A statement that waits, and ends by itself."""
+"""Suffix for a statement that blocks but then finishes without another session's help."""
 
-_AWAY = " -- in a copy"
-"""A statement that a copy of the node runs, which knows the others' claims of the moment when it was made: its text is so long that nothing else reads it."""
+_IN_WORKER = " -- in a copy"
+"""Suffix for a statement that must run in a forked worker, which sees row locks as of the fork.
+
+The statement is padded with a comment that makes it too long to be parsed inline.
+"""
 _LONG_COMMENT = f" /* {'x' * TEXT_HERE_MAX} */"
 
 
@@ -59,26 +64,28 @@ def _cases() -> Iterator[pytest.param]:  # type: ignore[valid-type]
 
 
 class _Actor:
-    """A session that runs one statement at a time, and does not wait for it."""
+    """A session that runs one statement at a time, asynchronously."""
 
     def __init__(self, dsn: str) -> None:
         connection = psycopg.connect(dsn, autocommit=True)
         connection.execute("SET search_path = turns")
-        connection.execute("SET deadlock_timeout = '10ms'")  # PostgreSQL ends who looks first; a case says who does not
+        # PostgreSQL aborts the first session that checks for a deadlock. A case can raise the timeout to spare a
+        # session.
+        connection.execute("SET deadlock_timeout = '10ms'")
         self._connection = connection
         self.process = connection.info.backend_pid
         self.is_busy = False
         self.answer = ""
 
     def send(self, sql: str) -> None:
-        if sql.endswith(_AWAY):
+        if sql.endswith(_IN_WORKER):
             sql += _LONG_COMMENT
         self._connection.pgconn.send_query(sql.encode())
         self.is_busy = True
         self.answer = ""
 
     def poll(self) -> None:
-        """Take what has come."""
+        """Consume any results that have arrived, without blocking."""
         pgconn = self._connection.pgconn
         pgconn.consume_input()
         while self.is_busy and not pgconn.is_busy():
@@ -106,14 +113,14 @@ class _Stage:
         self._actors = {number: _Actor(dsn) for number in (1, 2, 3)}
 
     def run(self, steps: list[tuple[int, str]]) -> list[str]:
-        """The transcript."""
+        """Run the steps and return their transcript."""
         told = []
         for number, sql in steps:
             actor = self._actors[number]
             assert not actor.is_busy, "it still waits"
             waited = {each for each, other in self._actors.items() if other.is_busy}
             actor.send(sql.removesuffix(_ENDS))
-            self._settle(must_end=actor if sql.endswith(_ENDS) else None)
+            self._wait_until_stable(must_end=actor if sql.endswith(_ENDS) else None)
             told.append(f"{number} {sql}")
             for each in sorted({number} | waited):
                 other = self._actors[each]
@@ -121,25 +128,26 @@ class _Stage:
         return told
 
     def idle(self) -> list[int]:
-        """The sessions that do not wait."""
+        """Return the numbers of the sessions that are not blocked."""
         return [number for number, actor in self._actors.items() if not actor.is_busy]
 
     def tables(self) -> list[str]:
-        """What is committed."""
+        """Return the committed contents of each table."""
         rows = {name: self._observer.execute(f"SELECT * FROM turns.{name} ORDER BY 1").fetchall() for name in _TABLES}
         return [f"{name} {found}" for name, found in rows.items()]
 
-    def _settle(self, must_end: _Actor | None) -> None:
-        """Until every statement has ended, or waits for a session that will not end by itself."""
-        deadline = time.monotonic() + _SETTLED_SECONDS_MAX
+    def _wait_until_stable(self, must_end: _Actor | None) -> None:
+        """Wait until every statement has finished or is blocked by a wait that will not end by itself."""
+        deadline = time.monotonic() + _STABLE_SECONDS_MAX
         while True:
             assert time.monotonic() < deadline, f"a statement neither ends nor waits for anybody: {self._blocked()}"
             time.sleep(0.001)
-            blocked = self._blocked()  # asked first: who has ended by then waits for nobody
+            # Query before polling, so that a blocked statement that finishes in between is seen as finished.
+            blocked = self._blocked()
             for actor in self._actors.values():
                 actor.poll()
             busy = [actor for actor in self._actors.values() if actor.is_busy]
-            if must_end in busy or _is_circle(blocked):
+            if must_end in busy or _has_cycle(blocked):
                 continue
             if all(blocked.get(actor.process) for actor in busy) and blocked == self._blocked():
                 return
@@ -152,12 +160,12 @@ class _Stage:
     def close(self) -> None:
         for actor in self._actors.values():
             actor.close()
-        self._observer.execute("DROP SCHEMA turns CASCADE")  # other tests look for tables of such names
+        self._observer.execute("DROP SCHEMA turns CASCADE")  # Other tests look for tables with these names.
         self._observer.close()
 
 
-def _is_circle(blocked: dict[int, list[int]]) -> bool:
-    """Whether a deadlock has yet to be found."""
+def _has_cycle(blocked: dict[int, list[int]]) -> bool:
+    """Check whether the wait-for graph has a cycle, that is, a deadlock that is not yet resolved."""
     for start in blocked:
         seen: set[int] = set()
         todo = list(blocked[start])
@@ -180,16 +188,16 @@ def _transcript(dsn: str, steps: list[tuple[int, str]]) -> list[str]:
 
 
 @pytest.mark.parametrize("steps", list(_cases()))
-def test_each_step_is_answered_as_postgresql_does(boreal: Server, oracle: Oracle, steps: list[tuple[int, str]]) -> None:
+def test_fixed_interleaving_matches_postgresql(boreal: Server, oracle: Oracle, steps: list[tuple[int, str]]) -> None:
     assert _transcript(boreal.dsn, steps) == _transcript(oracle.dsn, steps)
 
 
-def test_there_are_enough() -> None:
+def test_at_least_80_cases_are_loaded() -> None:
     assert len(list(_cases())) >= 80
 
 
-def test_what_differs_is_documented(boreal: Server) -> None:
-    """After a wait the whole statement runs on one newer snapshot; PostgreSQL looks again at the locked row only."""
+def test_statement_is_retried_on_a_new_snapshot_after_a_lock_wait(boreal: Server) -> None:
+    """This is a documented difference: PostgreSQL rechecks only the locked row after the wait."""
     found = _transcript(
         boreal.dsn,
         [(1, "BEGIN"), (1, "UPDATE t SET v = v + 10"), (2, "DELETE FROM t WHERE v = 20"), (1, "COMMIT")],
@@ -197,8 +205,8 @@ def test_what_differs_is_documented(boreal: Server) -> None:
     assert found[-1] == "    2 DELETE 1"
 
 
-def test_who_came_first_is_served_first(boreal: Server) -> None:
-    """In PostgreSQL the second may pass the first in the moment when both wake up."""
+def test_lock_waiters_are_served_in_fifo_order(boreal: Server) -> None:
+    """In PostgreSQL, the second waiter can get ahead of the first when both wake up."""
     found = _transcript(
         boreal.dsn,
         [
@@ -212,7 +220,7 @@ def test_who_came_first_is_served_first(boreal: Server) -> None:
     assert found[-2:] == ["    2 UPDATE 1 (21)", "    3 UPDATE 1 (63)"]
 
 
-# ── made up ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── random interleavings ──────────────────────────────────────────────────────────────────────────────────────────
 
 _SEEDS = range(3000 if os.environ.get("BOREAL_SOAK") else 6)
 
@@ -249,15 +257,15 @@ UPDATE q SET done = true WHERE id = {a}
 
 
 class _Script:
-    """What three sessions do next: blocks with savepoints, and statements that meet on a few rows."""
+    """Generator of random steps for three sessions: transactions, savepoints and contention on a few rows."""
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
         self._statements = _STATEMENTS.strip().splitlines()
-        self._savepoints: dict[int, list[str]] = {}  # of the sessions with an open block
+        self._savepoints: dict[int, list[str]] = {}  # Has an entry for each session in a transaction block.
 
     def step(self, idle: list[int]) -> tuple[int, str]:
-        """A session that does not wait, and its next statement."""
+        """Return (session number, statement) for a random one of the `idle` sessions."""
         choose = self._random
         number = choose.choice(idle)
         savepoints = self._savepoints.get(number)
@@ -281,7 +289,7 @@ class _Script:
         return number, self._statement()
 
     def last(self, idle: list[int]) -> tuple[int, str] | None:
-        """The end of a block that is still open."""
+        """Return a step that ends an idle session's open transaction, or None if there is none."""
         open_blocks = [number for number in idle if number in self._savepoints]
         return self._end(self._random.choice(open_blocks)) if open_blocks else None
 
@@ -295,13 +303,13 @@ class _Script:
         return choose.choice(self._statements).format(a=choose.randint(1, 4), b=choose.randint(1, 3), lock=lock)
 
 
-def _made_up(dsn: str, seed: int) -> tuple[list[tuple[int, str]], list[str]]:
-    """The steps, and what came of them."""
+def _random_interleaving(dsn: str, seed: int) -> tuple[list[tuple[int, str]], list[str]]:
+    """Generate and run a random interleaving, and return (steps, transcript plus table contents)."""
     stage, script = _Stage(dsn), _Script(seed)
     steps: list[tuple[int, str]] = []
     told: list[str] = []
     try:
-        # Of two that wait for a row, PostgreSQL lets now this one go first, now that one: there the story ends.
+        # Stop when two sessions are blocked: PostgreSQL wakes the waiters for a row in no fixed order.
         while len(stage.idle()) > 1 and (
             step := script.step(stage.idle()) if len(steps) < 15 else script.last(stage.idle())
         ):
@@ -313,8 +321,8 @@ def _made_up(dsn: str, seed: int) -> tuple[list[tuple[int, str]], list[str]]:
 
 
 @pytest.mark.parametrize("seed", _SEEDS)
-def test_what_is_made_up_is_answered_as_postgresql_does(boreal: Server, oracle: Oracle, seed: int) -> None:
-    steps, expected = _made_up(oracle.dsn, seed)
+def test_random_interleaving_matches_postgresql(boreal: Server, oracle: Oracle, seed: int) -> None:
+    steps, expected = _random_interleaving(oracle.dsn, seed)
     stage = _Stage(boreal.dsn)
     try:
         found = stage.run(steps)

@@ -1,6 +1,7 @@
-"""Who may log in, and how often: CONNECTION LIMIT of roles and of the database, VALID UNTIL, NOLOGIN, roles that are gone.
+"""Login restrictions: CONNECTION LIMIT of roles and databases, VALID UNTIL, NOLOGIN and nonexistent roles.
 
-Method: the same attempts on PostgreSQL and Boreal, with the same refusals; passwords on a node that asks everybody for one.
+Method: the same login attempts on PostgreSQL and Boreal must fail with the same errors. Passwords are tested on a node
+that requires one from every client.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from tests.server import Server
 
 
 def attempt(stack: ExitStack, dsn: str, role: str, **options: str) -> str:
-    """What comes of one more login: "in", which stays so, or the server's refusal."""
+    """Try to log in. Return "in" and keep the connection open in `stack`, or return the server's error."""
     try:
         stack.enter_context(psycopg.connect(dsn, user=role, **options))  # type: ignore[arg-type]
     except psycopg.OperationalError as error:
@@ -23,7 +24,7 @@ def attempt(stack: ExitStack, dsn: str, role: str, **options: str) -> str:
     return "in"
 
 
-def test_limits_are_postgresqls(boreal: Server, oracle: Oracle) -> None:
+def test_login_restrictions_match_postgresql(boreal: Server, oracle: Oracle) -> None:
     told = []
     for dsn in (boreal.dsn, oracle.dsn):
         with psycopg.connect(dsn, autocommit=True) as administrator, ExitStack() as stack:
@@ -56,7 +57,7 @@ def test_limits_are_postgresqls(boreal: Server, oracle: Oracle) -> None:
     assert told[0].count("in") == 8
 
 
-def test_a_password_is_valid_until(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_password_expires_at_valid_until(tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("logins")
     with Server(directory) as node, node.connect() as administrator:
         administrator.execute("CREATE ROLE now_good LOGIN PASSWORD 'pass' VALID UNTIL 'tomorrow'")

@@ -1,8 +1,9 @@
-"""Functions of PostgreSQL releases after 16 answer as those releases do.
+"""Functions added after PostgreSQL 16 return the same results as in the releases that have them.
 
-Method: `later.txt` has calls, each with the answer of a PostgreSQL 18 in the line below it. The oracle of the other tests is too old to be
-asked, so answers are recorded, by `python -m tests.compat.test_newer_functions`: write the calls, record, and read what the difference is.
-It asks the PostgreSQL 18 that comes with the oracle's wheel.
+Method: `later.txt` lists calls, each followed by a line with PostgreSQL 18's result. The reference server of the other
+tests is too old for these functions, so the results are recorded. To update them, add the calls, run `python -m
+tests.compat.test_newer_functions`, and review the diff. The recording uses the PostgreSQL 18 that ships in the same wheel as the
+reference server.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ COMPATIBILITY = Path(__file__).parents[2] / "docs" / "compatibility.md"
 
 
 def answers(dsn: str, calls: list[str]) -> list[str]:
-    """What a server says to each call: the value's text, NULL, or SQLSTATE and message."""
+    """Return the server's result for each call: the value as text, "NULL", or SQLSTATE and message."""
     found = []
     with psycopg.connect(dsn, autocommit=True) as connection:
         connection.execute("SET timezone = 'UTC'")
@@ -37,18 +38,18 @@ def answers(dsn: str, calls: list[str]) -> list[str]:
 
 
 def recorded() -> dict[str, str]:
-    """The answer to each call."""
+    """Return the recorded result of each call, keyed by the call."""
     lines = RECORD.read_text().splitlines()
     return {call: answer.removeprefix(MARK) for call, answer in zip(lines[::2], lines[1::2], strict=True)}
 
 
-def test_answers(boreal: Server) -> None:
+def test_results_match_the_recording(boreal: Server) -> None:
     expected = recorded()
     assert dict(zip(expected, answers(boreal.dsn, list(expected)), strict=True)) == expected
 
 
 @pytest.mark.parametrize("name", sorted({each.signature.partition("(")[0] for each in LATER_FUNCTIONS}))
-def test_each_is_called_and_documented(name: str) -> None:
+def test_each_function_is_tested_and_documented(name: str) -> None:
     assert any(f"{name}(" in call for call in recorded())
     assert f"`{name}`" in COMPATIBILITY.read_text()
 

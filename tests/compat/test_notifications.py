@@ -1,7 +1,8 @@
-"""LISTEN and NOTIFY, as PostgreSQL has them.
+"""LISTEN and NOTIFY behave as in PostgreSQL.
 
-Goal: who hears what, in which order, and when. Method: each play runs on PostgreSQL and on Boreal, and is told in the same words (`tests.compat.stage`).
-What drivers offer for it is tried with the drivers; the order of messages with raw ones.
+Goal: the same sessions receive the same notifications, in the same order and at the same points. Method: each scenario
+runs on PostgreSQL and on Boreal, and the results of all steps must be equal (`tests.compat.scenarios`). Driver APIs are
+tested with the real drivers, and message order with a raw protocol client.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import psycopg
 import pytest
 
 from frontend.session.state import listen as inbox
-from tests.compat.stage import Stage
+from tests.compat.scenarios import Stage
 from tests.frontend.wire.serving import RawClient, closing_raw, kinds
 from tests.oracle import Oracle
 from tests.server import Server
@@ -64,18 +65,18 @@ PLAYS = {
 }  # fmt: skip
 
 
-def told(dsn: str, play: str) -> list[object]:
+def run_scenario(dsn: str, play: str) -> list[object]:
     stage = Stage(lambda: psycopg.connect(dsn, autocommit=True))
     with closing(stage):
         return stage.play(play)
 
 
 @pytest.mark.parametrize("name", PLAYS)
-def test_play(boreal: Server, oracle: Oracle, name: str) -> None:
-    assert told(boreal.dsn, PLAYS[name]) == told(oracle.dsn, PLAYS[name])
+def test_scenario_matches_postgresql(boreal: Server, oracle: Oracle, name: str) -> None:
+    assert run_scenario(boreal.dsn, PLAYS[name]) == run_scenario(oracle.dsn, PLAYS[name])
 
 
-# ── when ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── delivery ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.fixture
@@ -85,8 +86,8 @@ def raw(boreal: Server) -> Iterator[RawClient]:
         yield client
 
 
-def test_one_hears_oneself_before_ready_for_query(raw: RawClient) -> None:
-    """psql looks for notifications when a command has ended, and then no more."""
+def test_own_notification_arrives_before_ready_for_query(raw: RawClient) -> None:
+    """psql checks for notifications only once, when a command has finished."""
     raw.query("listen x")
     assert kinds(raw.query("notify x, 'a'")) == "CAZ"
     raw.query("begin")
@@ -95,7 +96,7 @@ def test_one_hears_oneself_before_ready_for_query(raw: RawClient) -> None:
     assert kinds(raw.query("select pg_notify('x', 'c')")) == "TDCAZ"
 
 
-def test_a_large_transaction_brings_its_notifications(boreal: Server) -> None:
+def test_large_transaction_delivers_its_notifications(boreal: Server) -> None:
     with boreal.connect() as listener, boreal.connect() as writer:
         listener.execute("listen large")
         writer.execute("create table if not exists large_notification (a int)")
@@ -108,14 +109,14 @@ def test_a_large_transaction_brings_its_notifications(boreal: Server) -> None:
         writer.execute("drop table large_notification")
 
 
-def test_more_than_one_transaction_may_tell(boreal: Server) -> None:
+def test_notifications_per_transaction_are_limited(boreal: Server) -> None:
     with boreal.connect() as client, pytest.raises(psycopg.errors.ProgramLimitExceeded, match="too many notifications"):
         client.execute("select count(pg_notify('x', g::text || repeat('x', 7000))) from generate_series(1, 100) g")
 
 
 @pytest.mark.skipif("BOREAL_SOAK" not in os.environ, reason="sends a lot")
-def test_who_does_not_read_is_sent_away(boreal: Server) -> None:
-    """What waits for a session is bounded; a client that was not told everything must know."""
+def test_listener_that_falls_behind_is_disconnected(boreal: Server) -> None:
+    """A session's notification queue is bounded, and a client that misses notifications must find out."""
     with boreal.connect() as sender, closing(boreal.connect()) as listener:
         listener.execute("listen flood")
         listener.execute("begin")
@@ -125,16 +126,16 @@ def test_who_does_not_read_is_sent_away(boreal: Server) -> None:
                 cursor.execute(
                     "select count(pg_notify('flood', g::text || %s)) from generate_series(1, 70) g", (payload,)
                 )
-        with pytest.raises(psycopg.OperationalError, match="notifications wait for it"):
+        with pytest.raises(psycopg.OperationalError, match="notifications are queued for it"):
             deadline = time.monotonic() + 60
             while time.monotonic() < deadline:
                 listener.execute("select 1")
 
 
-# ── drivers ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── drivers ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_asyncpg_hears(boreal: Server) -> None:
+def test_asyncpg_receives_notifications(boreal: Server) -> None:
     async def listen() -> list[tuple[str, object]]:
         heard: asyncio.Queue[tuple[str, object]] = asyncio.Queue()
 
@@ -158,7 +159,7 @@ def test_asyncpg_hears(boreal: Server) -> None:
 
 
 @pytest.mark.skipif("BOREAL_SOAK" not in os.environ, reason="installs a package with npm")
-def test_node_hears(boreal: Server, tmp_path: Path) -> None:
+def test_node_postgres_receives_notifications(boreal: Server, tmp_path: Path) -> None:
     subprocess.run(["npm", "install", "--silent", "pg@8"], cwd=tmp_path, check=True)
     script = tmp_path / "listen.js"
     script.write_text(Path(__file__).with_name("listen.js").read_text())
@@ -167,10 +168,10 @@ def test_node_hears(boreal: Server, tmp_path: Path) -> None:
     assert heard == "news one, news two\n"
 
 
-def test_nothing_can_be_told_from_the_past(boreal: Server) -> None:
+def test_notify_is_rejected_in_an_as_of_transaction(boreal: Server) -> None:
     with boreal.connect() as client:
         client.execute("begin as of system time '-1ms'")
         client.execute("listen x")
-        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction, match="reads the past"):
+        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction, match="reads a historical snapshot"):
             client.execute("notify x")
         client.execute("rollback")

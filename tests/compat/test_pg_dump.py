@@ -1,7 +1,7 @@
-"""pg_dump and its restore, in both directions.
+"""pg_dump and restore, from PostgreSQL to Boreal and back.
 
-Method: a schema with everything that Boreal has is made on PostgreSQL and dumped; the dump is restored into Boreal with psql and dumped
-from there. Both dumps must be the same text, data included.
+Method: a schema that uses every feature Boreal supports is created on PostgreSQL and dumped. The dump is restored into
+Boreal with psql and dumped again. Both dumps must be identical, including the data.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ COMMENT ON PUBLICATION "Some" IS 'some of it';
 
 
 def run(program: str, target: Oracle | Server, *arguments: str, script: str | None = None) -> str:
-    """The program's output; a failure of its own or of the script fails the test."""
+    """Run a PostgreSQL client program against `target`, assert that it succeeds, and return its stdout."""
     command = [client(program), "--dbname", target.dsn, *arguments]
     done = subprocess.run(command, input=script, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
@@ -115,7 +115,7 @@ def run(program: str, target: Oracle | Server, *arguments: str, script: str | No
 
 
 def dump(target: Oracle | Server, *arguments: str) -> str:
-    """A dump without what names the server or changes each time."""
+    """Return pg_dump's output without the lines that identify the server or differ on every run."""
     lines = run("pg_dump", target, *arguments).splitlines()
     return "\n".join([line for line in lines if not line.startswith(("-- Dumped", "\\restrict", "\\unrestrict"))])
 
@@ -129,12 +129,15 @@ def test_dump_and_restore(boreal: Server, oracle: Oracle) -> None:
     assert not "\n".join(
         difflib.unified_diff(original.splitlines(), restored.splitlines(), "PostgreSQL", "Boreal", lineterm="")
     )
-    for server in (oracle, boreal):  # the scripts of other tests list what whole databases have
+    for server in (oracle, boreal):  # Other tests list the contents of the whole database.
         run("psql", server, "--quiet", script="DROP SCHEMA dumped CASCADE")
 
 
 def test_publications(oracle: Oracle) -> None:
-    """Only dumps of whole databases have them: from PostgreSQL to Boreal, and from there into another PostgreSQL database."""
+    """Publications appear only in whole-database dumps.
+
+    Restore such a dump from PostgreSQL into Boreal, and Boreal's dump into another PostgreSQL database.
+    """
     with Server() as boreal:
         run("psql", oracle, "--quiet", script="CREATE DATABASE publishing; CREATE DATABASE published_again")
         first = ("--dbname", f"{oracle.dsn} dbname=publishing")
@@ -150,8 +153,8 @@ def test_publications(oracle: Oracle) -> None:
         run("psql", oracle, "--quiet", script="DROP DATABASE publishing; DROP DATABASE published_again")
 
 
-def test_whole_database(boreal: Server) -> None:
-    """What every database has is left out: a dump can be restored as it is."""
+def test_whole_database_dump_omits_system_objects(boreal: Server) -> None:
+    """Objects that exist in every database are omitted, so that the dump can be restored unedited."""
     run("psql", boreal, "--quiet", script="GRANT CREATE ON SCHEMA public TO PUBLIC")
     text = run("pg_dump", boreal, "--schema-only")
     run("psql", boreal, "--quiet", script="REVOKE CREATE ON SCHEMA public FROM PUBLIC")
@@ -164,8 +167,12 @@ def test_whole_database(boreal: Server) -> None:
 
 
 @pytest.mark.long
-def test_large_loads_beside_definitions(boreal: Server) -> None:
-    """What the workers of `pg_restore --jobs` do to each other: so many keys are judged by their table, but not by all of the catalog."""
+def test_bulk_load_does_not_conflict_with_unrelated_ddl(boreal: Server) -> None:
+    """Simulate concurrent `pg_restore --jobs` workers.
+
+    A transaction with this many keys is checked for conflicts at table granularity, which must not extend to the whole
+    catalog.
+    """
     with boreal.connect() as loading, boreal.connect() as other:
         loading.execute("create schema workers; create table workers.a (id int); create table workers.b (id int)")
         try:

@@ -1,7 +1,8 @@
-"""Unmodified pgbench: initialisation, the three built-in scripts, all protocols, and TPC-B's totals afterwards.
+"""Unmodified pgbench: initialization, the three built-in scripts, all protocols, and the TPC-B totals.
 
-Goal: no failures but exhausted retries, and Σ abalance = Σ tbalance = Σ bbalance = Σ delta after the default script.
-Method: PostgreSQL 16's own pgbench, 1 to 64 clients, `--max-tries=20`. Short runs in `make test`, scale 10 in `make soak`.
+Goal: no failures other than exhausted retries, and Σ abalance = Σ tbalance = Σ bbalance = Σ delta after the default
+script. Method: PostgreSQL 16's pgbench with 1 to 64 clients and `--max-tries=20`. `make test` does short runs; `make
+soak` uses scale 10.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ def pgbench(server: Server, *arguments: str) -> str:
 
 @pytest.fixture(scope="module")
 def loaded() -> Server:
-    """A node of its own with pgbench's tables."""
+    """Yield a dedicated node with pgbench's tables loaded."""
     with Server() as server:
         pgbench(server, "-i", "-q", "-s", str(SCALE))
         yield server
@@ -72,8 +73,8 @@ def test_scripts(loaded: Server, script: list[str], clients: int, protocol: str)
 
 @pytest.mark.xdist_group("pgbench")
 @pytest.mark.timeout(600)
-def test_initialisation_steps(boreal: Server) -> None:
-    """Server-side generation; then the data is what client-side generation makes."""
+def test_initialization_steps(boreal: Server) -> None:
+    """Server-side data generation produces the same data as client-side generation."""
     pgbench(boreal, "-i", "-I", "dtGvp", "-q", "-s", "1")
     with boreal.connect() as connection:
         assert connection.execute("SELECT count(*), min(aid), max(aid) FROM pgbench_accounts").fetchone() == (

@@ -1,7 +1,8 @@
-"""Rights: Boreal refuses exactly what PostgreSQL refuses, with the same words.
+"""Privileges: Boreal denies exactly what PostgreSQL denies, with the same error messages.
 
-The method is a matrix of statement × right × role (`privilege_matrix.py`), some thousand cells of it in `make test` and all 13,000 with
-BOREAL_SOAK=1. A statement that nobody has put into it fails a test, so that a new one cannot forget to ask.
+Method: a matrix of statements × privileges × roles (`tests.compat.privilege_matrix`). `make test` runs a few thousand
+cells, and BOREAL_SOAK=1 runs all 13,000. A test fails if a statement type is missing from the matrix, so that a new
+statement cannot skip its privilege check unnoticed.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from tests.server import Server
 Connection = psycopg.Connection[tuple[object, ...]]
 
 SHARE = 1 if os.environ.get("BOREAL_SOAK") else 20
-"""Of the cases in which something is granted, each runs one statement in so many; another one in the next case."""
+"""Sampling interval: each case with grants runs every n-th statement, at a different offset than the last case."""
 
 MISSING = {
     "SELECT pg_ls_dir('.')": "reads the server's files",
@@ -34,12 +35,12 @@ MISSING = {
     "UPDATE pg_class SET relname = 'x' WHERE oid = 1": "the catalogue is not written to, by a superuser neither",
     "DELETE FROM pg_authid": "the catalogue is not written to, by a superuser neither",
 }
-"""What Boreal refuses to those whom PostgreSQL allows it."""
+"""Statements that Boreal rejects even for roles that may run them in PostgreSQL, with the reason."""
 
 KEY_CHECKS = "INSERT INTO child VALUES (2, 5)"
-"""Foreign keys are checked without asking whether the referenced table's owner has taken its own rights away."""
+"""Boreal checks foreign keys even if the referenced table's owner has revoked its own privileges."""
 
-ASKS_NOTHING: dict[type[syntax.Statement], str] = {
+EXEMPT_STATEMENTS: dict[type[syntax.Statement], str] = {
     syntax.AsOfQuery: "its query asks",
     syntax_commands.SetTransaction: "the session's own",
     syntax_commands.SetConstraints: "the transaction's own",
@@ -65,7 +66,7 @@ ASKS_NOTHING: dict[type[syntax.Statement], str] = {
 
 @pytest.fixture(scope="module")
 def servers(oracle: Oracle, boreal: Server) -> Iterator[tuple[Connection, Connection]]:
-    """A superuser's connection to each, with the matrix's roles and tables."""
+    """Yield superuser connections (PostgreSQL, Boreal), with the matrix's roles and objects created."""
     with psycopg.connect(oracle.dsn, autocommit=True) as theirs, boreal.connect() as ours:
         for connection in (theirs, ours):
             privilege_matrix.make_roles(connection)
@@ -79,9 +80,9 @@ def _alike(statement: str, case: Case, theirs: str, ours: str) -> bool:
         return ours.startswith(("0A000", "42501"))
     if statement == KEY_CHECKS and case.changes == ("REVOKE ALL ON t FROM rm_owner",):
         return theirs.startswith("42501") and not ours
-    if " ON ALL " in statement:  # which table is refused first depends on where PostgreSQL's catalogue had room
+    if " ON ALL " in statement:  # The first table denied depends on the physical order of PostgreSQL's catalog.
         return ours[:5] == theirs[:5]
-    # PostgreSQL takes a whole table's rights from system columns first, which nobody can grant.
+    # PostgreSQL revokes a table-level privilege from the system columns first, so its message names one of them.
     return ours == theirs.replace('column "tableoid" of', 'column "a" of')
 
 
@@ -103,13 +104,13 @@ def test_matrix(servers: tuple[Connection, Connection]) -> None:
 
 
 def test_every_statement_is_in_the_matrix() -> None:
-    """Whatever can be run is either asked about here, or it is said why it needs no right."""
+    """Every statement type is either in the matrix or listed with the reason why it is exempt."""
     known = {*PLANNABLE, *DDL_STATEMENTS, *dispatch.HANDLERS, syntax_commands.Copy, syntax.AsOfQuery}
     asked = {type(item.statement) for text in STATEMENTS for item in parse(text)}
-    assert not {item.__name__ for item in known - asked - set(ASKS_NOTHING)}, (
+    assert not {item.__name__ for item in known - asked - set(EXEMPT_STATEMENTS)}, (
         "no statement of the matrix is of this kind"
     )
-    assert not {item.__name__ for item in asked & set(ASKS_NOTHING)}
+    assert not {item.__name__ for item in asked & set(EXEMPT_STATEMENTS)}
 
 
 REVOKED = """
@@ -120,9 +121,11 @@ GRANT SELECT ON rv_t TO rv_reader
 """
 
 
-def test_a_right_that_is_taken_away_is_gone_at_once(boreal: Server) -> None:
-    """Also for a statement that is prepared, a transaction with an older snapshot, and reads in the past. PostgreSQL notices at the next
-    transaction at the latest."""
+def test_revoke_takes_effect_immediately(boreal: Server) -> None:
+    """This includes prepared statements, transactions with an older snapshot, and AS OF reads.
+
+    PostgreSQL applies a REVOKE by the next transaction at the latest.
+    """
     with boreal.connect() as administrator, boreal.connect() as reader:
         administrator.execute(REVOKED)
         reader.execute("SET ROLE rv_reader")
@@ -145,8 +148,8 @@ def test_a_right_that_is_taken_away_is_gone_at_once(boreal: Server) -> None:
         administrator.execute("DROP TABLE rv_t; DROP ROLE rv_reader")
 
 
-def test_catalogue_shows_what_was_granted(oracle: Oracle, boreal: Server) -> None:
-    """Access lists as pg_dump and psql read them."""
+def test_catalog_shows_granted_privileges(oracle: Oracle, boreal: Server) -> None:
+    """Compare the ACLs that pg_dump and psql read."""
     made = """
     CREATE ROLE gr_a; CREATE ROLE gr_b; CREATE SCHEMA gr;
     CREATE TABLE gr.t (a int, b int); CREATE SEQUENCE gr.s;

@@ -1,7 +1,8 @@
-"""psql says the same about the same schema.
+"""psql prints the same output for the same schema on Boreal and on PostgreSQL.
 
-Goal: the \\d family, \\copy, \\gdesc, \\bind, FETCH_COUNT, ON_ERROR_ROLLBACK and -1 of psql 16 work as on PostgreSQL. Method: the same
-psql, the same input, both servers; the output must be equal, sizes aside (Boreal's tables have none on disk yet).
+Goal: psql 16's \\d commands, \\copy, \\gdesc, \\bind, FETCH_COUNT, ON_ERROR_ROLLBACK and -1 work as on PostgreSQL.
+Method: the same psql runs the same input against both servers. The output must be equal except for sizes, because
+Boreal's tables occupy no disk space yet.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ DROP ROLE IF EXISTS psql_writer;
 
 @pytest.fixture(scope="module")
 def servers(boreal: Server, oracle: Oracle) -> Iterator[tuple[str, str]]:
-    """(Boreal's DSN, PostgreSQL's DSN), both with the schema."""
+    """Create the schema on both servers and yield (Boreal's DSN, PostgreSQL's DSN)."""
     for dsn in (boreal.dsn, oracle.dsn):
         with psycopg.connect(dsn, autocommit=True) as connection:
             connection.execute(REMOVAL)
@@ -94,7 +95,7 @@ def servers(boreal: Server, oracle: Oracle) -> Iterator[tuple[str, str]]:
 
 
 def psql(dsn: str, text: str, *options: str) -> str:
-    """What psql prints for this input, errors included."""
+    """Run psql with `text` as input and return its combined stdout and stderr."""
     environment = {**os.environ, "PGOPTIONS": "-c search_path=psql", "PGTZ": "UTC", "LC_ALL": "C.UTF-8"}
     done = subprocess.run(
         [client("psql"), "-X", "-d", dsn, *options],
@@ -110,7 +111,7 @@ def psql(dsn: str, text: str, *options: str) -> str:
 
 
 def plain(output: str) -> str:
-    """Without what may differ: sizes and the widths of the columns that hold them."""
+    """Normalize the parts of psql's output that may differ: sizes and column widths."""
     output = re.sub(r"\b\d+ (bytes|kB|MB) *", "SIZE ", output)
     lines = [re.sub(r"-{2,}", "--", re.sub(r" {2,}", " ", line)).rstrip() for line in output.split("\n")]
     return "\n".join(lines)
@@ -128,8 +129,9 @@ DESCRIPTIONS = [
 ]  # fmt: skip
 
 
-# \\dn shows sys, and public's owner is postgres; \\df+, \\da, \\do, \\dT lack PostgreSQL's texts about its own objects; \\dx, \\dL and
-# \\dFp show plpgsql and the text search parser there; \\dconfig shows the limits of the node.
+# Not compared in full: \\dn lists sys and shows postgres as the owner of public; \\df+, \\da, \\do and \\dT lack
+# PostgreSQL's descriptions of built-in objects; \\dx, \\dL and \\dFp list plpgsql and the text search parser on
+# PostgreSQL; \\dconfig lists the node's limits.
 
 
 @pytest.mark.parametrize("command", DESCRIPTIONS)
@@ -162,7 +164,7 @@ SCRIPTS = {
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_script(servers: tuple[str, str], name: str) -> None:
     ours, theirs = (psql(dsn, SCRIPTS[name]) for dsn in servers)
-    if name == "errors":  # the line of PostgreSQL's source, and its row's time, are its own
+    if name == "errors":  # The source location and the failing row's timestamp differ between the servers.
         ours, theirs = (re.sub(r"LOCATION: .*\n|Failing row contains .*", "", text) for text in (ours, theirs))
     if name == "variables":
         ours, theirs = (re.sub(r"^16\d+", "16", text) for text in (ours, theirs))
@@ -170,7 +172,7 @@ def test_script(servers: tuple[str, str], name: str) -> None:
 
 
 def test_single_transaction(servers: tuple[str, str], tmp_path: Path) -> None:
-    """psql -1 -f: all or nothing."""
+    """A script run with psql -1 -f is atomic."""
     good, bad = tmp_path / "good.sql", tmp_path / "bad.sql"
     good.write_text("CREATE TABLE kept (a int);\nINSERT INTO kept VALUES (1);\n")
     bad.write_text("CREATE TABLE lost (a int);\nINSERT INTO kept VALUES (2);\nSELECT 1/0;\nSELECT 3;\n")
@@ -183,7 +185,7 @@ def test_single_transaction(servers: tuple[str, str], tmp_path: Path) -> None:
 
 
 def test_copy_files(servers: tuple[str, str], tmp_path: Path) -> None:
-    """\\copy through files, both ways."""
+    """Test \\copy to and from a file."""
     outputs = []
     for number, dsn in enumerate(servers):
         path = tmp_path / f"rows{number}"

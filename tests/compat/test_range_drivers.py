@@ -1,7 +1,7 @@
-"""Ranges and multiranges as drivers have them: classes of their own, in text and binary, by the type's name or its array's.
+"""Ranges, multiranges and their arrays through the drivers' own classes, in text and binary format.
 
-Goal: what a program sends comes back as what it sent, and the operators that ORMs write work. Method: each driver's own classes, as one would
-use them against PostgreSQL; SQLAlchemy writes the table and the conditions.
+Goal: values survive a round trip unchanged, and the operators that ORMs generate work. Method: each driver's classes
+are used as they would be against PostgreSQL. SQLAlchemy generates the table definition and the conditions.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ VALUES: dict[str, Any] = {
 
 @pytest.fixture(scope="module")
 def table(boreal: Server) -> Iterator[str]:
-    """A table with a column for each of `VALUES`."""
+    """Create a table with one column for each entry of `VALUES`, and yield its name."""
     columns = ", ".join([f"c{place} {name}" for place, name in enumerate(VALUES)])
     with boreal.connect() as connection:
         connection.execute(f"CREATE TABLE spans ({columns})")
@@ -53,7 +53,7 @@ def table(boreal: Server) -> Iterator[str]:
 @pytest.mark.parametrize("binary", [False, True])
 def test_psycopg(boreal: Server, table: str, binary: bool) -> None:
     with psycopg.connect(boreal.dsn) as connection, connection.cursor(binary=binary) as cursor:
-        # psycopg sends the bounds of ranges in an array as text only
+        # psycopg can send an array of ranges only in text format.
         places = ["%b" if binary and not isinstance(value, list) else "%t" for value in VALUES.values()]
         cursor.execute(f"INSERT INTO {table} VALUES ({', '.join(places)}) RETURNING *", list(VALUES.values()))
         assert cursor.fetchone() == tuple(VALUES.values())
@@ -69,8 +69,8 @@ def test_psycopg(boreal: Server, table: str, binary: bool) -> None:
         connection.rollback()
 
 
-def test_types_that_users_make(boreal: Server) -> None:
-    """Found by name, used in text and binary; after them their values of the past, and in a copy of the node."""
+def test_user_defined_range_types(boreal: Server) -> None:
+    """The driver finds the types by name and uses them in text and binary format. AS OF reads old values."""
     with boreal.connect() as connection:
         connection.execute("CREATE TYPE floatrange AS RANGE (subtype = float8)")
         connection.execute("CREATE TABLE measured (id int PRIMARY KEY, f floatrange, m floatmultirange)")
@@ -96,8 +96,8 @@ def test_types_that_users_make(boreal: Server) -> None:
 
 
 @soak
-def test_in_a_copy_of_the_node(boreal: Server) -> None:
-    """A statement that takes long is finished elsewhere, and its values come from there."""
+def test_ranges_from_a_forked_worker(boreal: Server) -> None:
+    """A long-running statement is offloaded to a forked worker, which returns the range values."""
     with boreal.connect() as connection:
         row = connection.execute(
             "SELECT range_agg(int4range(n, n + 1 + n % 2)), max(length(repeat(int4range(n, n + 1)::text, 10))) FROM generate_series(1, 300000) n"
@@ -147,7 +147,9 @@ def test_sqlalchemy(boreal: Server) -> None:
             (meeting.c.during.contained_by(postgresql.Range(None, hours[2])), [0, 1]),
             (meeting.c.during >> second, [2]),
         ):
-            found = connection.execute(sa.select(meeting.c.room).where(condition).order_by(meeting.c.room)).scalars()
+            found = connection.execute(
+                sa.select(meeting.c.wait_for_capacity).where(condition).order_by(meeting.c.wait_for_capacity)
+            ).scalars()
             assert list(found) == rooms
     reflected = sa.inspect(engine).get_columns("meeting")
     assert [type(column["type"]) for column in reflected] == [sa.INTEGER, postgresql.TSRANGE, postgresql.DATEMULTIRANGE]

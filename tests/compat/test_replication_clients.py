@@ -1,8 +1,9 @@
-"""Programs that follow PostgreSQL's logical replication follow Boreal.
+"""Clients of PostgreSQL's logical replication protocol work with Boreal.
 
-Goal: pg_recvlogical, psycopg2's replication connection and whoever speaks the protocol create, start, resume and drop slots, and hear what PostgreSQL
-would tell them where something is wrong. Method: every command, right or wrong, is given to a PostgreSQL and to a node; the programs do on the node
-what their manuals show. PostgreSQL as a subscriber has tests of its own.
+Goal: pg_recvlogical, psycopg2's replication connection and other protocol clients can create, start, resume and drop
+slots, and receive the same errors as from PostgreSQL. Method: valid and invalid commands are sent to both PostgreSQL
+and a node. The client programs run against the node as their manuals describe. PostgreSQL as a subscriber is tested
+separately.
 """
 
 from __future__ import annotations
@@ -33,11 +34,11 @@ ERROR_FIELDS = (
 SECONDS_MAX = 30.0
 
 _DIFFERS_BY_NATURE = re.compile(r"[0-9A-F]+/[0-9A-F]+$|[0-9A-F]{8}-[0-9A-F]{8}-1|\d{18,}")
-"""LSNs, names of snapshots, and the system's identifier."""
+"""Matches values that always differ between servers: LSNs, snapshot names and the system identifier."""
 
 
 def answer(connection: psycopg.Connection[Any], command: str) -> list[str]:
-    """Everything that a program can see of the reply to a command of replication, or to SQL."""
+    """Run a replication command or SQL, and return everything that a client can observe of the response."""
     result = connection.pgconn.exec_(command.encode())
     if result.status == pq.ExecStatus.FATAL_ERROR:
         return [(result.error_field(field) or b"").decode() for field in ERROR_FIELDS]
@@ -51,7 +52,10 @@ def answer(connection: psycopg.Connection[Any], command: str) -> list[str]:
 
 
 def answers(dsn: str) -> dict[str, list[str]]:
-    """To all commands, by number and text. Who streams begins a new connection."""
+    """Run all `COMMANDS` and return the responses, keyed by "number: command".
+
+    A new connection is opened after each command that starts streaming.
+    """
     with psycopg.connect(dsn, autocommit=True) as setup:
         setup.execute("CREATE SCHEMA cmd")
         setup.execute("CREATE TABLE cmd.t (id int PRIMARY KEY)")
@@ -69,7 +73,7 @@ def answers(dsn: str) -> dict[str, list[str]]:
     return found
 
 
-def test_commands_are_answered_as_by_postgresql(boreal: Server, oracle: Oracle) -> None:
+def test_replication_commands_match_postgresql(boreal: Server, oracle: Oracle) -> None:
     ours, theirs = answers(boreal.dsn), answers(oracle.dsn)
     assert {command: reply for command, reply in ours.items() if reply != theirs[command]} == {}
 
@@ -79,7 +83,7 @@ def test_commands_are_answered_as_by_postgresql(boreal: Server, oracle: Oracle) 
 
 @pytest.fixture
 def followed(boreal: Server, request: pytest.FixtureRequest) -> Iterator[psycopg.Connection[Any]]:
-    """A table and a publication, both of them called `followed`, and no slots afterwards."""
+    """Create a table and a publication named `followed`, and check afterwards that no slot is left."""
     with boreal.connect() as connection:
         connection.execute("CREATE TABLE followed (id int PRIMARY KEY, v text)")
         connection.execute("CREATE PUBLICATION followed FOR TABLE followed")
@@ -97,7 +101,7 @@ def recvlogical(boreal: Server, *arguments: str) -> subprocess.Popen[bytes]:
 
 
 def finished(process: subprocess.Popen[bytes]) -> tuple[int, bytes, str]:
-    """Status, output and errors."""
+    """Wait for the process and return (exit status, stdout, stderr)."""
     output, errors = process.communicate(timeout=SECONDS_MAX)
     return process.returncode, output, errors.decode()
 
@@ -106,7 +110,7 @@ FOLLOW = ("--start", "-f", "-", "-o", "proto_version=1", "-o", "publication_name
 
 
 def test_pg_recvlogical(boreal: Server, followed: psycopg.Connection[Any]) -> None:
-    """It gets everything once, over two runs, each to a position that it is given."""
+    """Two runs, each up to a given LSN, together receive every change exactly once."""
     assert finished(recvlogical(boreal, "--create-slot", "-P", "pgoutput")) == (0, b"", "")
     assert "already exists" in finished(recvlogical(boreal, "--create-slot", "-P", "pgoutput"))[2]
     assert finished(recvlogical(boreal, "--create-slot", "--if-not-exists", "-P", "pgoutput")) == (0, b"", "")
@@ -133,7 +137,7 @@ def test_pg_recvlogical(boreal: Server, followed: psycopg.Connection[Any]) -> No
 
 
 def end_lsn(connection: psycopg.Connection[Any]) -> object:
-    """Of the last message that the slot `followed` gives."""
+    """Return the LSN of the last message available from the slot `followed`."""
     row = connection.execute(
         "SELECT lsn FROM pg_logical_slot_peek_binary_changes("
         "'followed', NULL, NULL, 'proto_version', '1', 'publication_names', 'followed') ORDER BY lsn DESC"
@@ -153,7 +157,7 @@ def wait_for(connection: psycopg.Connection[Any], condition: str) -> None:
 
 
 def test_psycopg2(boreal: Server, followed: psycopg.Connection[Any]) -> None:
-    """A consumer that is cut off in the middle, and goes on behind the transaction that it confirmed last."""
+    """A consumer that disconnects mid-stream resumes after the last transaction that it confirmed."""
     connection = replication_connection(boreal)
     cursor = connection.cursor()
     cursor.create_replication_slot("followed", output_plugin="pgoutput")
@@ -174,7 +178,7 @@ def replication_connection(boreal: Server) -> Any:
 
 
 def values_of_transactions(boreal: Server, count: int) -> list[int]:
-    """What the next transactions have inserted; each is confirmed."""
+    """Consume and confirm the next `count` transactions, and return the values that they inserted."""
     connection = replication_connection(boreal)
     cursor = connection.cursor()
     options = {"proto_version": "1", "publication_names": "followed"}
@@ -195,12 +199,12 @@ def values_of_transactions(boreal: Server, count: int) -> list[int]:
     return found
 
 
-# ── Node ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Node.js ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="installs packages with npm")
-def test_node(boreal: Server, followed: psycopg.Connection[Any], tmp_path: Path) -> None:
-    """pg-logical-replication, with a slot that the user has made by SQL."""
+def test_nodejs_client(boreal: Server, followed: psycopg.Connection[Any], tmp_path: Path) -> None:
+    """The npm package pg-logical-replication streams from a slot that was created with SQL."""
     subprocess.run(["npm", "install", "--silent", "pg-logical-replication@2.5"], cwd=tmp_path, check=True)
     script = tmp_path / "follow.js"
     script.write_text(Path(__file__).with_name("follow.js").read_text())

@@ -1,6 +1,7 @@
-"""What happens to a stream when its client or its node misbehaves: the slot is free again, and the connection or its end tells why.
+"""Replication streams when the client misbehaves or the node fails.
 
-Method: libpq's own calls on a replication connection, a client that does not read, and the node's signals.
+Goal: the slot is released, and the client learns the reason from an error or from the closed connection. Method:
+low-level libpq calls on a replication connection, a client that stops reading, and signals sent to the node.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ Connection = psycopg.Connection[Any]
 
 @pytest.fixture
 def setup(boreal: Server) -> Iterator[Connection]:
-    """A table, a publication and a slot, all of them called `stream`."""
+    """Create a table, a publication and a slot, all named `stream`, and yield a connection."""
     with boreal.connect() as connection:
         connection.execute("CREATE TABLE stream (id serial PRIMARY KEY, v text)")
         connection.execute("CREATE PUBLICATION stream FOR TABLE stream")
@@ -36,7 +37,7 @@ def setup(boreal: Server) -> Iterator[Connection]:
 
 
 def drop_slot(connection: Connection) -> None:
-    """As soon as nobody streams from it."""
+    """Drop the slot as soon as no client is streaming from it."""
     wait_for(connection, "SELECT NOT EXISTS (SELECT FROM pg_stat_replication WHERE sent_lsn IS NOT NULL)")
     connection.execute("SELECT pg_drop_replication_slot('stream')")
 
@@ -49,7 +50,7 @@ def wait_for(connection: Connection, condition: str) -> None:
 
 
 def streaming(boreal: Server, options: str = "") -> pq.abc.PGconn:
-    """A connection that follows the slot, and has got its first message."""
+    """Return a connection that is streaming from the slot and has received its first keepalive."""
     settings = f" options='{options}'" if options else ""
     connection = pq.PGconn.connect(f"{boreal.dsn} replication=database{settings}".encode())
     assert connection.status == pq.ConnStatus.OK, connection.get_error_message()
@@ -60,7 +61,7 @@ def streaming(boreal: Server, options: str = "") -> pq.abc.PGconn:
 
 
 def ending(connection: pq.abc.PGconn) -> list[str]:
-    """What the connection says after its last message: states of results, or an error's SQLSTATE."""
+    """Drain the stream and return the statuses of the final results, or the SQLSTATE of an error."""
     while connection.get_copy_data(0)[0] > 0:
         pass
     said = []
@@ -76,8 +77,8 @@ def is_usable(connection: pq.abc.PGconn) -> bool:
     return connection.exec_(b"SELECT 1").status == pq.ExecStatus.TUPLES_OK
 
 
-def test_the_client_has_enough(boreal: Server, setup: Connection) -> None:
-    """CopyDone and CopyFail both end the stream, and commands are taken again."""
+def test_client_can_end_the_stream(boreal: Server, setup: Connection) -> None:
+    """CopyDone and CopyFail both end the stream, after which the connection accepts commands again."""
     connection = streaming(boreal)
     for reason in (None, b"no more room"):
         connection.put_copy_end(reason)
@@ -88,7 +89,7 @@ def test_the_client_has_enough(boreal: Server, setup: Connection) -> None:
 
 
 @pytest.mark.parametrize("message", [b"r123", b"r" + bytes(32)])
-def test_short_status_messages(boreal: Server, setup: Connection, message: bytes) -> None:
+def test_truncated_status_message_is_a_protocol_error(boreal: Server, setup: Connection, message: bytes) -> None:
     connection = streaming(boreal)
     connection.put_copy_data(message)
     connection.flush()
@@ -107,8 +108,8 @@ def test_unknown_messages_end_the_connection(boreal: Server, setup: Connection) 
     connection.finish()
 
 
-def test_wild_positions_do_not_move_the_slot(boreal: Server, setup: Connection) -> None:
-    """A client may confirm what it was never sent, or go back."""
+def test_invalid_confirmed_lsn_does_not_move_the_slot(boreal: Server, setup: Connection) -> None:
+    """A client might confirm an LSN that it was never sent, or one that it has already passed."""
     connection = streaming(boreal)
     for lsn in (2**64 - 1, 0, 1):
         connection.put_copy_data(b"r" + lsn.to_bytes(8, "big") * 3 + bytes(8) + b"\1")
@@ -119,8 +120,12 @@ def test_wild_positions_do_not_move_the_slot(boreal: Server, setup: Connection) 
     connection.finish()
 
 
-def test_clients_that_only_confirm_transactions(boreal: Server, setup: Connection) -> None:
-    """As Debezium does. Where only other tables change, they get an empty one, once, so that their slot does not hold back everything."""
+def test_slot_advances_for_clients_that_only_confirm_transactions(boreal: Server, setup: Connection) -> None:
+    """Debezium is such a client.
+
+    If only unpublished tables change, the client is sent one empty transaction, so that its slot does not hold back
+    retention.
+    """
     connection = streaming(boreal)
     setup.execute("CREATE TABLE stream_other (id int)")
     setup.execute("DROP TABLE stream_other")
@@ -141,7 +146,7 @@ def test_clients_that_only_confirm_transactions(boreal: Server, setup: Connectio
     connection.finish()
 
 
-def test_cancelled(boreal: Server, setup: Connection) -> None:
+def test_cancel_request_ends_the_stream(boreal: Server, setup: Connection) -> None:
     connection = streaming(boreal)
     connection.get_cancel().cancel()
     assert ending(connection) == ["57014"]
@@ -149,7 +154,7 @@ def test_cancelled(boreal: Server, setup: Connection) -> None:
     connection.finish()
 
 
-def test_timeouts_of_statements_and_idle_sessions_do_not_count(boreal: Server, setup: Connection) -> None:
+def test_statement_and_idle_session_timeouts_do_not_apply(boreal: Server, setup: Connection) -> None:
     connection = streaming(boreal, "-c statement_timeout=100ms -c idle_session_timeout=100ms")
     time.sleep(0.4)
     setup.execute("INSERT INTO stream (v) VALUES ('x')")
@@ -161,14 +166,14 @@ def test_timeouts_of_statements_and_idle_sessions_do_not_count(boreal: Server, s
     connection.finish()
 
 
-def test_a_client_that_says_nothing_loses_its_connection(boreal: Server, setup: Connection) -> None:
+def test_silent_client_is_disconnected(boreal: Server, setup: Connection) -> None:
     connection = streaming(boreal, "-c wal_sender_timeout=1s")
     assert ending(connection) == ["57P01"]
     connection.finish()
 
 
-def test_a_client_that_does_not_read(boreal: Server, setup: Connection) -> None:
-    """It costs no memory, and its slot is free after the timeout."""
+def test_client_that_stops_reading_times_out(boreal: Server, setup: Connection) -> None:
+    """The node's memory use stays bounded, and the slot is released after wal_sender_timeout."""
     connection = streaming(boreal, "-c wal_sender_timeout=2s")
     before = boreal.resident_bytes
     for _ in range(8):
@@ -180,7 +185,7 @@ def test_a_client_that_does_not_read(boreal: Server, setup: Connection) -> None:
     connection.finish()
 
 
-def test_what_was_revoked_stays_so_when_the_table_is_dropped(boreal: Server, setup: Connection) -> None:
+def test_revoked_privilege_stays_revoked_after_drop_table(boreal: Server, setup: Connection) -> None:
     setup.execute("CREATE ROLE gone_reader LOGIN REPLICATION")
     setup.execute("SELECT pg_create_logical_replication_slot('gone', 'pgoutput')")
     setup.execute(
@@ -199,8 +204,8 @@ def test_what_was_revoked_stays_so_when_the_table_is_dropped(boreal: Server, set
     setup.execute("DROP PUBLICATION gone; DROP ROLE gone_reader")
 
 
-def test_rights_are_those_of_the_session(boreal: Server, setup: Connection) -> None:
-    """REPLICATION lets a role stream, but only what it could select."""
+def test_stream_enforces_the_session_privileges(boreal: Server, setup: Connection) -> None:
+    """The REPLICATION attribute lets a role stream only the data that it could also select."""
     setup.execute("CREATE ROLE stream_reader LOGIN REPLICATION")
     connection = pq.PGconn.connect(f"{boreal.dsn} replication=database user=stream_reader".encode())
     setup.execute("INSERT INTO stream (v) VALUES ('secret')")
@@ -208,7 +213,7 @@ def test_rights_are_those_of_the_session(boreal: Server, setup: Connection) -> N
     assert ending(connection) == ["42501"]
     setup.execute("GRANT SELECT ON stream TO stream_reader")
     assert connection.exec_(START.encode()).status == pq.ExecStatus.COPY_BOTH
-    assert ending(connection) == ["42501"]  # the row is older than the grant
+    assert ending(connection) == ["42501"]  # The row predates the grant.
     setup.execute("GRANT HISTORY ON stream TO stream_reader")
     assert connection.exec_(START.encode()).status == pq.ExecStatus.COPY_BOTH
     while b"secret" not in connection.get_copy_data(0)[1].tobytes():
@@ -232,8 +237,11 @@ def test_rights_are_those_of_the_session(boreal: Server, setup: Connection) -> N
 @pytest.mark.skipif(
     not os.environ.get("BOREAL_SOAK"), reason="tests/cluster/test_consumers.py has two kills in every run"
 )
-def test_a_node_that_stops_or_dies() -> None:
-    """Who streams is told when the node drains; after a crash nobody holds the slot, nor the temporary ones."""
+def test_node_shutdown_and_crash() -> None:
+    """A streaming client receives an error when the node drains.
+
+    After a crash, the slot is no longer active and temporary slots are dropped.
+    """
     with Server() as node:
         with node.connect() as connection:
             connection.execute("CREATE PUBLICATION stream FOR ALL TABLES")

@@ -1,9 +1,10 @@
-"""Everyday SQL answers as PostgreSQL answers.
+"""Everyday SQL gives the same results as in PostgreSQL.
 
-Goal: a program cannot tell Boreal from PostgreSQL by rows, column names and types, command tags, notices, errors (all their
-fields) or transaction state. Method: the scripts in sql/ run statement by statement on both servers, in the simple protocol, and
-in the extended one with text and with binary results; every answer must be equal. A statement marked `-- diverges: reason` must
-differ, so that the list of intended differences stays true (docs/compatibility.md explains them).
+Goal: a client cannot distinguish Boreal from PostgreSQL by rows, column names and types, command tags, notices, errors
+(all fields) or transaction status. Method: the scripts in sql/ run statement by statement on both servers, in the
+simple protocol and in the extended protocol with text and binary results. All responses must be equal. A statement
+marked `-- diverges: reason` must differ, which keeps the list of intended differences accurate (docs/compatibility.md
+explains them).
 """
 
 from __future__ import annotations
@@ -20,7 +21,10 @@ from tests.soak import soak
 SCRIPTS = sorted((Path(__file__).parent / "sql").glob("*.sql"))
 
 WITH_OIDS = ("composites", "domains", "enums", "json_to_types")
-"""Scripts whose binary results hold OIDs of types that they make, which each server chooses: `test_user_types.py` reads such values."""
+"""Scripts whose binary results contain OIDs of user-defined types, which differ between servers.
+
+`test_user_types.py` covers such values.
+"""
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,8 @@
-"""A real PostgreSQL subscribes to Boreal: `CREATE SUBSCRIPTION`, and nothing of ours at its side.
+"""An unmodified PostgreSQL subscribes to Boreal with `CREATE SUBSCRIPTION`.
 
-Goal: its tables are equal to ours, row for row: after the initial copy beside pgbench, after every kind of change, and after connections, the subscriber
-and the node were killed. Method: PostgreSQL 16's and 18's own servers; each table is read on both sides in the order of all its columns.
+Goal: the subscriber's tables equal Boreal's row for row: after an initial copy concurrent with pgbench, after every
+kind of change, and after connections, the subscriber or the node are killed. Method: real PostgreSQL 16 and 18 servers
+subscribe, and the sorted rows of each table are compared.
 """
 
 from __future__ import annotations
@@ -72,10 +73,10 @@ TYPES = {
 
 
 class Pair:
-    """A node, and a PostgreSQL that follows it.
+    """A Boreal node and a PostgreSQL server that subscribes to it.
 
     Attributes:
-        ours, theirs: connections.
+        ours, theirs: Connections to the node and to the subscriber.
     """
 
     def __init__(self, node: Server, subscriber: Oracle) -> None:
@@ -85,7 +86,7 @@ class Pair:
         self.theirs: Connection = psycopg.connect(subscriber.dsn, autocommit=True)
 
     def both(self, statement: str) -> None:
-        """A definition, first at the subscriber."""
+        """Run a DDL statement on the subscriber and then on the node."""
         self.theirs.execute(statement)  # type: ignore[call-overload]
         self.ours.execute(statement)  # type: ignore[call-overload]
 
@@ -99,7 +100,7 @@ class Pair:
         return sorted(connection.execute(f"select t::text from {table} t"))  # type: ignore[call-overload]
 
     def wait_until_equal(self, *tables: str) -> None:
-        """Everything that is committed here by now must get there."""
+        """Wait until the subscriber has all rows of `tables` that are committed on the node so far."""
         assert self.node.process is not None
         assert self.subscriber.process is not None
         watch = stopwatch(self.node.process.pid, self.subscriber.process.pid)
@@ -111,7 +112,7 @@ class Pair:
                 time.sleep(0.1)
 
     def wait_until_copied(self) -> None:
-        """Tables that are being copied have followers of their own."""
+        """Wait until all tables are synchronized, since a table has its own worker during the initial copy."""
         watch = stopwatch()
         while self.theirs.execute("select from pg_subscription_rel where srsubstate <> 'r'").fetchall():
             assert watch() < EQUAL_SECONDS_MAX
@@ -136,8 +137,8 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
         yield found
 
 
-def test_the_page_is_true(pair: Pair) -> None:
-    """docs/replication.md: its two statements, each at its side."""
+def test_documented_example_works(pair: Pair) -> None:
+    """Run the CREATE PUBLICATION and CREATE SUBSCRIPTION statements from docs/replication.md."""
     page = (Path(__file__).parent.parent.parent / "docs" / "replication.md").read_text("utf-8")
     publish, subscribe = re.findall(r"^```sql\n(CREATE .*?;)\n```", page, re.MULTILINE | re.DOTALL)
     assert f"port={5433}" in subscribe
@@ -149,11 +150,11 @@ def test_the_page_is_true(pair: Pair) -> None:
     pair.ours.execute("update account set balance = balance - 30 where owner = 'alice'")
     pair.wait_until_equal("account")
     pair.theirs.execute("drop subscription copy")
-    pair.theirs.execute("truncate account")  # the other subscription copies it, too
+    pair.theirs.execute("truncate account")  # The other subscription will copy this table too.
 
 
 @soak
-def test_initial_copy_beside_pgbench(pair: Pair) -> None:
+def test_initial_copy_concurrent_with_pgbench(pair: Pair) -> None:
     pgbench(pair.node, "-i", "-q", "-s", "1")
     subprocess.run([client("pgbench"), "-i", "-I", "dtp", "-q", pair.subscriber.dsn], check=True, capture_output=True)
     running = subprocess.Popen(
@@ -195,8 +196,8 @@ delete from keyless where n is null
 """
 
 
-def test_types_that_users_make(pair: Pair) -> None:
-    """PostgreSQL finds them by the names that it is told; labels that come later arrive, too."""
+def test_user_defined_types(pair: Pair) -> None:
+    """The subscriber resolves the types by name, and enum labels added later are replicated too."""
     pair.both(
         "CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE DOMAIN positive AS int; CREATE TYPE place AS (street text, felt mood)"
     )
@@ -210,9 +211,11 @@ def test_types_that_users_make(pair: Pair) -> None:
     pair.wait_until_equal("person")
 
 
-def test_truncated_and_rewritten(pair: Pair) -> None:
-    """Tables that refer to each other are emptied together. What was changed while its table was rewritten arrives, also where TRUNCATE is not
-    published."""
+def test_truncate_and_table_rewrite(pair: Pair) -> None:
+    """Tables linked by a foreign key are truncated together.
+
+    Changes made in a transaction that rewrites the table are replicated, even if TRUNCATE is not published.
+    """
     pair.both("create table parent (id int primary key, a int)")
     pair.both("create table child (id int primary key, p int references parent)")
     pair.ours.execute("create publication rewritten for table parent, child with (publish = 'insert, update, delete')")
@@ -234,7 +237,7 @@ def test_truncated_and_rewritten(pair: Pair) -> None:
     pair.theirs.execute("alter subscription s set publication everything")
 
 
-def test_changes_that_could_collide(pair: Pair) -> None:
+def test_changes_that_could_violate_unique_constraints(pair: Pair) -> None:
     pair.both("create table m (id int primary key, email text unique, n int)")
     pair.both("create table keyless (n int, v text)")
     pair.theirs.execute("alter subscription s refresh publication")
@@ -243,7 +246,7 @@ def test_changes_that_could_collide(pair: Pair) -> None:
     pair.wait_until_equal("m", "keyless")
 
 
-def test_definitions_in_mid_stream(pair: Pair) -> None:
+def test_ddl_while_streaming(pair: Pair) -> None:
     pair.both("create table d (id int primary key, v int)")
     pair.theirs.execute("alter subscription s refresh publication")
     pair.ours.execute("insert into d select g, g from generate_series(1, 100) g")
@@ -271,7 +274,7 @@ def test_a_large_transaction(pair: Pair) -> None:
 
 
 @soak
-def test_killed_at_either_side(pair: Pair) -> None:
+def test_replication_resumes_after_either_side_is_killed(pair: Pair) -> None:
     pair.both("create table k (id int primary key, v int)")
     pair.theirs.execute("alter subscription s refresh publication")
     pair.ours.execute("insert into k select g, 0 from generate_series(1, 50) g")
@@ -294,7 +297,7 @@ def test_dropped_subscriptions_leave_no_slot(pair: Pair) -> None:
         assert connection.execute("select count(*) from pg_replication_slots").fetchone() == (0,)
 
 
-def test_a_publication_chooses_rows_and_columns(pair: Pair) -> None:
+def test_publication_with_row_filter_and_column_list(pair: Pair) -> None:
     pair.ours.execute("create table f (id int primary key, v int, secret text)")
     pair.theirs.execute("create table f (id int primary key, v int)")
     pair.ours.execute("insert into f select g, g, 'x' from generate_series(1, 20) g")

@@ -1,6 +1,6 @@
-"""Types that users make, as programs meet them: drivers that ask the catalogue for them, consumers of changes, the past, a restart.
+"""User-defined types as applications use them: driver catalog lookups, AS OF reads and restarts.
 
-What SQL says of them is in sql/enums.sql, domains.sql and composites.sql.
+Their SQL behavior is tested in sql/enums.sql, domains.sql and composites.sql.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CREATE TABLE person (id int PRIMARY KEY, now mood, moods mood[], lives place, li
 
 
 class Mood(enum.Enum):
-    """As an application has it."""
+    """The application's Python counterpart of the SQL type `mood`."""
 
     SAD = "sad"
     OK = "ok"
@@ -39,7 +39,7 @@ class Mood(enum.Enum):
 
 @pytest.fixture
 def made(boreal: Server, request: pytest.FixtureRequest) -> Iterator[psycopg.Connection[tuple[object, ...]]]:
-    """A connection with the types in a schema of its own."""
+    """Yield a connection whose search path is a new schema with the types."""
     schema = "types_" + request.node.name.translate({ord("["): "_", ord("]"): None})
     with boreal.connect() as connection:
         connection.execute(f"CREATE SCHEMA {schema}; SET search_path = {schema}; {SCHEMA}")
@@ -49,7 +49,7 @@ def made(boreal: Server, request: pytest.FixtureRequest) -> Iterator[psycopg.Con
 
 @pytest.mark.parametrize("binary", [False, True], ids=["text", "binary"])
 def test_psycopg(made: psycopg.Connection[tuple[object, ...]], binary: bool) -> None:
-    """Enum members, lists of them and composite values, both ways, after the driver has looked the types up."""
+    """Enums, enum arrays and composite values survive a round trip once the driver has fetched the types."""
     info = EnumInfo.fetch(made, "mood")
     assert info is not None
     register_enum(info, made, Mood, mapping={member: member.value for member in Mood})
@@ -70,7 +70,7 @@ def test_psycopg(made: psycopg.Connection[tuple[object, ...]], binary: bool) -> 
 
 
 def test_asyncpg(made: psycopg.Connection[tuple[object, ...]], boreal: Server) -> None:
-    """It reads everything in binary form, and finds out about types by a recursive query of its own."""
+    """asyncpg reads all values in binary format and introspects types with its own recursive query."""
     (schema,) = made.execute("SELECT current_schema()").fetchone() or ("",)
 
     async def run() -> None:
@@ -99,7 +99,7 @@ def test_asyncpg(made: psycopg.Connection[tuple[object, ...]], boreal: Server) -
 
 
 def test_sqlalchemy(boreal: Server) -> None:
-    """Its Enum makes the type with the table, finds it again by reflection, and drops it."""
+    """SQLAlchemy's Enum creates the type together with the table, reflects it, and drops it."""
     engine = sa.create_engine(f"postgresql+psycopg://postgres@127.0.0.1:{boreal.port}/postgres")
     metadata = sa.MetaData()
     table = sa.Table(
@@ -121,8 +121,8 @@ def test_sqlalchemy(boreal: Server) -> None:
         engine.dispose()
 
 
-def test_the_past_has_its_labels(made: psycopg.Connection[tuple[object, ...]]) -> None:
-    """A label that got another name is read as it was, and one that was added later is not known."""
+def test_as_of_reads_use_the_enum_labels_of_that_time(made: psycopg.Connection[tuple[object, ...]]) -> None:
+    """A renamed label is read under its old name, and a label added later is invalid."""
     made.execute("INSERT INTO person (id, now) VALUES (1, 'ok')")
     (before,) = made.execute("SELECT clock_timestamp()").fetchone() or (datetime.datetime.min,)
     made.execute("ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'")
@@ -136,8 +136,8 @@ def test_the_past_has_its_labels(made: psycopg.Connection[tuple[object, ...]]) -
 
 
 @soak
-def test_restart() -> None:
-    """Types, their order and their rules are there after a restart, and the view is what the journal says."""
+def test_types_survive_a_restart() -> None:
+    """Types, enum order and domain constraints persist, and the storage view matches the journal."""
     with Server() as server:
         with server.connect() as connection:
             connection.execute(SCHEMA)

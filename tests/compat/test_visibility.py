@@ -1,7 +1,8 @@
-"""Who may read which system relation.
+"""Read access to system relations.
 
-Method: every relation of PostgreSQL's two system schemas is read as a role without any rights, on PostgreSQL and on Boreal, with the same
-SQLSTATE; those of `sys` are listed here, so that a new one is thought about. `sql/secrets.sql` has what single rows and columns hide.
+Method: an unprivileged role reads every relation in pg_catalog and information_schema on PostgreSQL and on Boreal, and
+must get the same SQLSTATE. The relations in `sys` are listed here explicitly, which forces a decision about each new
+one. `sql/secrets.sql` tests the hiding of individual rows and columns.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from frontend.sql.system_catalog.registry import all_relations
 from tests.oracle import Oracle
 from tests.server import Server
 
-EVERYBODY_MAY_READ = {
+PUBLICLY_READABLE = {
     "sys.conflicts": "those about tables that the role may read",
     "sys.journal": "changes of tables that the role may read",
     "sys.jobs": "what others have asked for without its details",
@@ -26,7 +27,7 @@ EVERYBODY_MAY_READ = {
 
 
 def sqlstates(dsn: str, relations: list[str]) -> dict[str, str | None]:
-    """What a role without rights gets from each relation; None: rows."""
+    """Return the SQLSTATE that an unprivileged role gets from each relation, or None if it can read it."""
     with psycopg.connect(dsn, autocommit=True) as administrator:
         administrator.execute("CREATE ROLE visibility_nobody LOGIN")
         found: dict[str, str | None] = {}
@@ -41,10 +42,10 @@ def sqlstates(dsn: str, relations: list[str]) -> dict[str, str | None]:
     return found
 
 
-def test_every_system_relation_is_as_open_as_postgresqls(boreal: Server, oracle: Oracle) -> None:
+def test_access_to_system_relations_matches_postgresql(boreal: Server, oracle: Oracle) -> None:
     ours = {f"{relation.schema}.{relation.name}" for relation in all_relations()}
-    assert {name for name in ours if name.startswith("sys.")} == EVERYBODY_MAY_READ.keys()
-    shared = sorted(ours - EVERYBODY_MAY_READ.keys())
+    assert {name for name in ours if name.startswith("sys.")} == PUBLICLY_READABLE.keys()
+    shared = sorted(ours - PUBLICLY_READABLE.keys())
     theirs = sqlstates(oracle.dsn, shared)
     assert sqlstates(boreal.dsn, shared) == theirs
     assert sum(state == "42501" for state in theirs.values()) > 15
@@ -73,11 +74,13 @@ ROLES = ("postgres", "visibility_owner", "visibility_writer", "visibility_reader
 PRIVILEGE_VIEWS = {
     "data_type_privileges", "role_udt_grants", "role_usage_grants", "udt_privileges", "usage_privileges",
 }  # fmt: skip
-"""They are empty still: nothing on types, sequences and schemas is shown."""
+"""Views left out of the comparison because they are still empty: Boreal lists no privileges on types, sequences or
+schemas in them.
+"""
 
 
 def names_seen(dsn: str, relations: dict[str, list[str]]) -> dict[tuple[str, str], list[tuple[str, ...]]]:
-    """For each role and relation: the names in the rows about the schema `visibility`."""
+    """Return, per (role, relation), the names in the visible rows that describe the schema `visibility`."""
     found = {}
     with psycopg.connect(dsn, autocommit=True) as administrator:
         for statement in SETUP.split(";"):
@@ -91,7 +94,7 @@ def names_seen(dsn: str, relations: dict[str, list[str]]) -> dict[tuple[str, str
                         rows = connection.execute(f"SELECT {texts} FROM {relation} WHERE {where}".encode()).fetchall()
                     except psycopg.errors.InsufficientPrivilege:
                         rows = [("42501",)]
-                    # PostgreSQL makes up names of NOT NULL constraints from OIDs.
+                    # PostgreSQL derives the names of NOT NULL constraints from OIDs.
                     found[role, relation] = sorted(
                         tuple([re.sub(r"^\d+_\d+_", "", str(value)) for value in row]) for row in rows
                     )
@@ -100,7 +103,7 @@ def names_seen(dsn: str, relations: dict[str, list[str]]) -> dict[tuple[str, str
     return found
 
 
-def test_rows_about_objects_are_for_those_who_may_use_them(boreal: Server, oracle: Oracle) -> None:
+def test_information_schema_shows_only_accessible_objects(boreal: Server, oracle: Oracle) -> None:
     relations = {}
     for relation in all_relations():
         columns = [name for name, _, _ in relation.columns if name.endswith(("_schema", "_name", "definition"))]

@@ -1,8 +1,9 @@
-"""The extended protocol, message for message.
+"""The extended query protocol, compared with PostgreSQL message by message.
 
-Goal: what drivers rely on between the lines (order of replies, suspended portals, what an error skips, what Describe says, how
-long statements and portals live) is PostgreSQL's. Method: the same messages go to both servers over sockets of their own; the
-replies must be equal in order, type and content, but for OIDs of user tables and PostgreSQL's source lines.
+Goal: the details that drivers rely on match PostgreSQL: reply order, suspended portals, the messages skipped after an
+error, Describe results, and the lifetime of statements and portals. Method: the same messages go to both servers over
+raw sockets. The replies must be equal in order, type and content, except for the OIDs of user tables and source code
+locations.
 """
 
 from __future__ import annotations
@@ -29,22 +30,22 @@ SETUP = (
 
 
 def text(value: str) -> bytes:
-    """A zero-terminated string."""
+    """Encode a null-terminated string."""
     return value.encode() + b"\0"
 
 
 def message(kind: bytes, body: bytes = b"") -> bytes:
-    """One frontend message."""
+    """Build a frontend message from its type byte and body."""
     return kind + struct.pack("!i", len(body) + 4) + body
 
 
 def query(sql: str) -> bytes:
-    """Query."""
+    """Build a Query message."""
     return message(b"Q", text(sql))
 
 
 def parse(sql: str, name: str = "", types: Sequence[int] = ()) -> bytes:
-    """Parse."""
+    """Build a Parse message."""
     return message(b"P", text(name) + text(sql) + struct.pack(f"!h{len(types)}I", len(types), *types))
 
 
@@ -55,7 +56,7 @@ def bind(
     formats: Sequence[int] = (),
     results: Sequence[int] = (),
 ) -> bytes:
-    """Bind."""
+    """Build a Bind message."""
     body = text(portal) + text(name) + struct.pack(f"!h{len(formats)}h", len(formats), *formats)
     body += struct.pack("!h", len(values))
     for value in values:
@@ -64,17 +65,17 @@ def bind(
 
 
 def describe(what: str, name: str = "") -> bytes:
-    """Describe of a statement (S) or a portal (P)."""
+    """Build a Describe message for a statement ("S") or a portal ("P")."""
     return message(b"D", what.encode() + text(name))
 
 
 def execute(portal: str = "", rows: int = 0) -> bytes:
-    """Execute."""
+    """Build an Execute message."""
     return message(b"E", text(portal) + struct.pack("!i", rows))
 
 
 def close(what: str, name: str = "") -> bytes:
-    """Close of a statement (S) or a portal (P)."""
+    """Build a Close message for a statement ("S") or a portal ("P")."""
     return message(b"C", what.encode() + text(name))
 
 
@@ -83,12 +84,12 @@ FLUSH = message(b"H")
 
 
 def run(sql: str, *values: bytes | None) -> bytes:
-    """Parse, Bind, Describe, Execute."""
+    """Build the message sequence Parse, Bind, Describe, Execute."""
     return parse(sql) + bind(*values) + describe("P") + execute()
 
 
 class Wire:
-    """A raw connection."""
+    """A raw protocol connection to a server."""
 
     def __init__(self, address: str | tuple[str, int]) -> None:
         family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
@@ -101,7 +102,7 @@ class Wire:
         self.until_ready()
 
     def read(self) -> tuple[str, bytes]:
-        """One backend message."""
+        """Read one backend message and return (type, body)."""
         while len(self.buffer) < 5 or len(self.buffer) < 1 + struct.unpack_from("!i", self.buffer, 1)[0]:
             data = self.socket.recv(65536)
             assert data, "the server closed the connection"
@@ -112,7 +113,7 @@ class Wire:
         return kind, body
 
     def until_ready(self) -> list[Reply]:
-        """Replies up to ReadyForQuery, in comparable form."""
+        """Return the normalized replies up to and including ReadyForQuery."""
         replies: list[Reply] = []
         while True:
             kind, body = self.read()
@@ -121,7 +122,7 @@ class Wire:
                 return in_order(replies)
 
     def ask(self, *steps: bytes) -> list[Reply]:
-        """Send each step whole, collect the replies to all of them: one ReadyForQuery for each Sync and Query in them."""
+        """Send each step in one write and return all replies, expecting one ReadyForQuery per Sync or Query."""
         replies: list[Reply] = []
         for step in steps:
             self.socket.sendall(step)
@@ -130,13 +131,13 @@ class Wire:
         return replies
 
     def close(self) -> None:
-        """Terminate."""
+        """Send Terminate and close the socket."""
         self.socket.sendall(message(b"X"))
         self.socket.close()
 
 
 def in_order(replies: list[Reply]) -> list[Reply]:
-    """Neighbouring ParameterStatus messages in order of name: PostgreSQL sends them in no particular one."""
+    """Sort consecutive ParameterStatus messages by name, because PostgreSQL sends them in no fixed order."""
     ordered: list[Reply] = []
     for kind, run_of in itertools.groupby(replies, key=lambda reply: reply[0]):
         group = list(run_of)
@@ -145,7 +146,7 @@ def in_order(replies: list[Reply]) -> list[Reply]:
 
 
 def ready_count(step: bytes) -> int:
-    """How many ReadyForQuery messages a step brings."""
+    """Return the number of ReadyForQuery messages that `step` produces."""
     count = place = 0
     while place < len(step):
         count += step[place : place + 1] in (b"S", b"Q")
@@ -154,10 +155,10 @@ def ready_count(step: bytes) -> int:
 
 
 def readable(kind: str, body: bytes) -> object:
-    """A reply's content without what differs between servers."""
+    """Decode a reply's body, omitting the parts that differ between servers."""
     if kind in "EN":
         fields = {chr(field[0]): field[1:].decode() for field in body.rstrip(b"\0").split(b"\0")}
-        if fields.get("W", "").startswith("COPY "):  # where in the input: tests/compat/sql compares it
+        if fields.get("W", "").startswith("COPY "):  # The input position, which tests/compat/sql compares.
             del fields["W"]
         return {name: value for name, value in fields.items() if name not in "FLR"}
     if kind == "T":
@@ -176,7 +177,7 @@ def readable(kind: str, body: bytes) -> object:
 
 @pytest.fixture
 def wires(boreal: Server, oracle: Oracle) -> Iterator[tuple[Wire, Wire]]:
-    """Connections to both servers, with the schema made anew."""
+    """Yield connections (Boreal, PostgreSQL), each with a newly created schema."""
     pair = Wire(("127.0.0.1", boreal.port)), Wire(f"{oracle.directory}/.s.PGSQL.5432")
     for wire in pair:
         replies = wire.ask(query(SETUP))
@@ -188,7 +189,7 @@ def wires(boreal: Server, oracle: Oracle) -> Iterator[tuple[Wire, Wire]]:
 
 SELECT_ALL = "SELECT id, name FROM t ORDER BY id"
 DIVISION = "SELECT 1 / (id - 3) FROM t WHERE id = 3"
-"""Fails when it runs; PostgreSQL folds 1/0 and fails in Bind."""
+"""A query that fails in Execute. A plain 1/0 would be constant-folded by PostgreSQL and fail in Bind."""
 
 CONVERSATIONS: dict[str, Sequence[bytes]] = {
     "suspended": [
@@ -398,7 +399,7 @@ def test_conversation(wires: tuple[Wire, Wire], name: str) -> None:
 
 
 def test_commit_that_fails_at_sync(boreal: Server) -> None:
-    """A conflict found at Sync: 40001 instead of CommandComplete, ReadyForQuery idle, and the session goes on."""
+    """A conflict detected at Sync yields 40001 instead of CommandComplete, and an idle, usable session."""
     one, two = Wire(("127.0.0.1", boreal.port)), Wire(("127.0.0.1", boreal.port))
     one.ask(query(SETUP))
     two.ask(query("SET search_path = wire"))
@@ -416,7 +417,7 @@ def test_commit_that_fails_at_sync(boreal: Server) -> None:
     two.close()
 
 
-def test_flush_answers_before_sync(wires: tuple[Wire, Wire]) -> None:
+def test_flush_sends_replies_before_sync(wires: tuple[Wire, Wire]) -> None:
     """asyncpg waits for ParameterDescription after Flush, without Sync."""
     for wire in wires:
         wire.socket.sendall(parse("SELECT $1::int", "s") + describe("S", "s") + FLUSH)
@@ -426,8 +427,8 @@ def test_flush_answers_before_sync(wires: tuple[Wire, Wire]) -> None:
         assert wire.ask(SYNC) == [("Z", b"I")]
 
 
-def test_flush_answers_a_modification(wires: tuple[Wire, Wire]) -> None:
-    """psycopg's pipeline waits for it where rows of an INSERT are fetched; its COMMIT is the Sync's."""
+def test_flush_sends_dml_results_before_commit(wires: tuple[Wire, Wire]) -> None:
+    """psycopg's pipeline mode waits for an INSERT's rows after Flush. The commit happens only at Sync."""
     for wire in wires:
         for ending, found in ((SYNC, b"1"), (parse("SELECT 1/0") + bind() + execute() + SYNC, b"0")):
             wire.ask(query("DELETE FROM t WHERE id = 77"))

@@ -1,6 +1,7 @@
-"""What a release leaves to the next one: a data directory, and the shapes of all that it writes.
+"""Record a release's data directory and serialized structures, for the upgrade tests of later releases.
 
-python -m tests.deploy.kept          for each release, before its version changes: writes kept/VERSION.tar.xz and kept/VERSION.json
+Run `python -m tests.deploy.kept` for each release, before changing the version number. It writes kept/VERSION.tar.xz
+and kept/VERSION.json.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ ASKED: dict[str, object] = {
 
 
 def shapes() -> dict[str, list[str]]:
-    """The fields of every structure that is written as an array, and the members of every enumeration."""
+    """Return the fields of every array-encoded Struct and the members of every IntEnum, by qualified name."""
     found = {}
     for package in (journal, storage):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
@@ -80,7 +81,7 @@ def shapes() -> dict[str, list[str]]:
 
 
 def main() -> None:
-    """Keep what this release writes."""
+    """Save the serialized structures and a sample data directory of this release."""
     DIRECTORY.mkdir(exist_ok=True)
     (DIRECTORY / f"{VERSION}.json").write_text(json.dumps(shapes(), indent=1) + "\n")
     with Server(**SMALL) as server:

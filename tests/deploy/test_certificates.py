@@ -1,6 +1,6 @@
-"""`boreal cert` and the contexts made of its files: who is let in, and whom a node recognises.
+"""Tests of `boreal cert` and the TLS contexts built from its files: which peers are accepted, and under what name.
 
-Method: real TLS handshakes over memory buffers, between contexts of nodes of one authority, of another, and of nobody.
+Method: real TLS handshakes over memory buffers, with certificates from the same CA, from another CA, or none.
 """
 
 from __future__ import annotations
@@ -40,7 +40,11 @@ def contexts(directory: Path, name: str) -> tuple[ssl.SSLContext, ssl.SSLContext
 
 
 def handshake(server: ssl.SSLContext, client: ssl.SSLContext, host: str) -> tuple[dict[str, object], dict[str, object]]:
-    """(the client's certificate, the server's), as each side sees the other; raises ssl.SSLError."""
+    """Perform a handshake and return (client certificate, server certificate), as the other side sees each.
+
+    Raises:
+        ssl.SSLError: The handshake failed.
+    """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     accepting = server.wrap_bio(to_server, to_client, server_side=True)
     dialling = client.wrap_bio(to_client, to_server, server_hostname=host)
@@ -58,13 +62,13 @@ def handshake(server: ssl.SSLContext, client: ssl.SSLContext, host: str) -> tupl
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1", "db.example.com", "n1"])
-def test_members_know_each_other(directory: Path, host: str) -> None:
+def test_members_authenticate_each_other(directory: Path, host: str) -> None:
     client, server = handshake(contexts(directory / "ours", "n1")[0], contexts(directory / "ours", "n2")[1], host)
     assert ("DNS", "n2") in client["subjectAltName"]  # type: ignore[operator]
     assert ("DNS", "n1") in server["subjectAltName"]  # type: ignore[operator]
 
 
-def test_others_are_not_let_in(directory: Path) -> None:
+def test_untrusted_peers_are_rejected(directory: Path) -> None:
     server, client = contexts(directory / "ours", "n1")
     foreign_server, foreign_client = contexts(directory / "theirs", "n2")
     foreign_client.load_verify_locations(directory / "ours" / "ca.pem")
@@ -96,7 +100,7 @@ def test_contexts_take_new_files(directory: Path) -> None:
     assert ("DNS", "n1") in server["subjectAltName"]  # type: ignore[operator]
 
 
-def test_keys_are_the_owners_alone(directory: Path) -> None:
+def test_private_keys_are_readable_only_by_their_owner(directory: Path) -> None:
     for key in (directory / "ours").glob("*.key"):
         assert key.stat().st_mode & 0o777 == 0o600
     assert len(list((directory / "ours").glob("*.key"))) == 3
@@ -108,14 +112,14 @@ def test_names(directory: Path) -> None:
 
 def test_nothing_is_replaced(directory: Path) -> None:
     before = (directory / "ours" / "ca.key").read_bytes()
-    with pytest.raises(CertificateError, match=r"ca\.pem exists"):
+    with pytest.raises(CertificateError, match=r"ca\.pem already exists"):
         make_authority(directory / "ours")
-    with pytest.raises(CertificateError, match=r"n1\.pem exists"):
+    with pytest.raises(CertificateError, match=r"n1\.pem already exists"):
         make_node("n1", ["127.0.0.1"], directory / "ours", directory / "ours")
     assert (directory / "ours" / "ca.key").read_bytes() == before
 
 
-def test_files_that_do_not_fit(directory: Path, tmp_path: Path) -> None:
+def test_missing_or_mismatched_files_are_rejected(directory: Path, tmp_path: Path) -> None:
     ours = directory / "ours"
     with pytest.raises(CertificateError, match="no certificate authority"):
         make_node("n3", ["127.0.0.1"], tmp_path, tmp_path)
@@ -145,5 +149,5 @@ def test_the_commands(tmp_path: Path) -> None:
     assert sorted(os.listdir(out)) == ["ca.pem", "n1.key", "n1.pem"]
     again = boreal("node", "n1", "--host", "127.0.0.1", "--ca", authority, "--out", out)
     assert again.returncode == 1
-    assert "exists already" in again.stderr
+    assert "already exists" in again.stderr
     assert "Traceback" not in again.stderr

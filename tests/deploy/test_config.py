@@ -1,4 +1,4 @@
-"""Settings: file, then environment, then flags; whatever is wrong is named together with where it came from."""
+"""Settings are loaded from the file, then the environment, then flags. Errors name the setting and its source."""
 
 from __future__ import annotations
 
@@ -171,7 +171,7 @@ def test_settings_that_go_together() -> None:
     assert load(None, {}, {"journal_retention_hours": 24}).journal_retention_hours == 24
 
 
-# ── members ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Cluster members ──
 
 THREE = "a=10.0.0.1:7433, b=10.0.0.2:7433, w=[fd00::3]:7433/witness"
 TLS = {"BOREAL_PEER_CA_FILE": "ca", "BOREAL_PEER_CERTIFICATE_FILE": "certificate", "BOREAL_PEER_KEY_FILE": "key"}
@@ -214,15 +214,15 @@ def test_a_node_that_joins() -> None:
 @pytest.mark.parametrize(
     ("changes", "named"),
     [
-        ({"BOREAL_MEMBERS": "a=1.1.1.1:1, a=1.1.1.2:1"}, "a is there twice"),
-        ({"BOREAL_MEMBERS": "a=1.1.1.1:1, b=1.1.1.1:1"}, "1.1.1.1:1 is there twice"),
-        ({"BOREAL_MEMBERS": "a=1.1.1.1:1/witness"}, "only witnesses"),
+        ({"BOREAL_MEMBERS": "a=1.1.1.1:1, a=1.1.1.2:1"}, "a is listed twice"),
+        ({"BOREAL_MEMBERS": "a=1.1.1.1:1, b=1.1.1.1:1"}, "1.1.1.1:1 is listed twice"),
+        ({"BOREAL_MEMBERS": "a=1.1.1.1:1/witness"}, "all members are witnesses"),
         ({"BOREAL_MEMBERS": "a:1.1.1.1"}, "BOREAL_MEMBERS"),
         ({"BOREAL_NODE_ID": "1"}, "node_id 1: b is number 2"),
         ({"BOREAL_NODE_NAME": "c"}, "node_id 2"),
         ({"BOREAL_ROLES": "journal"}, "b is not a witness"),
         ({"BOREAL_NODE_NAME": "w", "BOREAL_NODE_ID": "3"}, "w is a witness"),
-        ({"BOREAL_ROLES": "storage,frontend"}, "without journal"),
+        ({"BOREAL_ROLES": "storage,frontend"}, "do not include journal"),
         ({"BOREAL_PEER_KEY_FILE": ""}, "peer_key_file"),
         ({"BOREAL_PEER_CA_FILE": ""}, "peer_ca_file"),
         ({"BOREAL_PEER_TLS": "off"}, "10.0.0"),
@@ -231,7 +231,7 @@ def test_a_node_that_joins() -> None:
         ({"BOREAL_LEADER_PREFERRED": "c"}, "leader_preferred"),
     ],
 )
-def test_members_that_do_not_fit(changes: dict[str, str], named: str) -> None:
+def test_inconsistent_member_settings_are_rejected(changes: dict[str, str], named: str) -> None:
     with pytest.raises(ConfigError) as raised:
         load(None, {**MEMBER, **changes}, {})
     assert named in str(raised.value)

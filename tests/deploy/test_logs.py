@@ -1,7 +1,10 @@
-"""The node's log has levels for journald and fields for machines, and tells an auditor who came in, who was not let in, and what was changed and refused.
+"""Tests of the node's log: journald priorities, JSON fields, and the audit log.
 
-Goal: `journalctl -p`, `jq` and an auditor each find what they look for. Method: real nodes that write to a file which they take for the journal's stream, and sessions that do
-what is to be found.
+Goal: `journalctl -p` and `jq` can filter the log, and the audit log records logins, rejected logins, DDL and denied
+statements.
+
+Method: real nodes log to a file that they treat as the journald stream, while sessions perform the actions that should
+be logged.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from deploy.logs import JournalFormatter, JsonFormatter
 from tests.server import Server
 
 
-def test_each_line_for_the_journal_has_its_level() -> None:
+def test_each_journald_line_has_its_priority() -> None:
     output = io.StringIO()
     handler = logging.StreamHandler(output)
     handler.setFormatter(JournalFormatter(logging.Formatter("%(name)s: %(message)s")))
@@ -39,7 +42,7 @@ def test_each_line_for_the_journal_has_its_level() -> None:
     assert all(line.startswith("<3>") for line in lines)
 
 
-def test_a_node_knows_the_journal() -> None:
+def test_node_detects_journald() -> None:
     with TemporaryDirectory() as directory:
         server = Server(Path(directory), audit_log="true")
         server.log.touch()
@@ -49,7 +52,7 @@ def test_a_node_knows_the_journal() -> None:
             assert "\n<6>boreal.audit: login: role postgres" in "\n" + server.log.read_text()
 
 
-def test_an_exception_is_part_of_its_object() -> None:
+def test_json_record_includes_the_exception() -> None:
     output = io.StringIO()
     handler = logging.StreamHandler(output)
     handler.setFormatter(JsonFormatter())
@@ -65,7 +68,7 @@ def test_an_exception_is_part_of_its_object() -> None:
 
 
 def events(server: Server) -> list[dict[str, Any]]:
-    """Of the audit log, without what varies."""
+    """Return the audit log records, without the fields that vary between runs."""
     records = [json.loads(line) for line in server.log.read_text().splitlines()]
     return [
         {
@@ -124,7 +127,7 @@ def test_the_audit_log() -> None:
         assert "sesame" not in server.log.read_text()
 
 
-def test_nobody_forges_lines() -> None:
+def test_clients_cannot_forge_log_lines() -> None:
     with Server(audit_log="true") as server, server.connect() as connection:
         with pytest.raises(psycopg.OperationalError):
             server.connect(user="x\nINFO boreal.audit: login: role postgres")

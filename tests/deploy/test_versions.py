@@ -1,7 +1,7 @@
-"""Releases that follow each other: the later one opens what the earlier one has left, and writes nothing that the earlier one cannot read.
+"""Release compatibility: a release opens older data directories, and writes nothing an older release cannot read.
 
-Method: `tests.deploy.kept` has kept a data directory of each release, and the shapes of its records and messages. The rule, and why there is no
-other, is in deploy/DESIGN.md.
+Method: `tests.deploy.kept` has saved a data directory of each release, and the layouts of its records and messages.
+deploy/DESIGN.md states the rule and its rationale.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tests.server import Server
 RELEASES = sorted(file.stem for file in DIRECTORY.glob("*.json"))
 
 READ_ONLY: set[str] = set()
-"""Members of enumerations that this release reads and does not write yet; the next one may."""
+"""Enum members that this release can read but does not write yet. The next release may write them."""
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -36,7 +36,7 @@ def test_data_of_an_earlier_release(release: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_an_earlier_release_can_read_what_this_one_writes(release: str) -> None:
-    """Structures only grow at their end, where an old reader stops; a value that it does not know is not written yet."""
+    """Structs gain fields only at the end, which an old reader ignores. New enum members are not written yet."""
     now = shapes()
     for name, before in json.loads((DIRECTORY / f"{release}.json").read_text()).items():
         assert name in now, f"{name} is gone; {release} still sends it"

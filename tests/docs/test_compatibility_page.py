@@ -1,7 +1,7 @@
-"""docs/compatibility.md against a node: what it says is not supported is refused with 0A000, what it says is accepted is.
+"""Check docs/compatibility.md against a node: unsupported features fail with 0A000, and accepted ones succeed.
 
-Method: for each item of the page's lists, statements that ask for it. The page's items and the table's must be the same, so that
-neither can change alone.
+Method: a table maps each item in the page's lists to statements that use the feature. The page and the table must have
+the same items, so that neither can change without the other.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""docs/history.md, followed by a reader.
+"""Run the examples in docs/history.md.
 
-Method: a node gets the page's SQL, and psql each statement behind a prompt; what it prints is what the page shows.
+Method: run the page's SQL blocks on a node, then run each statement that follows a prompt in psql. The output must
+match the page.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ MORE = "postgres-# "
 
 
 def blocks(language: str) -> list[str]:
-    """The page's examples."""
+    """Return the page's code blocks in the given language."""
     return re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 
 
 def exchanges(block: str) -> Iterator[tuple[str, list[str]]]:
-    """Statements, and what is shown behind each."""
+    """Yield (statement, expected output lines) for each psql prompt in `block`."""
     for part in block.split(PROMPT)[1:]:
         lines = part.splitlines()
         count = 1 + sum(line.startswith(MORE) for line in lines)
@@ -35,14 +36,14 @@ def exchanges(block: str) -> Iterator[tuple[str, list[str]]]:
 
 
 def printed(server: Server, statement: str) -> list[str]:
-    """What psql says, without the spaces at the ends of lines."""
+    """Run `statement` in psql and return its non-empty output lines, without trailing spaces."""
     command = [client("psql"), "-X", "-d", server.dsn, "-c", statement]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     return [line.rstrip() for line in (done.stdout + done.stderr).splitlines() if line.strip()]
 
 
 def prepare(server: Server, block: str) -> None:
-    """Have the conflict that the page speaks of."""
+    """Cause the conflict that the page describes, if `block` queries sys.conflicts."""
     if "sys.conflicts" not in block:
         return
     with server.connect(application_name="billing") as loser, server.connect(application_name="shop") as winner:
@@ -53,7 +54,7 @@ def prepare(server: Server, block: str) -> None:
             loser.execute("COMMIT")
 
 
-def test_the_page_is_true() -> None:
+def test_examples_match_the_page() -> None:
     with Server() as server:
         command = [client("psql"), "-X", "-q", "-v", "ON_ERROR_STOP=1", "-d", server.dsn]
         subprocess.run(command, input="\n".join(blocks("sql")), text=True, check=True)

@@ -1,7 +1,7 @@
-"""README's quick start, played again: every line of output that psql and `boreal verify` give stands in the README.
+"""Replay the README's quick start: every line that psql and `boreal verify` print must appear in the README.
 
-Method: the same statements through the real psql, two sessions at once for the conflict. Transaction ids, hashes and trailing
-spaces differ from run to run and are masked.
+Method: run the same statements in the real psql, with two concurrent sessions for the conflict. Transaction ids, hashes
+and trailing spaces vary between runs and are masked.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def masked(text: str) -> list[str]:
 
 
 class Psql:
-    """An interactive session."""
+    """An interactive psql session."""
 
     def __init__(self, server: Server) -> None:
         command = [client("psql"), "-X", "-h", "127.0.0.1", "-p", str(server.port), "-U", "postgres", "postgres"]

@@ -1,7 +1,7 @@
-"""docs/stream.md, followed by a reader: its SQL, its lines of curl with what they print, and its program.
+"""Run the examples in docs/stream.md: its SQL, its curl commands with their output, and its program.
 
-Method: a node on free ports gets the page's SQL, and each line of curl is run until it has printed as much. Times, and numbers made of them, differ from run to run and
-are masked.
+Method: run the page's SQL on a node with free ports. Run each curl command until it has printed as many lines as the
+page shows. Timestamps, and numbers derived from them, vary between runs and are masked.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def masked(text: str) -> list[str]:
     return re.sub(r'("complete_until":)[^}]+', r"\1T", text).splitlines()
 
 
-def test_the_page_is_true(tmp_path: Path) -> None:
+def test_examples_match_the_page(tmp_path: Path) -> None:
     with Server() as server:
         with server.connect(application_name="psql") as connection:
             for statement in blocks("sql")[0].split(";\n")[:-1]:
@@ -53,7 +53,7 @@ def test_the_page_is_true(tmp_path: Path) -> None:
 
 
 def begin_of(command: str, server: Server, count: int) -> str:
-    """The first lines that a command prints which never ends."""
+    """Return the first `count` lines printed by a command that does not exit on its own."""
     here = command.replace(ADDRESS, f"http://127.0.0.1:{server.http_port}").replace(
         "curl ", "exec curl -s --max-time 60 "
     )
@@ -73,7 +73,7 @@ def wait_for_balance(copy: Path, balance: str) -> None:
                 if connection.execute("select balance from account where owner = 'alice'").fetchall() == [(balance,)]:
                     return
             except sqlite3.OperationalError:
-                pass  # it has not made its table yet
+                pass  # the program has not created its table yet
             finally:
                 connection.close()
         assert time.monotonic() < deadline

@@ -1,8 +1,10 @@
-"""Cost of statements without wire, session and commit. Run it: `python -m tests.frontend.bench_statements` (not collected).
-With a number behind it, operators keep so many bytes in memory, and the rest on disk.
+"""Benchmark of statement execution alone, without the wire protocol, the session or the commit.
 
-Targets on a 2-core virtual machine: point SELECT 5 µs, single-row UPDATE 9 µs, INSERT of one row 6 µs, aggregate over a scan
-0.8 µs a row, hash join 1 µs a row, bulk insert 250,000 rows/s.
+Run it with `python -m tests.frontend.bench_statements`; pytest does not collect it. An optional argument sets how many
+bytes an operator keeps in memory before it spills to disk.
+
+Targets on a 2-core virtual machine: point SELECT 5 µs, single-row UPDATE 9 µs, single-row INSERT 6 µs, aggregate over a
+scan 0.8 µs per row, hash join 1 µs per row, bulk insert 250,000 rows/s.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ def bench_catalog() -> Any:
 
 
 def each(action: Callable[[int], object], count: int) -> float:
-    """Microseconds a call."""
+    """Return the mean time of one call of `action` in microseconds, from the fastest of three rounds."""
     best = 1e9
     for _ in range(3):
         start = perf_counter()

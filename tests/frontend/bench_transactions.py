@@ -1,10 +1,10 @@
-"""Cost of whole pgbench transactions inside the node: wire, session, view and journal, everything but the sockets.
+"""Benchmark of whole pgbench transactions: wire protocol, session, storage view and journal, without sockets.
 
     python -m tests.frontend.bench_transactions [--scale 10] [--clients 8] [--seconds 3] [--timed] [--profile]
 
-Virtual clients hand their messages to real connections, whose transport calls back instead of writing to a socket. What it prints
-is processor time a transaction, so that it can be compared while the machine does other work. With --timed all statements are counted, and slow
-ones would be logged. Not collected by pytest.
+Virtual clients pass their messages to real connections, whose transport invokes a callback instead of writing to a
+socket. The benchmark prints CPU time per transaction, so results are comparable even on a busy machine. With --timed,
+statement statistics and the slow query log are enabled. pytest does not collect this module.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ SCRIPTS = {
 
 
 class Client:
-    """A virtual client: the transport of one connection, and what it sends next."""
+    """A virtual client that acts as the transport of one connection and sends the statements of the script."""
 
     def __init__(self, bench: Bench) -> None:
         self.bench = bench
@@ -64,7 +64,7 @@ class Client:
         self.values: dict[str, tuple[int, ...]] = {}
         self.on_ready: Callable[[], None] = lambda: None
 
-    # the transport
+    # The asyncio transport interface
     def write(self, data: bytes) -> None:
         if data[-6:-1] == b"Z\0\0\0\x05":
             self.received = data
@@ -79,7 +79,7 @@ class Client:
 
     def close(self) -> None: ...
 
-    # the client
+    # The client side
     def send(self, data: bytes) -> None:
         assert self.connection is not None
         self.connection.data_received(data)
@@ -153,7 +153,7 @@ class Bench:
         return client.received
 
     async def prepare(self) -> None:
-        """Tables and prepared statements."""
+        """Create and fill the pgbench tables, and prepare the statements on every connection."""
         for sql in (
             "create table pgbench_branches (bid int primary key, bbalance int, filler char(88))",
             "create table pgbench_tellers (tid int primary key, bid int, tbalance int, filler char(84))",
@@ -169,13 +169,18 @@ class Bench:
                 await self.call(client, message(b"P", f"{name}\0{sql}\0\0\0".encode()) + SYNC)
 
     async def time_statements(self) -> None:
-        """From now on each client's are counted and timed."""
+        """Enable statement statistics and the slow query log on every connection."""
         for client in self.clients:
             for sql in ("set pg_stat_statements.track = 'top'", "set log_min_duration_statement = 1000"):
                 await self.call(client, message(b"Q", sql.encode() + b"\0"))
 
     async def run(self, script: str, seconds: float) -> tuple[int, float, float]:
-        """(transactions, their processor µs in the loop's thread, all processor µs of the process)."""
+        """Run `script` on all clients for `seconds`.
+
+        Returns:
+            The number of transactions, then the CPU time per transaction in µs of the event loop thread and of the
+                process.
+        """
         self.script = SCRIPTS[script]
         self.done = self.retried = 0
         self.stopping = False
@@ -196,7 +201,7 @@ class Bench:
 
 
 async def main() -> None:
-    """Command line."""
+    """Parse the command line, run the scripts and print the results."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--scale", type=int, default=10)
     parser.add_argument("--clients", type=int, default=8)

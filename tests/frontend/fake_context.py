@@ -11,11 +11,11 @@ from frontend.access.privileges import Principal
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Catalog
 
-MICROSECONDS_NOW = 650_000_000_000_000  # 2020-08-06 …, any fixed moment will do
+MICROSECONDS_NOW = 650_000_000_000_000  # An arbitrary fixed timestamp on 2020-08-06.
 
 
 class Superuser:
-    """The part of a context that says what the current role may do: everything."""
+    """The authorization part of a context, for a role that has all privileges."""
 
     catalog: Catalog
     role_oid = session_role_oid = BOOTSTRAP_ROLE_OID
@@ -67,7 +67,7 @@ class FakeContext(Superuser):
         return self.settings.get(name)
 
     def check_setting(self, name: str, value: str | None) -> None:
-        """Every value is good."""
+        """Accept any value."""
 
     def set_setting(self, name: str, value: str, is_local: bool) -> str:
         self.settings[name] = value

@@ -1,13 +1,13 @@
-"""Hosts to install Boreal on: each with systemd as its first process, a disk and an address of its own.
+"""Test hosts to install Boreal on: containers that each have systemd as init, a disk and an IP address.
 
-    base (Debian, once) ──overlay──▶ n1, n2, …   each in namespaces of systemd-nspawn, on one bridge in a network namespace
-                                                 that has no way out
+    base (Debian, built once) ──overlay──▶ n1, n2, …   systemd-nspawn containers, attached to one bridge in a
+                                                       network namespace without outside access
 
-The operator is on the namespace's side of the bridge, and reaches them by ssh.
+The operator's commands run in that network namespace and reach the hosts by ssh.
 
-Needs root, and Debian's packages mmdebstrap, systemd-container, iproute2 and openssh-client. Everything is below one directory and one
-cgroup, and ends with `Machines.close`. Who comes while another run has the directory waits for its end; what a run has left that was
-killed is removed by the next one.
+This needs root and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client. All resources live
+under one directory and one cgroup, and `Machines.close` removes them. A run waits while another run holds the
+directory, and removes anything that a killed run left behind.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SUITE = "bookworm"
 PACKAGES = "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,iproute2,procps,python3,libstdc++6,ca-certificates"
 BOOT_SECONDS_MAX = 120.0
 BLKIO = Path("/sys/fs/cgroup/blkio")
-"""Where the kernel's first kind of control groups is in use, which limits disks there."""
+"""The cgroup v1 controller that throttles disks. It exists only on systems that use cgroup v1."""
 TOOLS = ("mmdebstrap", "systemd-nspawn", "ip", "nsenter", "ssh")
 _UNNEEDED = (
     "apt-daily.timer",
@@ -34,7 +34,7 @@ _UNNEEDED = (
 
 
 def run(*command: str | Path, **options: object) -> str:
-    """Run a command to its end; its output. Raises AssertionError with what it said if it fails."""
+    """Run a command and return its standard output. Raises AssertionError with its output if it fails."""
     done = subprocess.run([str(part) for part in command], capture_output=True, text=True, check=False, **options)  # type: ignore[call-overload]
     assert done.returncode == 0, f"{command}: {done.returncode}\n{done.stdout}\n{done.stderr}"
     output: str = done.stdout
@@ -42,7 +42,7 @@ def run(*command: str | Path, **options: object) -> str:
 
 
 def build(base: Path) -> None:
-    """Make the tree that all hosts share, unless it is there."""
+    """Build the root file system that all hosts share, unless it is already up to date."""
     ready = base / ".ready"
     if ready.exists() and ready.read_text() == PACKAGES:
         return
@@ -57,7 +57,7 @@ def build(base: Path) -> None:
     key = base.parent / "key"
     key.unlink(missing_ok=True)
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
-    (base / "root/.ssh").mkdir(mode=0o700, exist_ok=True)  # newer releases of Debian have it
+    (base / "root/.ssh").mkdir(mode=0o700, exist_ok=True)  # it already exists in newer Debian releases
     shutil.copy(f"{key}.pub", base / "root/.ssh/authorized_keys")
     ready.write_text(PACKAGES)
 
@@ -76,7 +76,7 @@ class Machine:
         self._process: subprocess.Popen[bytes] | None = None
 
     def boot(self, base: Path) -> None:
-        """Start it; returns when systemd has done so."""
+        """Start the host and wait until systemd has finished booting."""
         if not self.root.exists():
             for part in ("disk", "work", "root"):
                 (self._directory / part).mkdir(parents=True)
@@ -109,13 +109,13 @@ class Machine:
             time.sleep(0.2)
 
     def run(self, command: str) -> str:
-        """Run a shell command on the host, as root; its output."""
+        """Run a shell command on the host as root, and return its output."""
         first = next(self._group.rglob("init.scope/cgroup.procs")).read_text().split()[0]
         namespaces = ("--mount", "--uts", "--ipc", "--net", "--pid")
         return run("nsenter", f"--target={first}", *namespaces, "/bin/bash", "-ec", command, cwd="/")
 
     def power_off(self) -> None:
-        """Everything that runs there ends at once."""
+        """Kill all of the host's processes immediately."""
         if not self._group.exists():
             return
         (self._group / "cgroup.kill").write_text("1")
@@ -131,12 +131,12 @@ class Machine:
         )
 
     def plug(self, *, cable: bool) -> None:
-        """Pull its cable, or put it back."""
+        """Connect or disconnect the host's network link."""
         state = "up" if cable else "down"
         run("nsenter", f"--net=/run/netns/{self._namespace}", "ip", "link", "set", f"vb-{self.name}", state)
 
     def slow_disk(self, writes: int) -> None:
-        """Let its disk do so many writes a second; 0: as many as it can."""
+        """Limit the host's disk to `writes` write operations per second. 0 removes the limit."""
         device = _device(self._directory)
         if BLKIO.exists():
             self._throttle.mkdir(exist_ok=True)
@@ -150,7 +150,7 @@ class Machine:
             (self._group / "io.max").write_text(f"{device} wiops={writes or 'max'}")
 
     def remove(self) -> None:
-        """The host and its disk."""
+        """Power off the host and delete its disk."""
         self.power_off()
         if self._throttle.exists():
             self._throttle.rmdir()
@@ -167,11 +167,11 @@ class Machine:
 
 
 class Machines:
-    """Some hosts on one bridge.
+    """A set of hosts on one network bridge.
 
     Args:
-        directory: for their disks, and the tree that they share. One run at a time has it.
-        addresses: of each host, by its name, in 10.0.0.0/16.
+        directory: Holds the hosts' disks and their shared root file system. Only one run at a time can use it.
+        addresses: The IP address of each host by name, in 10.0.0.0/16.
     """
 
     def __init__(self, directory: Path, addresses: dict[str, str]) -> None:
@@ -194,11 +194,11 @@ class Machines:
             run("nsenter", f"--net=/run/netns/{self._namespace}", "ip", *command.split())
 
     def inside(self, *command: str | Path) -> list[str]:
-        """A command of this machine, to be run where the hosts are reached."""
+        """Return a command line that runs `command` locally, in the hosts' network namespace."""
         return ["nsenter", f"--net=/run/netns/{self._namespace}", *(str(part) for part in command)]
 
     def operate(self, *command: str | Path) -> subprocess.CompletedProcess[str]:
-        """Run a command there to its end, with an `ssh` that the hosts let in."""
+        """Run a command in the hosts' network namespace, with an `ssh` that can log in to the hosts."""
         tools = self._directory / "tools"
         tools.mkdir(exist_ok=True)
         options = (
@@ -215,7 +215,7 @@ class Machines:
             machine.boot(self.base)
 
     def close(self) -> None:
-        """Nothing is left but the shared tree."""
+        """Remove everything except the shared root file system."""
         self._remove()
         self._lock.close()
 
@@ -236,7 +236,7 @@ class Machines:
 
 
 def _device(directory: Path) -> str:
-    """The disk on which a directory is, as the kernel numbers it."""
+    """Return the "major:minor" device number of the disk that holds `directory`."""
     number = directory.stat().st_dev
     device = Path(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}").resolve()
     if (device / "partition").exists():

@@ -1,8 +1,8 @@
-"""From three bare hosts to a database that lives through upgrades and lost hosts, by the commands of docs/operating.md.
+"""Deploy a cluster on three bare hosts, upgrade it and replace lost hosts, with the commands of docs/operating.md.
 
-Method: real hosts with systemd and sshd (`tests.hosts.machines`), the command as an operator runs it, and clients that write in both regions
-all the while. The tests are one story, in their order. `make hosts` runs it, as root on a Debian with the packages that `tests.hosts.machines`
-names.
+Method: use real hosts with systemd and sshd (`tests.hosts.machines`), and run the CLI as an operator would while
+clients write in both regions. The tests build on each other and must run in order. `make hosts` runs them; it needs
+root on a Debian system with the packages listed in `tests.hosts.machines`.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ ADDRESSES = {"n1": "10.0.1.1", "n2": "10.0.2.1", "n3": "10.0.3.1", "g1": "10.0.1
 MISSING = [tool for tool in TOOLS if shutil.which(tool) is None] + (["root"] if os.geteuid() else [])
 
 pytestmark = [
-    pytest.mark.timeout(5400),  # another run may have the hosts first
+    pytest.mark.timeout(5400),  # may have to wait for another run to release the hosts
     pytest.mark.skipif(bool(MISSING), reason=f"hosts for tests need {', '.join(MISSING)}"),
 ]
 
 
 class Operator:
-    """The person at the keyboard, with an inventory and a directory of his own."""
+    """Simulates an operator who has an inventory file and a working directory."""
 
     def __init__(self, machines: Machines, directory: Path) -> None:
         self.machines = machines
@@ -52,7 +52,7 @@ class Operator:
         self.inventory.write_text("\n".join(line[4:] for line in block) + "\n")
 
     def hosts(self, command: str, *arguments: str | Path, fails: bool = False) -> str:
-        """`boreal hosts COMMAND shop.toml …`; what it printed."""
+        """Run `boreal hosts COMMAND shop.toml …` and return its output."""
         began = time.monotonic()
         boreal = (sys.executable, "-m", "deploy.cli", "hosts", command, self.inventory)
         done = self.machines.operate(*boreal, *arguments)
@@ -64,7 +64,7 @@ class Operator:
         return done.stdout + done.stderr
 
     def target(self, *names: str, port: int = 5433) -> str:
-        """How clients connect: by password, over TLS, sure of whom they talk to; to the first of these nodes that lets them in."""
+        """Return a connection string that tries these nodes in order, with a password and verified TLS."""
         password = (self.kept / "postgres.password").read_text().strip()
         return (
             f"host={','.join(ADDRESSES[name] for name in names)} port={port} user=postgres dbname=postgres password={password} "
@@ -73,7 +73,7 @@ class Operator:
         )
 
     def ask(self, name: str, sql: str, port: int = 5433) -> str:
-        """psycopg, connected to one of the nodes; the first value of the answer, if there is one."""
+        """Run `sql` on one node with psycopg. Return the first value of the result as text, or "" if none."""
         code = (
             "import sys, psycopg; answer = psycopg.connect(sys.argv[1], autocommit=True).execute(sys.argv[2]); "
             "print(answer.fetchone()[0] if answer.description else '')"
@@ -84,7 +84,10 @@ class Operator:
 
     @contextmanager
     def writers(self, *names: str) -> Iterator[list[dict[str, object]]]:
-        """Clients who write on these nodes meanwhile, or on another one while theirs is away. Afterwards the list has what each has suffered."""
+        """Run a background writer on each of these nodes, which fails over to another one if its node is down.
+
+        The yielded list is filled on exit with each writer's report of errors and pauses.
+        """
         reports: list[dict[str, object]] = []
         running = [
             subprocess.Popen(
@@ -128,7 +131,7 @@ def package(operator: Operator) -> Path:
 
 
 def altered(package: Path, name: str, change: tuple[str, str]) -> Path:
-    """Another release: the same with one text of its composition root replaced."""
+    """Build another release from `package`, with one piece of text replaced in its composition root."""
     archive = package.with_name(f"boreal-{name}.tar.gz")
     with tempfile.TemporaryDirectory(dir=package.parent) as temporary:
         with tarfile.open(package) as tar:
@@ -154,7 +157,7 @@ def process(machine: Machine) -> str:
 
 
 def test_deploy(operator: Operator, package: Path) -> None:
-    assert "Boreal is not installed there" in operator.hosts("status", fails=True)
+    assert "Boreal is not installed on this host" in operator.hosts("status", fails=True)
     assert "start the node" in operator.hosts("check", "--package", package)
     said = operator.hosts("deploy", "--package", package, "--yes")
     assert "written in north (n1), read in south (n2)" in said
@@ -164,7 +167,7 @@ def test_deploy(operator: Operator, package: Path) -> None:
 
     before = [process(machine) for machine in operator.machines.all]
     again = operator.hosts("deploy", "--yes")
-    assert again.count("is as the inventory says") == 3
+    assert again.count(": up to date") == 3
     assert [process(machine) for machine in operator.machines.all] == before
     assert operator.hosts("status").count("ready") == 3
     assert "Boreal is ready" in operator.hosts("logs")
@@ -174,7 +177,7 @@ def test_settings_and_certificates(operator: Operator) -> None:
     n1 = operator.machines.all[0]
     before = [process(machine) for machine in operator.machines.all]
     n1.run("rm -f /etc/boreal/clients/node.pem")
-    assert "n1: make a certificate for clients; have the node read it" in operator.hosts("deploy", "--yes")
+    assert "n1: issue a certificate for clients; reload the node" in operator.hosts("deploy", "--yes")
     assert operator.ask("n1", "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()") == "True"
     assert [process(machine) for machine in operator.machines.all] == before
 
@@ -184,16 +187,16 @@ def test_settings_and_certificates(operator: Operator) -> None:
         assert "retention_hours = 36 (was 48)" in operator.hosts("deploy", "--yes")
     assert all(report["written"] for report in reports)
 
-    # A value that the node does not take, though the inventory does: only the first host is tried, and it goes back.
+    # The inventory accepts this value but the node does not. Only the first host is tried, and it is rolled back.
     operator.inventory.write_text(text.replace("retention_hours = 48", 'retention_hours = 36\npg_host = "10.9.9.9"'))
-    assert operator.hosts("deploy", "--yes", fails=True).count("goes back") == 1
+    assert operator.hosts("deploy", "--yes", fails=True).count(" back to ") == 1
     operator.inventory.write_text(text.replace("retention_hours = 48", "retention_hours = 36"))
-    assert operator.hosts("deploy", "--yes").count("is as the inventory says") == 3
+    assert operator.hosts("deploy", "--yes").count(": up to date") == 3
 
 
 @contextmanager
 def bucket_for(operator: Operator) -> Iterator[dict[str, str]]:
-    """Run an S3 server on the operator's side of the bridge; the variables with which clients get in."""
+    """Run an S3 server in the operator's network namespace, and yield its clients' environment variables."""
     command = operator.machines.inside(sys.executable, "-m", "tests.bucket", "10.0.0.1")
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT) as server:
         assert server.stdout is not None
@@ -201,7 +204,10 @@ def bucket_for(operator: Operator) -> Iterator[dict[str, str]]:
 
 
 def test_backup(operator: Operator, tmp_path: Path) -> None:
-    """docs/backups.md, "On deployed hosts": encrypted, into a bucket, also after a power cut; and back from there."""
+    """Follow "On deployed hosts" in docs/backups.md.
+
+    Back up to a bucket with encryption, check that the backup resumes after a power failure, and restore from it.
+    """
     assert "There is no backup" in operator.hosts("status")
     text, (n1, n2, n3, _) = operator.inventory.read_text(), operator.machines.all
     before = [process(machine) for machine in (n1, n2, n3)]
@@ -219,7 +225,7 @@ def test_backup(operator: Operator, tmp_path: Path) -> None:
         assert "n1: There is no backup from this host" in operator.hosts("status")
         credentials.write_text("\n".join(lines))
         assert operator.hosts("deploy", "--yes").count("is up to date") == 2
-        assert operator.hosts("deploy", "--yes").count("is as the inventory says") == 3
+        assert operator.hosts("deploy", "--yes").count(": up to date") == 3
         assert [process(machine) for machine in (n1, n2, n3)] == before
         assert "The last backup was at" in operator.hosts("status")
 
@@ -235,12 +241,12 @@ def test_backup(operator: Operator, tmp_path: Path) -> None:
         position = int(operator.ask("n2", "SELECT max(position) FROM sys.journal"))
         while json.loads(boreal("backup", "list", "s3://backups/shop", "--json").stdout)["spans"][0]["last"] < position:
             time.sleep(1)
-        # The unit's sandbox must allow a copy of the tables, too.
+        # The unit's sandbox must also allow taking a base snapshot.
         n1.run("sed -i 's/--every/--base --every/' /etc/boreal/backup.env; systemctl restart boreal-backup")
         listed = json.loads(boreal("backup", "list", "s3://backups/shop", "--json").stdout)
         assert (len(listed["bases"]), listed["unencrypted"]) == (1, 0)
         n1.run("systemctl is-active boreal-backup-expire.timer; systemctl start boreal-backup-expire")
-        assert "removed: 0 pieces" in n1.run("journalctl --sync; journalctl --unit=boreal-backup-expire")
+        assert "removed: 0 journal segments" in n1.run("journalctl --sync; journalctl --unit=boreal-backup-expire")
         server = Server(tmp_path / "restored")
         done = boreal("restore", "s3://backups/shop", "--data", server.data, "--key", tmp_path / "key")
         assert done.returncode == 0, done.stderr
@@ -252,7 +258,7 @@ def test_backup(operator: Operator, tmp_path: Path) -> None:
     assert "There is no backup" in operator.hosts("status")
 
 
-def test_the_http_port_for_others(operator: Operator) -> None:
+def test_http_port_from_other_machines(operator: Operator) -> None:
     text = operator.inventory.read_text()
     operator.inventory.write_text(text.replace("[settings]", '[settings]\nhttp_host = "0.0.0.0"', 1))
     operator.hosts("deploy", "--yes")
@@ -274,7 +280,7 @@ def test_upgrade(operator: Operator, package: Path) -> None:
     assert operator.hosts("status").count("ready") == 3
     with operator.writers("n1", "n2") as reports:
         said = operator.hosts("upgrade", "--package", broken, "--yes", fails=True)
-    assert said.count("goes back to 0.2.0-test") == 1
+    assert said.count("back to 0.2.0-test") == 1
     with operator.writers("n1", "n2") as reports:
         operator.hosts("upgrade", "--package", package, "--yes")
     assert all(report["written"] for report in reports)
@@ -285,13 +291,13 @@ def test_replace(operator: Operator, package: Path) -> None:
     with operator.writers("n1") as reports:
         n2.remove()
         said = operator.hosts("status", fails=True)
-        assert "n2: does not answer: ssh" in said
-        assert "n2 (10.0.2.1:7433) cannot be reached from here." in said
+        assert "n2: not responding: ssh" in said
+        assert "n2 (10.0.2.1:7433) cannot be reached from this node." in said
         n2.boot(operator.machines.base)
         operator.hosts("replace", "n2", "--package", package, "--yes")
     counts = [int(operator.ask(name, "SELECT count(*) FROM written")) for name in ("n1", "n2")]
     assert counts[0] == counts[1] >= int(str(reports[0]["written"]))
-    assert operator.hosts("deploy", "--yes").count("is as the inventory says") == 3
+    assert operator.hosts("deploy", "--yes").count(": up to date") == 3
 
 
 GATEWAY = """
@@ -304,7 +310,7 @@ settings = { idle_exit_seconds = 10 }
 
 
 def test_gateway(operator: Operator, package: Path) -> None:
-    """A host that is a gateway costs nothing while nobody uses it, and is deployed, changed and replaced like others."""
+    """A gateway host runs no process while it is idle, and is deployed, changed and replaced like other hosts."""
     text = operator.inventory.read_text()
     operator.inventory.write_text(text + GATEWAY)
     assert "written in north (g1), read in north (n1), south (n2)" in operator.hosts(
@@ -331,10 +337,10 @@ def test_gateway(operator: Operator, package: Path) -> None:
 
     operator.inventory.write_text(operator.inventory.read_text().replace("_seconds = 10", "_seconds = 11"))
     assert "idle_exit_seconds = 11 (was 10); restart the node" in operator.hosts("deploy", "--yes")
-    assert operator.hosts("deploy", "--yes").count("is as the inventory says") == 4
+    assert operator.hosts("deploy", "--yes").count(": up to date") == 4
 
     g1.remove()
-    assert "g1: does not answer" in operator.hosts("status", fails=True)
+    assert "g1: not responding" in operator.hosts("status", fails=True)
     g1.boot(operator.machines.base)
     operator.hosts("replace", "g1", "--package", package, "--yes")
     assert operator.ask("g1", "SELECT count(*) FROM written") == operator.ask("n1", "SELECT count(*) FROM written")
@@ -348,8 +354,8 @@ hostssl  all  all       all          scram-sha-256
 """
 
 
-def test_who_may_come_in(operator: Operator) -> None:
-    """docs/operating.md, "Let others in": rules, tokens and clients' certificates, without a hand on any host."""
+def test_authentication_rules_tokens_and_certificates(operator: Operator) -> None:
+    """Set up HBA rules, tokens and client certificates per docs/operating.md, without logging in to any host."""
     directory = operator.inventory.parent
 
     def boreal(*words: str | Path) -> str:
@@ -388,7 +394,7 @@ def test_who_may_come_in(operator: Operator) -> None:
 
     before = [process(machine) for machine in operator.machines.all if machine.name != "g1"]
     (directory / "pg_hba.conf").write_text(RULES.replace("cert\n", "reject\n"))
-    assert "n1: write /etc/boreal/access/pg_hba.conf; have the node read it" in operator.hosts("deploy", "--yes")
+    assert "n1: write /etc/boreal/access/pg_hba.conf; reload the node" in operator.hosts("deploy", "--yes")
     assert "rejects" in enter("n2", "reader", certificate)
     assert [process(machine) for machine in operator.machines.all if machine.name != "g1"] == before
 

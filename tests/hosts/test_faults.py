@@ -1,6 +1,7 @@
-"""A host that lost its cable, and one whose disk writes ten times a second: what the database says, and what its clients suffer.
+"""Status reports and client impact when a host loses its network, or its disk slows to ten writes per second.
 
-Method: the hosts and the commands of `tests.hosts.test_deploy`, a writer in each region, and `boreal status` on every host within ten seconds.
+Method: use the hosts and commands of `tests.hosts.test_deploy`, with a writer in each region. `boreal status` must
+report the problem on every host within ten seconds.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from tests.hosts.test_deploy import Operator
 operator, package = deployed.operator, deployed.package
 pytestmark = deployed.pytestmark
 
-SAID_SECONDS_MAX = 10.0
+REPORT_SECONDS_MAX = 10.0
 MEMBERS = ("n1", "n2", "n3")
 
 
@@ -34,7 +35,7 @@ def members(shop: Operator) -> list[Machine]:
 
 
 def leader_of(shop: Operator) -> Machine:
-    """Who leads, as the leader itself says."""
+    """Wait for a member that reports itself as the leader, and return it."""
     while True:
         for machine in members(shop):
             if json.loads(machine.run("boreal status --json || true"))["leader"]:
@@ -42,28 +43,28 @@ def leader_of(shop: Operator) -> Machine:
         time.sleep(0.2)
 
 
-def said(machine: Machine) -> list[str]:
-    """What is wrong, as `boreal status` says there."""
+def reported_problems(machine: Machine) -> list[str]:
+    """Return the problems that `boreal status` reports on `machine`."""
     problems: list[str] = json.loads(machine.run("boreal status --json || true")).get("problems", [])
     return problems
 
 
-def wait_until_said(shop: Operator, words: dict[str, str]) -> None:
-    """Each of these hosts says its words within ten seconds; what it says then is shown."""
+def wait_until_reported(shop: Operator, words: dict[str, str]) -> None:
+    """Assert that each host in `words` reports a problem with its text within ten seconds, and print it."""
     began = time.monotonic()
     missing = dict(words)
     while missing:
         for machine in members(shop):
-            problems = said(machine) if machine.name in missing else []
+            problems = reported_problems(machine) if machine.name in missing else []
             if any(missing[machine.name] in problem for problem in problems):
                 del missing[machine.name]
                 print(f"\n{machine.name}, after {time.monotonic() - began:.1f} s:", *problems, sep="\n  ! ")
-        assert time.monotonic() - began < SAID_SECONDS_MAX, f"not said by {missing}"
+        assert time.monotonic() - began < REPORT_SECONDS_MAX, f"not said by {missing}"
         time.sleep(0.2)
 
 
 def assert_nothing_is_lost(shop: Operator, before: int, reports: list[dict[str, object]]) -> None:
-    """All that was acknowledged is there, in both regions."""
+    """Assert that both regions have all acknowledged rows."""
     assert all(report["written"] for report in reports)
     counts = [rows(shop, name) for name in ("n1", "n2")]
     assert counts[0] == counts[1] >= before + sum(int(str(report["written"])) for report in reports)
@@ -82,29 +83,29 @@ def test_a_cable_is_pulled(shop: Operator) -> None:
         old.plug(cable=False)
         try:
             words = {machine.name: f"{old.name} ({old.address}:7433) cannot be reached" for machine in others}
-            wait_until_said(shop, words | {old.name: "reaches none of the others"})
+            wait_until_reported(shop, words | {old.name: "cannot reach any other voting member"})
             time.sleep(5)
         finally:
             old.plug(cable=True)
-        while any(map(said, members(shop))):
+        while any(map(reported_problems, members(shop))):
             time.sleep(0.2)
     assert_nothing_is_lost(shop, before, reports)
 
 
 def test_a_disk_writes_ten_times_a_second(shop: Operator) -> None:
-    """The leader's. It hands over; the clients of its own node go on waiting for their disk."""
+    """A leader with a slow disk hands over leadership. The clients of that node still wait for its disk."""
     old = leader_of(shop)
     before = rows(shop, "n1")
     with shop.writers("n1", "n2") as reports:
         time.sleep(3)
         old.slow_disk(10)
         words = {machine.name: f"The disk of {old.name} is slow" for machine in members(shop)}
-        wait_until_said(shop, words | {old.name: "The disk is slow"})
+        wait_until_reported(shop, words | {old.name: "The disk is slow"})
         while leader_of(shop) is old:
             time.sleep(0.2)
         time.sleep(10)
         assert leader_of(shop) is not old
         old.slow_disk(0)
-        while any(map(said, members(shop))):
+        while any(map(reported_problems, members(shop))):
             time.sleep(0.2)
     assert_nothing_is_lost(shop, before, reports)

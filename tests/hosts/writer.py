@@ -1,8 +1,9 @@
-"""A client that writes all the time, and says what it has suffered.
+"""A client that writes continuously and reports the errors and pauses that it experienced.
 
-    python -m tests.hosts.writer DSN NAME        until its standard input ends; then one line of JSON
+    python -m tests.hosts.writer DSN NAME        runs until its standard input ends, then prints one line of JSON
 
-It does what an application has to do: after an error it connects again, and repeats a transaction only if it has not committed.
+It behaves as an application should: after an error it reconnects, and it repeats a write only if that write did not
+commit.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ SLOW_SECONDS = 0.1
 
 
 def main(target: str, name: str) -> None:
-    """Write row after row."""
+    """Insert one row after another until standard input ends, then print the report."""
     written, longest, errors = 0, 0.0, []
-    number: int | None = None  # the next one: what is there already would not be written again
+    number: int | None = None  # the next row to write; it starts after the existing rows, which would be skipped
     slow: list[tuple[float, float]] = []
     connection: psycopg.Connection[tuple[int]] | None = None
     began = last = time.monotonic()

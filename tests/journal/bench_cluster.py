@@ -1,8 +1,9 @@
-"""What three voters cost: run `python -m tests.journal.bench_cluster [directory]`.
+"""Benchmark of a three-voter cluster. Run `python -m tests.journal.bench_cluster [directory]`.
 
-Three replicas in one process over loopback, each with its own durable logs. Prints, plain and with fast commit, for 1 and 32
-proposals in flight at the leader and at a follower: commits a second, p50 and p99 in ms, CPU in µs a commit for all three
-together; strong reads at the follower; and how long no commit succeeds after the leader has stopped without a word.
+Three replicas run in one process over loopback, each with its own durable logs. The benchmark runs with plain Raft and
+with fast commit, with 1 and 32 proposals in flight, at the leader and at a follower. It prints commits per second, p50
+and p99 latency in ms, and CPU time in µs per commit for all three replicas together. It also measures strong reads at
+the follower, and the time until commits succeed again after the leader stops abruptly.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""What a commit costs: run `python -m tests.journal.bench_commit [directory]`.
+"""Benchmark of commits on a single voter. Run `python -m tests.journal.bench_commit [directory]`.
 
-Prints, for 1, 8 and 32 proposals in flight on one voter with durable commits: commits a second, p50 and p99 in ms, and
-CPU in µs a proposal, for proposals like pgbench's simple update (one row updated, one inserted, one index entry).
-Then the same work without the disk, a large transaction of a million rows, and the cost of each codec.
+For 1, 8, 32 and 128 durable commits in flight, it prints commits per second, p50 and p99 latency in ms, and CPU time in
+µs per proposal. The proposals resemble pgbench's simple update (one row updated, one inserted, one index entry). It
+also measures a large transaction of a million rows, and the CPU time of adjudication and of each codec without disk
+I/O.
 """
 
 from __future__ import annotations

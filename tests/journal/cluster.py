@@ -1,4 +1,4 @@
-"""What tests of replicas share: proposals, a view, and clusters over loopback, each member with its own simulated disk."""
+"""Helpers for replica tests: proposals, a fake storage view, and loopback clusters with a simulated disk per member."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ SMALL = ReplicaSettings(
 
 
 class View:
-    """A subscriber that keeps what a view would: the newest value of each key, and moves only at an event's end."""
+    """A subscriber that imitates a storage view.
+
+    It keeps the newest value of each key, and advances its position only after the last part of an event.
+    """
 
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
@@ -73,7 +76,7 @@ def free_ports(count: int) -> list[int]:
 
 
 class Gates(SystemNetwork):
-    """The network of one member, from which others can be cut off."""
+    """The network of one member, which can block connections to chosen ports to simulate a partition."""
 
     def __init__(self) -> None:
         self.blocked: set[int] = set()
@@ -140,7 +143,7 @@ class Cluster:
         self.disks[number].crash(Random(number), loss)
 
     def partition(self, *numbers: int) -> None:
-        """Cut these off from all others."""
+        """Partition the given members from all other members, in both directions."""
         for one in numbers:
             for other in range(len(self.ports)):
                 if other not in numbers:
@@ -169,7 +172,7 @@ class Cluster:
             await asyncio.sleep(0.01)
 
     async def commit(self, txid: int) -> Verdict:
-        """Retry until some leader commits it; the same txid takes effect once."""
+        """Commit a transaction, retrying until a leader accepts it. Retries with the same txid are idempotent."""
         while True:
             leader = await self.leader()
             verdict = await leader.submit(put(txid, leader.frontier.commit_ts, b"%d" % txid))

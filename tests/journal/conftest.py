@@ -1,4 +1,4 @@
-"""Clusters of replicas keep real time, so the tests of all modules that make some are `long`."""
+"""Marks as `long` every test in a module that uses `tests.journal.cluster`, because those clusters run in real time."""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Codecs and clock.
+"""Tests of the journal's codecs and hybrid clock.
 
-Goal: what is encoded decodes to the same, unknown kinds and versions are refused by name, damaged bytes never come back
-as something else than an error of ours, and timestamps and ids never repeat. Method: hypothesis round trips.
+Goal: encoding and decoding round-trip. Unknown kinds and versions are rejected with a specific error. Corrupt bytes
+raise only Boreal's own errors. Timestamps and ids never repeat.
+
+Method: round trips with Hypothesis.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ fragments = st.builds(
 
 @pytest.mark.long
 @given(st.lists(proposals, max_size=4), integers, st.lists(integers, max_size=2))
-def test_block_round_trip(given: list[Proposal], timestamp: int, abandoned: list[int]) -> None:
+def test_batch_round_trip(given: list[Proposal], timestamp: int, abandoned: list[int]) -> None:
     entry = encode_block(3, timestamp, [encode_proposal(proposal) for proposal in given], abandoned)
     assert decode_entry(entry) == Block(3, timestamp, given, abandoned)
     assert [decode_proposal(encode_proposal(proposal)) for proposal in given] == given
@@ -103,7 +105,7 @@ def test_unknown_kind_or_version_is_refused(entry: bytes) -> None:
 
 
 @given(st.binary(max_size=80))
-def test_garbage_is_a_node_fatal_or_nothing_else(data: bytes) -> None:
+def test_garbage_raises_only_node_fatal(data: bytes) -> None:
     for decode in (decode_entry, decode_proposal, decode_writes, lambda body: decode_event(body, b"", b"")):
         try:
             decode(b"\x10\x01" + data if decode is decode_entry else data)
@@ -111,7 +113,7 @@ def test_garbage_is_a_node_fatal_or_nothing_else(data: bytes) -> None:
             pass
 
 
-def test_damaged_block_is_corrupt() -> None:
+def test_truncated_batch_is_corrupt() -> None:
     entry = encode_block(1, 1, [encode_proposal(Proposal(1, 1))], [])
     with pytest.raises(CorruptData, match="does not decode"):
         decode_entry(entry[:-1])
@@ -124,7 +126,7 @@ def test_newer_writer_may_append_fields() -> None:
 
 
 class Wall:
-    """A clock set by hand."""
+    """A manually set wall clock."""
 
     def __init__(self) -> None:
         self.now = 1_000
@@ -136,7 +138,7 @@ class Wall:
         return self.now / 1e6
 
 
-def test_clock_never_goes_back_and_follows_what_it_saw() -> None:
+def test_clock_is_monotonic_and_follows_observed_timestamps() -> None:
     wall = Wall()
     clock = HybridClock(wall)
     assert clock.now_us() == 1_000

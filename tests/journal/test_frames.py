@@ -1,6 +1,6 @@
-"""Frames are handed over whole and in order, however the bytes come, and nothing after the end.
+"""Tests that frames are delivered whole and in order however the bytes are split, and never after the stream ends.
 
-Method: hypothesis cuts the bytes of frames anywhere; ends of every kind.
+Method: Hypothesis splits the byte stream at arbitrary offsets. Separate tests cover each way a stream can end.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ def framed(body: bytes) -> bytes:
     st.lists(st.integers(0, 200), max_size=12),
     st.integers(0, 3),
 )
-def test_however_the_bytes_come(bodies: list[bytes], cuts: list[int], early: int) -> None:
-    """The first `early` pieces come before anybody takes frames."""
+def test_frames_are_reassembled_from_any_split(bodies: list[bytes], cuts: list[int], early: int) -> None:
+    """Check reassembly when the first `early` chunks arrive before `frames` is called."""
 
     async def work() -> None:
         reader, taken = PeerReader(), list[bytes]()
@@ -49,7 +49,7 @@ def test_however_the_bytes_come(bodies: list[bytes], cuts: list[int], early: int
     asyncio.run(work())
 
 
-def test_a_frame_larger_than_any_ends_it() -> None:
+def test_oversized_frame_ends_the_stream() -> None:
     async def work() -> None:
         reader, taken = PeerReader(), list[bytes]()
         reader.feed_data(framed(b"one") + (FRAME_BYTES_MAX + 1).to_bytes(4, "big") + framed(b"two"))
@@ -61,7 +61,7 @@ def test_a_frame_larger_than_any_ends_it() -> None:
     asyncio.run(work())
 
 
-def test_what_the_taker_raises_ends_it() -> None:
+def test_callback_exception_ends_the_stream() -> None:
     async def work() -> None:
         def take(frame: bytes) -> None:
             taken.append(frame)
@@ -95,8 +95,8 @@ def test_a_connection_that_breaks() -> None:
     asyncio.run(work())
 
 
-def test_the_end_came_before_anybody_took_frames() -> None:
-    """Or the connection would be served for ever, and nobody told that it is lost."""
+def test_eof_before_reading_starts_is_reported() -> None:
+    """Check for the error; without it, the connection would be served forever and its loss go unreported."""
 
     async def work() -> None:
         reader, taken = PeerReader(), list[bytes]()
@@ -109,7 +109,7 @@ def test_the_end_came_before_anybody_took_frames() -> None:
     asyncio.run(work())
 
 
-def test_nothing_came_at_all() -> None:
+def test_eof_on_an_empty_stream_is_reported() -> None:
     async def work() -> None:
         reader = PeerReader()
         reader.feed_eof()
@@ -119,7 +119,7 @@ def test_nothing_came_at_all() -> None:
     asyncio.run(work())
 
 
-def test_is_told_when_all_that_came_together_is_taken() -> None:
+def test_callback_runs_after_each_group_of_frames_received_together() -> None:
     async def work() -> None:
         reader, seen = PeerReader(), list[bytes]()
         task = asyncio.ensure_future(reader.frames(seen.append, lambda: seen.append(b"|")))

@@ -1,6 +1,7 @@
-"""A histogram has what Prometheus' own client has of the same values, and observing costs a fraction of what it costs there.
+"""Tests that `Histogram` produces the same buckets as the Prometheus client for the same values.
 
-The second is no test, since it is a matter of time: `python -m timeit -s 'from journal.histogram import Histogram; h = Histogram()' 'h.observe(0.003)'`.
+An observation also takes a fraction of that client's CPU time. This depends on timing and is not tested; measure it
+with `python -m timeit -s 'from journal.histogram import Histogram; h = Histogram()' 'h.observe(0.003)'`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Work that nobody waits for: a step a turn on an idle loop, a small part of the time beside others.
+"""Tests of background pacing: one step per iteration on an idle event loop, and a limited time share on a busy one.
 
-Method: a clock that the steps and the others move by hand, so that no figure depends on the machine.
+Method: the steps and the simulated foreground work advance a manual clock, so no result depends on the machine.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ import asyncio
 
 import pytest
 
-from journal.pacing import Leisure
+from journal.pacing import BackgroundPacer
 
 
 class _Loop:
-    """Runs callbacks in turns; time passes by what they say that they take."""
+    """A fake event loop whose time advances only by the durations that the test specifies."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -26,7 +26,7 @@ class _Loop:
         self.due.append((self.now + seconds, work, arguments))
 
     def run(self, others_seconds: float, turns: int) -> float:
-        """So many turns in which others work so long; for how long they did."""
+        """Run `turns` iterations with `others_seconds` of foreground work each, and return that work's total."""
         worked = 0.0
         for _ in range(turns):
             self.now += others_seconds or 0.000001
@@ -39,9 +39,11 @@ class _Loop:
 
 
 @pytest.mark.parametrize(("others_seconds", "share_min", "share_max"), [(0.0, 0.9, 1.0), (0.0001, 0.4, 0.6)])
-def test_others_get_most_of_the_time(others_seconds: float, share_min: float, share_max: float) -> None:
+def test_background_share_of_time_is_limited_under_load(
+    others_seconds: float, share_min: float, share_max: float
+) -> None:
     loop = _Loop()
-    leisure = Leisure(loop, lambda: loop.now)  # type: ignore[arg-type]
+    leisure = BackgroundPacer(loop, lambda: loop.now)  # type: ignore[arg-type]
     steps: list[float] = []
 
     def step() -> None:
@@ -55,12 +57,12 @@ def test_others_get_most_of_the_time(others_seconds: float, share_min: float, sh
     assert share_min <= 0.002 * len(steps) / (loop.now - began) <= share_max
 
 
-def test_in_order_and_whatever_fails() -> None:
+def test_steps_run_in_order_despite_exceptions() -> None:
     async def work() -> list[str]:
         loop = asyncio.get_running_loop()
         errors: list[str] = []
         loop.set_exception_handler(lambda loop, context: errors.append(str(context["exception"])))
-        leisure = Leisure(loop, lambda: 0.0)
+        leisure = BackgroundPacer(loop, lambda: 0.0)
         done: list[str] = []
 
         def fails() -> None:

@@ -1,7 +1,9 @@
-"""Who has to go when many connect and say nothing.
+"""Tests of which unauthenticated connections are evicted when many connect and send nothing.
 
-Goal: whoever comes gets a place; an address with few strangers keeps them beside one with many; nobody stays silent for ever. Method: a
-loop whose time is set by hand, and strangers that note their end.
+Goal: a new connection is always admitted. An address with few pending connections keeps them while another has many. No
+connection stays silent forever.
+
+Method: an event loop with a manually advanced clock, and fake connections that record when they are aborted.
 """
 
 from __future__ import annotations
@@ -11,11 +13,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from journal.pending_connections import PATIENCE_SECONDS, Strangers
+from journal.pending_connections import GRACE_SECONDS, PendingConnections
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """Its time jumps."""
+    """An event loop whose clock can be moved forward."""
 
     ahead = 0.0
 
@@ -23,7 +25,7 @@ class Loop(asyncio.SelectorEventLoop):
         return super().time() + self.ahead
 
 
-class Somebody:
+class FakeConnection:
     def __init__(self) -> None:
         self.ended = False
 
@@ -38,10 +40,10 @@ def loop() -> Iterator[Loop]:
     made.close()
 
 
-def test_the_longest_silent_of_the_fullest_address_goes(loop: Loop) -> None:
+def test_longest_idle_connection_of_the_busiest_address_is_evicted(loop: Loop) -> None:
     async def work() -> None:
-        strangers = Strangers(count_max=4, address_count_max=9, seconds_max=60)
-        alone, first, second, third, newcomer = (Somebody() for _ in range(5))
+        strangers = PendingConnections(count_max=4, address_count_max=9, seconds_max=60)
+        alone, first, second, third, newcomer = (FakeConnection() for _ in range(5))
         strangers.enter(alone, "10.0.0.1")
         for each in (first, second, third):
             strangers.enter(each, "10.0.0.2")
@@ -59,17 +61,17 @@ def test_the_longest_silent_of_the_fullest_address_goes(loop: Loop) -> None:
     loop.run_until_complete(work())
 
 
-def test_after_a_moment_an_address_keeps_a_few_and_after_the_time_none(loop: Loop) -> None:
+def test_address_limit_applies_after_the_grace_period_and_timeout_evicts_all(loop: Loop) -> None:
     async def work() -> None:
-        strangers = Strangers(count_max=100, address_count_max=2, seconds_max=60)
-        many = [Somebody() for _ in range(5)]
+        strangers = PendingConnections(count_max=100, address_count_max=2, seconds_max=60)
+        many = [FakeConnection() for _ in range(5)]
         for each in many:
             strangers.enter(each, "2001:db8::1" if each is many[0] else "2001:db8::ffff:0:2")
-        other = Somebody()
+        other = FakeConnection()
         strangers.enter(other, None)
-        for seconds, left in ((PATIENCE_SECONDS - 1, 6), (2, 3), (60, 0)):
+        for seconds, left in ((GRACE_SECONDS - 1, 6), (2, 3), (60, 0)):
             loop.ahead += seconds
-            strangers._look()
+            strangers._expire_idle()
             assert len(strangers) == left
         assert all(each.ended for each in (*many, other))
 

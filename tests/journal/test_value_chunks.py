@@ -1,7 +1,8 @@
-"""Values in pieces.
+"""Tests of splitting large values into chunks.
 
-Goal: whoever joins the parts of an event has exactly the writes that were proposed, whatever their sizes and wherever the reader stopped
-before; no fragment is larger than it should be; and a build that does not know pieces refuses them by name.
+Goal: a reader that joins the parts of an event gets exactly the proposed writes, whatever their sizes and wherever it
+stopped in an earlier attempt. No fragment exceeds its size limit. A build that does not support chunks rejects them
+with a specific error.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ KEY = b"\0\0\0\1\0\1"
 
 
 class Sent:
-    """Takes fragments and keeps them."""
+    """A fake proposer that collects the fragments it is given."""
 
     entry_bytes_max = ENTRY_BYTES_MAX
 
@@ -74,7 +75,7 @@ def fragments_of(writes: list[Write]) -> list[Fragment]:
 
 
 def parts_of(writes: list[Write]) -> list[Event]:
-    """As the event log has them, the end included."""
+    """Return the event's parts as stored in the event log, including the final empty part."""
     parts = [decode_writes(each.packed) for each in fragments_of(writes)] + [[]]
     last = len(parts) - 1
     return [Event(1, 10, 1, (0, "", ""), [], [], part, part < last, [], False, some) for part, some in enumerate(parts)]
@@ -91,46 +92,49 @@ writes_of_all_sizes = st.lists(
 
 
 @given(writes_of_all_sizes, st.integers(0, 60))
-def test_what_is_joined_is_what_was_proposed(writes: list[Write], stopped_after: int) -> None:
+def test_joined_writes_equal_the_proposed_writes(writes: list[Write], stopped_after: int) -> None:
     fragments = fragments_of(writes)
     assert all(len(each.packed) <= ENTRY_BYTES_MAX + 24 for each in fragments)
     assert sum(each.keys_count for each in fragments) == sum(kind in (0, 1, 2) for _, _, kind in writes)
     parts = parts_of(writes)
     raw = [list(part.writes) for part in parts]
     joiner = Joiner()
-    for part in parts[:stopped_after]:  # and begin the event again
+    for part in parts[:stopped_after]:  # read partway, then restart the event
         joiner.whole(part)
     assert [write for part in parts for write in joiner.whole(part).writes] == writes
-    assert [part.writes for part in parts] == raw  # others read the same events
+    assert [part.writes for part in parts] == raw  # unmodified, since other readers share the events
 
 
-def test_pieces_are_of_one_size() -> None:
+def test_chunks_have_equal_size() -> None:
     pieces = list(cut((KEY, bytes(range(100)), INSERT), 30))
     assert [(len(value), kind) for _, value, kind in pieces] == [(25, PIECE)] * 3 + [(25, INSERT)]
     assert b"".join(value for _, value, _ in pieces) == bytes(range(100))
 
 
 @pytest.mark.parametrize("following", [[], [(b"another", b"value", INSERT)]])
-def test_a_value_without_its_end_is_damage(following: list[Write]) -> None:
+def test_value_without_its_last_chunk_is_corrupt(following: list[Write]) -> None:
     joiner = Joiner()
     assert joiner.join([(b"before", b"1", INSERT), (KEY, b"begun", PIECE)]) == [(b"before", b"1", INSERT)]
     with pytest.raises(CorruptData, match=KEY.hex()):
         joiner.join(following)
 
 
-def test_builds_that_do_not_know_pieces_refuse_their_fragments_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Such a build takes version 1 only. If it went on, it would call the transaction malformed, and have another history."""
+def test_builds_without_chunk_support_reject_chunked_fragments(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Check that a build limited to format version 1 raises UnknownFormat.
+
+    If it continued, it would judge the transaction malformed and its history would diverge.
+    """
     small, piece, *_ = fragments_of([(b"before", b"1", INSERT), (KEY, b"x" * 100, INSERT)])
     assert (encode_fragment(small)[1], encode_fragment(piece)[1]) == (1, 2)
     assert decode_entry(encode_fragment(piece)) == piece
-    monkeypatch.setattr("journal.event._PIECE_VERSION", 1)
+    monkeypatch.setattr("journal.event._CHUNK_VERSION", 1)
     assert decode_entry(encode_fragment(small)) == small
     with pytest.raises(UnknownFormat, match="format version 2, known is 1"):
         decode_entry(encode_fragment(piece))
 
 
-def test_event_logs_with_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They prove themselves, also after a restart; and are refused by name, too."""
+def test_event_logs_with_chunked_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Check that such logs verify after a restart, and that builds without chunk support reject them."""
     disk = SimulatedDisk()
     settings = ReplicaSettings(directory="/j", entry_bytes_max=4096, event_segment_bytes=8192)
     value = bytes(range(250)) * 80
@@ -155,7 +159,7 @@ def test_event_logs_with_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     run(work())
 
 
-def test_only_fragments_have_pieces() -> None:
+def test_chunks_are_allowed_only_in_fragments() -> None:
     async def work() -> None:
         replica = Replica(simulated(SimulatedDisk()), ReplicaSettings(directory="/j"))
         await replica.start()

@@ -1,4 +1,7 @@
-"""The Locust file against a real node: both workloads run without failures or retries, and the books balance."""
+"""Goal: both Locust workloads run without failures or retries and leave consistent totals.
+
+Method: run the Locust file against a real node, then check its statistics and the tables.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ ROOT = Path(__file__).parent.parent.parent
 
 
 def _run(server: Server, seconds: int) -> dict[tuple[str, str], dict[str, int]]:
-    """Statistics by (kind, name)."""
+    """Run Locust and return its statistics by (request type, name)."""
     done = subprocess.run(
         [sys.executable, "-m", "locust", "-f", "loadtest/locustfile.py", "--headless", "-u", "12", "-r", "12"]
         + ["-t", f"{seconds}s", "--json", "--host", f"postgresql://postgres@127.0.0.1:{server.port}/postgres"],
@@ -34,20 +37,21 @@ def _run(server: Server, seconds: int) -> dict[tuple[str, str], dict[str, int]]:
 
 @soak
 @pytest.mark.xdist_group("locust")
-def test_both_workloads() -> None:
+def test_both_workloads_run_without_failures() -> None:
     assert _holds(seconds=4) or _holds(seconds=30)
 
 
 def _holds(seconds: int) -> bool:
-    """Whether there was time for everything; asserts that all of it was right."""
+    """Run the workloads and assert that the results are correct. Return False if the run was too short."""
     with Server() as server:
         entries = _run(server, seconds)
         if seconds == 4 and not {("SQL", "transfer"), ("SQL", "place order")} <= entries.keys():
-            return False  # others use the processors
+            return False  # the machine is too busy
         for name in ("transfer", "browse", "look at orders", "place order"):
             assert entries["SQL", name]["num_requests"] > 0
         assert all(entry["num_failures"] == 0 for entry in entries.values())
-        assert not any(kind == "RETRY" for kind, _ in entries)  # on one node nobody loses
+        # on a single node, conflicting writers wait instead of aborting
+        assert not any(kind == "RETRY" for kind, _ in entries)
         transfers = entries["SQL", "transfer"]["num_requests"]
         reads = sum(entries["SQL", name]["num_requests"] for name in ("browse", "look at orders"))
         shop = sum(entry["num_requests"] for (kind, name), entry in entries.items() if kind == "SQL") - transfers
@@ -59,7 +63,7 @@ def _holds(seconds: int) -> bool:
             ).fetchone()
             assert totals is not None
             assert len(set(totals)) == 1
-            # Locust may stop a user between its COMMIT and its report, never the other way round.
+            # Locust may stop a user between its COMMIT and its report, so there can be more commits than reports.
             committed = connection.execute("SELECT count(*) FROM bank_history").fetchone()
             assert committed is not None
             assert transfers <= int(str(committed[0])) <= transfers + 12

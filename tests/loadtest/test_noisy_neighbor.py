@@ -1,6 +1,7 @@
-"""Goal: the table of neighbours measures what it says, and expects of each statement what PostgreSQL answers.
+"""Goal: the noisy-neighbor benchmark measures what it claims, and its expected results match PostgreSQL's.
 
-Method: the parts by themselves against a real node; with BOREAL_SOAK=1 all expected answers against PostgreSQL, and a short run.
+Method: test its components separately against a real node. With BOREAL_SOAK=1, also check all expected results against
+PostgreSQL and do a short run.
 """
 
 from __future__ import annotations
@@ -22,17 +23,17 @@ pytestmark = pytest.mark.xdist_group("side_by_side")
 soak = pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
 
 
-def test_there_are_more_than_fifty_and_each_can_be_chosen() -> None:
+def test_more_than_fifty_statements_with_unique_names() -> None:
     assert len({hostile.name for hostile in ALL}) == len(ALL) > 50
 
 
-def test_waits() -> None:
+def test_waits_reports_maximum_and_p99() -> None:
     assert Waits.of([number / 1000 for number in range(200, 0, -1)]) == Waits(200.0, 199.0)
     assert Waits.of([]) == Waits(0.0, 0.0)
 
 
-def test_probes_feel_a_stall_and_a_client_can_be_stopped() -> None:
-    """A node that is stopped for half a second makes each turn of both probes wait, not only the one under way."""
+def test_probes_detect_a_stall_and_a_statement_can_be_canceled() -> None:
+    """Pausing the node for half a second delays every scheduled request of both probes, not only the current one."""
     with Server() as server:
         assert server.process is not None
         target = Target("Boreal", "127.0.0.1", server.port)
@@ -63,7 +64,7 @@ def test_probes_feel_a_stall_and_a_client_can_be_stopped() -> None:
 
 
 @soak
-def test_the_expected_answers_are_postgresqls() -> None:
+def test_expected_results_match_postgresql() -> None:
     output = run(
         "loadtest.noisy_neighbor", "--nodes", "postgresql", "--quick", "--wait-ms", "100000", "--end-seconds", "100"
     )

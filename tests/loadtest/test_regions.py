@@ -1,6 +1,7 @@
-"""The measurements of a cluster run, check what they promise, and print it; how fast is not a matter of tests.
+"""Goal: the multi-region benchmarks run, perform their checks and print their results. Speed is not tested.
 
-One of them takes a few seconds; the others, and PostgreSQL with standbys, run with BOREAL_SOAK=1.
+Method: test the helpers directly. With BOREAL_SOAK=1, also run each benchmark briefly, including the comparison with
+PostgreSQL standbys.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def test_percentiles(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out.splitlines() == ["name    n", "a       1.00", "longer  2"]
 
 
-def test_theory_is_the_architectures() -> None:
+def test_theoretical_latencies_match_the_architecture_document() -> None:
     assert {name: (row.theory_ms("n1"), row.theory_ms("n2")) for name, row in ROWS.items()} == {
         "plain": (12, 24),
         "fast": (12, 12),

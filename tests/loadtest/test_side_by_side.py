@@ -1,4 +1,7 @@
-"""The side-by-side scripts run and print what they promise; how fast is not a matter of tests."""
+"""Goal: the benchmarks that compare Boreal with PostgreSQL run and print their results. Speed is not tested.
+
+Method: with BOREAL_SOAK=1, run each script on a small data set and check its output.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +61,7 @@ def test_figures(tmp_path: Path) -> None:
 @pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
 @pytest.mark.xdist_group("side_by_side")
 def test_applications(tmp_path: Path) -> None:
-    """It fails by itself where the answers differ."""
+    """The script itself fails if the servers return different results."""
     output = run("loadtest.applications", "--orders", "3000", "--rounds", "1", "--json", str(tmp_path / "times"))
     assert "times PostgreSQL's" in output
     assert len(json.loads((tmp_path / "times").read_text())) == 50

@@ -1,7 +1,8 @@
-"""TPC-C's transactions do what the specification says.
+"""Goal: the TPC-C transactions behave as the specification requires.
 
-Method: four clients run all five of them against a node, over small tables; then the specification's own consistency conditions have to hold. So that these are
-known to find something, each is violated once. How fast it is, is `python -m loadtest.tpcc`'s business.
+Method: four clients run all five transaction types against a node with small tables, and the specification's
+consistency conditions must then hold. Each condition is also violated on purpose, to show that its check detects it.
+Performance is measured separately, by `python -m loadtest.tpcc`.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ import pytest
 from loadtest.tpcc import transactions
 from loadtest.tpcc.conditions import VIOLATIONS, violated
 from loadtest.tpcc.tables import load
-from loadtest.tpcc.values import Chance, Scale
+from loadtest.tpcc.values import Scale, TpccRandom
 from tests.loadtest.test_side_by_side import run
 from tests.server import Server
 from tests.soak import soak
 
-pytestmark = pytest.mark.xdist_group("tpcc")  # the tables are loaded once
+pytestmark = pytest.mark.xdist_group("tpcc")  # so that the tables are loaded only once
 
 SCALE = Scale(warehouses=2, districts=2, customers=20, items=50)
 DEALT = (
@@ -56,7 +57,7 @@ def server() -> Iterator[Server]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("condition", VIOLATIONS, ids=lambda condition: condition.partition(":")[0])
-def test_conditions_find_what_is_wrong(server: Server, condition: str) -> None:
+def test_each_condition_detects_its_violation(server: Server, condition: str) -> None:
     number = condition.partition(" ")[0]
     with server.connect(autocommit=False) as connection:
         connection.execute(WRONG[number].encode())
@@ -65,7 +66,7 @@ def test_conditions_find_what_is_wrong(server: Server, condition: str) -> None:
 
 
 @pytest.mark.long
-def test_transactions_keep_the_conditions(server: Server) -> None:
+def test_transactions_preserve_consistency_conditions(server: Server) -> None:
     with server.connect() as connection:
         assert violated(connection) == []
         before = _counts(connection)
@@ -88,8 +89,8 @@ def _counts(connection: psycopg.Connection[tuple[object, ...]]) -> tuple[int, ..
 
 
 def _client(server: Server, number: int) -> list[transactions.Kind]:
-    """Two decks of transactions, as they are dealt; those that committed."""
-    chance = Chance(number)
+    """Run two shuffled decks of transactions and return the types of those that committed."""
+    chance = TpccRandom(number)
     committed = []
     with server.connect(autocommit=False) as connection:
         for kind in chance.sample(DEALT * 2, 2 * len(DEALT)):
@@ -103,5 +104,5 @@ def _client(server: Server, number: int) -> list[transactions.Kind]:
 
 @soak
 def test_side_by_side() -> None:
-    """Locust's users, on both servers; the command fails by itself where a transaction does, or a condition."""
+    """Run the Locust users on both servers. The command fails if a transaction or a condition does."""
     assert run("loadtest.tpcc", "--quick").count("all consistency conditions hold") == 2

@@ -66,7 +66,7 @@ class Scope:
 
     @property
     def may_nest(self) -> bool:
-        """Whether a further subquery is affordable."""
+        """Check whether a further subquery is affordable."""
         return self.depth < DEPTH_MAX and self.repeats * 4 <= WORK_MAX
 
     def nested(self) -> Scope:
@@ -455,7 +455,7 @@ class Queries:
                 recursive = True
             else:
                 own = self.kinds()
-                sql, work = self.measured(scope, lambda: self.query(inner, own))  # noqa: B023 (called at once)
+                sql, work = self.measured(scope, lambda: self.query(inner, own))  # noqa: B023 (called immediately)
                 definition = f"{name} as {self.pick('', 'materialized ', 'materialized ', 'not materialized ')}({sql})"
                 relation = Relation(name, output_columns(own), work)
             definitions.append(definition)

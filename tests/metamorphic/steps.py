@@ -21,7 +21,7 @@ _INNERMOST = re.compile(r"⟦([^⟦¦]*)¦[^⟧]*⟧")
 _INTEGER_KINDS = ("key", "small")
 
 ROW_VIOLATIONS = frozenset(["21000", "23502", "23503", "23505", "23514", "42501"])
-"""Errors that a written row raises. If several rows raise different ones, the order of rows decides which is reported."""
+"""Errors raised by a written row. If several rows raise different ones, the row order decides which is reported."""
 
 STATEMENT_SECONDS_MAX = 300
 """Statements take well under a second. This only ends one that would run forever."""
@@ -129,7 +129,7 @@ class Outcome:
     message: str = field(default="", compare=False)
 
     def agrees(self, other: Outcome, step: Step) -> bool:
-        """Tell whether both are the same outcome of the step."""
+        """Check whether both are the same outcome of the step."""
         return self == other or (step.many_rows and {self.sqlstate, other.sqlstate} <= ROW_VIOLATIONS)
 
     def describe(self, other: Outcome) -> str:
@@ -156,7 +156,7 @@ class Session:
 
     @property
     def status(self) -> TransactionStatus:
-        """Whether a transaction is open or has failed."""
+        """Return whether a transaction is open or has failed."""
         return TransactionStatus(self._wire.transaction_status)
 
     def require(self, sql: str) -> Outcome:
@@ -166,7 +166,10 @@ class Session:
         return outcome
 
     def is_defined(self, step: Step) -> bool:
-        """Tell whether the step has one possible outcome in the present state. For PostgreSQL's session."""
+        """Check whether the step has only one possible outcome in the current state.
+
+        Call this on PostgreSQL's session.
+        """
         if not step.undefined_if or self.status == TransactionStatus.INERROR:
             return True
         in_block = self.status == TransactionStatus.INTRANS

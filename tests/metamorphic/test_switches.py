@@ -1,8 +1,9 @@
-"""Each switch changes what a node executes, and not what it answers.
+"""Tests that each optimization switch changes what a node executes, but not its results.
 
-Method: a node runs in this process. Every switch has statements to which its optimization applies; they run with the switch
-off and on. For planner and compiler the generated code must differ, while it is the same in two runs with the switch on.
-For the others a witness, the name of a called function or a piece of generated code, must appear on one side only.
+Method: a node runs in this process. Every switch has statements to which its optimization applies, and they run with
+the optimization off and on. For planner and compiler switches, the generated code must differ between off and on, and
+be identical in two runs with it on. For the others, a marker (the name of a called function, or a snippet of generated
+code) must appear in only one of the two runs.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ FRESH = (
     "create index on c (a)",
     "alter table c add primary key (id)",
 )
-"""A table of which nothing is cached."""
+"""Statements that recreate table `c`, so that none of it is cached."""
 
 WITNESSES = {
     "join_search": ("JoinPlanner._searched", "explain select from t, t v, t w, t x, t y where t.b = v.b and v.b = w.b"),
@@ -109,7 +110,7 @@ WITNESSES = {
     ),
     "bulk_unique_checks": ("not Transaction.find", "insert into c select i from generate_series(2001, 2010) i"),
     "narrow_updates": ("not old_suffix = key", "update c set b = 0 where id = 1"),
-    "write_only_buffers": ("UnreadWrites.add", "create index on c (b)"),
+    "write_only_buffers": ("WriteOnlyBuffer.add", "create index on c (b)"),
     "clustered_keys": ("not row_finder", "truncate c", "select b from c where id = 1"),
     "late_keys": ("not rewrite_rows", "alter table c drop constraint c_pkey", "alter table c add primary key (b)"),
     "recent_writes": ("not RecentVersions._forget", "update c set b = 0 where id = 1"),
@@ -127,13 +128,13 @@ WITNESSES = {
     "plan_cache": ("not Gateway._plan_lifted", "select b from c where id = 1"),
     "bulk_values": ("literal_rows", "insert into c values " + ", ".join(f"({i}, 1, 1)" for i in range(2001, 2300))),
     "extended_fast_path": (
-        "PreparedSegment.take_plan",
+        "PreparedBatch.take_plan",
         "select b from c where id = %s",
         "select b from c where id = %s",
     ),
-    "optimistic_execution": ("Runner.briefly", "select b from c where a = %s", "select b from c where a = %s"),
+    "optimistic_execution": ("Runner.run_short", "select b from c where a = %s", "select b from c where a = %s"),
 }
-"""The witness, which after "not " appears only with the switch off; then the statements."""
+"""For each switch: the marker, then the statements. A marker after "not " appears only with the optimization off."""
 
 
 class TracedNode:
@@ -236,7 +237,7 @@ def test_tombstone_skip(node: TracedNode, off: list[str]) -> None:
     optimizations.turn_off(off)
     node.run(*FRESH, "delete from c where id < 400")
     assert node.node.view is not None
-    fronts = node.node.view.store.fronts
+    fronts = node.node.view.store.first_live_keys
     fronts.clear()
     assert node.run("select min(b) from c")[0] == ["(400,)"]
     assert bool(fronts.starts) != bool(off)

@@ -1,1 +1,4 @@
-"""Products that keep their data in PostgreSQL, unmodified, on a Boreal node. `python -m tests.products` shows how they fare."""
+"""Unmodified third-party products that store their data in PostgreSQL, tested against a Boreal node.
+
+Run `python -m tests.products` for a table of results.
+"""

@@ -1,7 +1,8 @@
-"""`python -m tests.products [NAME …]`: unmodified products on a Boreal node each, and a table of how they fared.
+"""Run unmodified third-party products, each on its own Boreal node, and print a table of results.
 
-The first run installs them below the user's cache directory, some hundred megabytes each. `--postgresql` runs them on PostgreSQL instead, which tells
-whose fault a failure is.
+Usage: `python -m tests.products [NAME …]`. The first run installs the products in the user's cache directory, at a few
+hundred megabytes each. `--postgresql` runs them on PostgreSQL instead, which shows whether Boreal is the cause of a
+failure.
 """
 
 from __future__ import annotations

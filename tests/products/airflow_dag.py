@@ -1,4 +1,7 @@
-"""Airflow with its scheduler, DAG processor and API server: a DAG of twelve tasks, ten of them at once, runs twice at a time."""
+"""Airflow with its scheduler, DAG processor and API server.
+
+Runs two concurrent instances of a DAG with twelve tasks, ten of which can run in parallel.
+"""
 
 import os
 import socket
@@ -60,7 +63,7 @@ def main() -> None:
         "AIRFLOW__API__HOST": "127.0.0.1",
         "AIRFLOW__API__PORT": str(port),
         "AIRFLOW__API__WORKERS": "1",
-        # The API server builds its models at the first request, which takes a busy machine a minute.
+        # The API server builds its models on the first request, which takes a minute on a busy machine.
         "AIRFLOW__WORKERS__EXECUTION_API_TIMEOUT": "300",
         "AIRFLOW__API_AUTH__JWT_SECRET": "only for this run, and long enough for it",
     }

@@ -1,6 +1,6 @@
-"""A schema of SQLAlchemy models that Alembic migrates: it writes each migration by comparing the models with the database.
+"""Alembic autogenerates and applies migrations by comparing SQLAlchemy models with the database.
 
-After an upgrade the comparison must find nothing; and every migration must go back.
+After each upgrade the comparison must find no differences, and every migration must be reversible.
 """
 
 import os

@@ -1,4 +1,7 @@
-"""Dagster keeps its runs, events and schedules in PostgreSQL; assets of twelve partitions materialize in four processes at once."""
+"""Dagster with its runs, events and schedules stored in PostgreSQL.
+
+Four concurrent processes materialize assets with twelve partitions.
+"""
 
 import os
 import subprocess

@@ -1,4 +1,7 @@
-"""A dbt project of seeds, a view, a table, an incremental model, a snapshot and tests, built four times while its source changes."""
+"""A dbt project with seeds, a view, a table, incremental models, a snapshot and tests.
+
+The project is built four times while its source table changes.
+"""
 
 import os
 import subprocess

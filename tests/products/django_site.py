@@ -1,6 +1,6 @@
-"""A Django site with admin, sessions and auth, and an application of its own that has two migrations and tests.
+"""A Django site with admin, sessions and auth, plus a custom app with two migrations and tests.
 
-Twelve editors work at once: each is created, logs in, and uses the admin. No two lose each other's work.
+Twelve editors work concurrently: each creates an account, logs in and uses the admin. No update may be lost.
 """
 
 import os
@@ -171,7 +171,7 @@ def configure() -> None:
 
 
 def migrate() -> None:
-    """As a developer does: models, migration; other models, another migration. Each command is a process."""
+    """Generate and apply a migration, change the models, and repeat. Each command is a separate process."""
     shop = Path("shop")
     shop.mkdir()
     (shop / "__init__.py").touch()
@@ -185,13 +185,13 @@ def migrate() -> None:
 
 
 def run_tests() -> None:
-    """In a database of their own, and in copies of it, one a process; a second time without making it anew."""
+    """Run the app's tests in a test database: in parallel with one clone per process, and with --keepdb."""
     for options in (["--parallel", "2"], ["--keepdb"], ["--noinput"]):
         subprocess.run([sys.executable, __file__, "test", "shop", *options], check=True)
 
 
 def edit(number: int) -> None:
-    """One editor's day."""
+    """Simulate one editor: create the user, log in, and add, view and delete books in the admin."""
     from django.contrib.auth.models import Group, User
     from django.db import connection
     from django.db.models import F
@@ -242,7 +242,7 @@ def edit(number: int) -> None:
 
 
 def query() -> None:
-    """What Django's PostgreSQL functions make of the books."""
+    """Check the resulting data with queries that use Django's PostgreSQL-specific features."""
     from django.contrib.admin.models import LogEntry
     from django.contrib.auth.models import User
     from django.contrib.postgres.aggregates import ArrayAgg, StringAgg

@@ -1,4 +1,4 @@
-"""Prometheus' postgres_exporter with its default collectors: two scrapes without an error and with right values."""
+"""Prometheus postgres_exporter with its default collectors: two scrapes give correct values and no errors."""
 
 import os
 import socket
@@ -14,7 +14,7 @@ START_SECONDS_MAX = 60
 
 
 def scrape(port: int) -> dict[str, float]:
-    """Return the samples by their names with labels, waiting for the exporter to listen."""
+    """Return the samples keyed by metric name and labels, retrying until the exporter is listening."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     deadline = time.monotonic() + START_SECONDS_MAX
     while True:

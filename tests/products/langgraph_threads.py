@@ -1,4 +1,7 @@
-"""LangGraph keeps the state of conversations and a store of documents in PostgreSQL: 24 threads, eight at once, in psycopg's pipeline mode."""
+"""LangGraph with its conversation checkpoints and document store in PostgreSQL.
+
+Runs 24 conversations, eight at a time, in psycopg's pipeline mode.
+"""
 
 import operator
 import os

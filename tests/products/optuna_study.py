@@ -1,4 +1,7 @@
-"""An Optuna study that eight processes work on at once, through one RDB storage, as docs/tutorial "distributed optimization" has it."""
+"""Eight concurrent processes share one Optuna study through an RDB storage.
+
+This follows Optuna's "distributed optimization" tutorial.
+"""
 
 import os
 import subprocess

@@ -1,7 +1,7 @@
 """pgAdmin 4 in desktop mode, driven through the HTTP API that its browser client uses.
 
-It registers the server, opens every node of the object tree, and asks each for all tabs: properties, SQL, statistics,
-dependencies and dependents. Then it reads the dashboard and runs a query in the query tool.
+The script registers the server, opens the nodes of the object tree, and requests every tab of each: properties, SQL,
+statistics, dependencies and dependents. It then reads the dashboard and runs a query in the query tool.
 """
 
 import json
@@ -59,13 +59,15 @@ EXPECTED_SQL = {
     ("publication", "sales"): "FOR TABLE public.sale",
 }
 NODES_OF_A_KIND_MAX = 3
-"""Of the many built-in objects, only so many in each collection are opened."""
+"""Maximum number of objects opened per collection, since there are many built-in ones. Objects in `EXPECTED_SQL` are
+always opened.
+"""
 FIRST_USER_OID = 16384
 START_SECONDS_MAX = 300
 
 
 class PgAdmin:
-    """A browser's session with pgAdmin."""
+    """An HTTP session with pgAdmin that acts like its browser client."""
 
     def __init__(self, port: int) -> None:
         self.base = f"http://127.0.0.1:{port}"
@@ -87,17 +89,20 @@ class PgAdmin:
         self.headers["X-pgA-CSRFToken"] = re.findall(r"csrf_token'\] = '([^']+)'", script)[0]
 
     def ask(self, path: str, body: object = None) -> Any:
-        """Return the JSON answer to a GET, or to a POST of `body`; None after recording a failure."""
+        """Send a GET, or a POST of `body`, and return the JSON response.
+
+        On an HTTP error, return None and record the error in `failures` unless it is 404 or 406.
+        """
         data = None if body is None else json.dumps(body).encode()
         try:
             return json.load(self.opener.open(urllib.request.Request(self.base + path, data, self.headers)))
         except urllib.error.HTTPError as error:
-            if error.code not in (404, 406):  # this kind of node has no such tab
+            if error.code not in (404, 406):  # 404 and 406 mean that this node type has no such tab.
                 self.failures.append(f"{path}: {error.code} {error.read().decode()[:300]}")
             return None
 
     def open_node(self, node: dict[str, Any], parents: str) -> None:
-        """Show all tabs of a node, and do the same for all below it. `parents` is the path of their ids."""
+        """Request all tabs of a node and, recursively, of its children. `parents` is the path of ancestor ids."""
         kind = node["_type"].removeprefix("coll-")
         if kind != node["_type"]:
             ids, below = parents, self.ask(f"/browser/{kind}/nodes/{parents}/")
@@ -165,7 +170,7 @@ def main() -> None:
             browse(PgAdmin(port))
         finally:
             process.kill()
-    # pgAdmin does without the results of some queries, and only logs their errors.
+    # pgAdmin tolerates the failure of some queries and only logs the error.
     failed = re.findall(r"Failed to execute query.*\n.*", log.read_text())
     assert not failed, "\n".join(failed)
 

@@ -1,8 +1,9 @@
-"""The products that are tried, and how one is.
+"""The list of tested products, and the code that installs and runs them.
 
-Each has a program here, written as its documentation has its users write, for as many clients at once as it has in production. The program finds the
-server by DATABASE_URL and libpq's variables, raises when a result is wrong, and says in its last line what was right. It knows nothing of
-Boreal, and runs on PostgreSQL just as well.
+Each product has a program in this directory that uses it as its documentation recommends, with production-like
+concurrency. The program finds the server through DATABASE_URL and libpq's environment variables, raises an exception on
+a wrong result, and prints a summary of what it verified as its last line. It contains nothing specific to Boreal and
+also runs on PostgreSQL.
 """
 
 from __future__ import annotations
@@ -25,10 +26,13 @@ SECONDS_MAX = 1200.0
 
 @dataclass(frozen=True)
 class Product:
-    """A product: the packages that it consists of, itself first, as pip or npm wants them; and the program that uses it.
+    """A third-party product and the test program that uses it.
 
-    `compiled` are those among its npm packages whose binaries come from no registry. `on_path` is the product's
-    executable where neither pip nor npm has it, so it must be installed already; `packages` are then the program's.
+    Attributes:
+        packages: pip or npm requirements, with the product's own package first.
+        compiled: npm packages that are built from source because no registry has their binaries.
+        on_path: The product's executable, if neither pip nor npm provides it and it must already be installed.
+            `packages` then lists only the dependencies of the test program.
     """
 
     name: str
@@ -46,9 +50,9 @@ PRODUCTS = (
     Product("django", "django_site.py", ("django", "psycopg[binary]")),
     Product("optuna", "optuna_study.py", ("optuna", "psycopg[binary]")),
     Product("alembic", "alembic_migrations.py", ("alembic", "psycopg[binary]")),
-    # Since 1.12 dbt-core needs a parser that comes from no registry.
+    # From version 1.12, dbt-core needs a parser that no package registry provides.
     Product("dbt", "dbt_project.py", ("dbt-postgres", "dbt-core<1.12")),
-    # PostgreSQL is psycopg 3 to SQLAlchemy 2.1, and Dagster has psycopg2.
+    # SQLAlchemy 2.1 defaults to psycopg 3 for PostgreSQL, but Dagster installs psycopg2.
     Product("dagster", "dagster_assets.py", ("dagster", "dagster-postgres", "sqlalchemy<2.1")),
     Product("airflow", "airflow_dag.py", ("apache-airflow", "apache-airflow-providers-postgres")),
     Product(
@@ -69,7 +73,13 @@ PRODUCTS = (
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of a product: `said` is the last line of its program, or the error that ended it; `output` all that it wrote."""
+    """The result of running one product.
+
+    Attributes:
+        right: Whether the program succeeded.
+        said: The last line that the program printed, or the error that ended it.
+        output: The complete output.
+    """
 
     version: str
     right: bool
@@ -78,9 +88,10 @@ class Outcome:
 
 
 def environment(product: Product) -> Path:
-    """A virtual environment or npm project with the product, in the user's cache; made when it is first asked for.
+    """Return the product's virtual environment or npm project, creating it in the user's cache if needed.
 
-    Raises subprocess.CalledProcessError if it cannot be installed.
+    Raises:
+        subprocess.CalledProcessError: The installation failed.
     """
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "boreal-tests"
     packages = hashlib.sha256(" ".join(product.packages).encode()).hexdigest()[:8]
@@ -92,12 +103,12 @@ def environment(product: Product) -> Path:
     directory.mkdir(parents=True)
     if product.is_python:
         _run([sys.executable, "-m", "venv", directory])
-        # pip needs an hour to find versions that go together for the largest of them.
+        # Use uv, because pip takes an hour to resolve the dependencies of the largest product.
         _run([directory / "bin" / "pip", "install", "-q", "uv"])
         _run([directory / "bin" / "uv", "pip", "install", "-q", "--python", directory, *product.packages])
     else:
         (directory / "package.json").write_text('{"private": true, "type": "module"}')
-        # Scripts of packages download programs from elsewhere.
+        # Skip install scripts, which download binaries from outside the registry.
         _run(["npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", *product.packages], directory)
         if product.compiled:
             _run(["npm", "rebuild", "--build-from-source", *product.compiled], directory)
@@ -124,7 +135,7 @@ def _version(product: Product, directory: Path) -> str:
 
 
 def try_out(product: Product, port: int) -> Outcome:
-    """Run the product's program against the server on this port of the loopback, whose database `postgres` is empty."""
+    """Run the product's program against 127.0.0.1:`port`, whose database `postgres` must be empty."""
     if product.on_path and shutil.which(product.on_path) is None:
         return Outcome("", False, f"not installed: {product.on_path} is not on the PATH")
     try:
@@ -144,7 +155,7 @@ def try_out(product: Product, port: int) -> Outcome:
     }
     with tempfile.TemporaryDirectory(prefix=f"boreal-{product.name}-") as scratch:
         program = Path(shutil.copy(PROGRAMS / product.program, scratch))
-        if not product.is_python:  # Node.js looks for packages beside the program
+        if not product.is_python:  # Node.js looks for packages next to the program.
             (Path(scratch) / "node_modules").symlink_to(installed / "node_modules")
             shutil.copy(installed / "package.json", scratch)
         done = subprocess.run(
@@ -162,6 +173,9 @@ def try_out(product: Product, port: int) -> Outcome:
 
 
 def _last_line(output: str, having: str = "") -> str:
-    """The last line that says something, if possible one with this in it: Node.js says more after an error."""
+    """Return the last non-empty line that contains `having`, or else the last non-empty line.
+
+    The filter is needed because Node.js prints more lines after an error message.
+    """
     lines = [line.strip()[:300] for line in output.splitlines() if line.strip()]
     return next((line for line in reversed(lines) if having in line), lines[-1] if lines else "nothing said")

@@ -1,4 +1,7 @@
-"""Every product of the table runs as it is, on a node of its own. Part of `make soak`, since they are installed first."""
+"""Every product in `PRODUCTS` runs unmodified against its own node.
+
+These tests are part of `make soak` because they install the products first.
+"""
 
 from __future__ import annotations
 

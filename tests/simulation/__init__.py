@@ -1,1 +1,1 @@
-"""Deterministic simulation: whole clusters in one process, one thread, under one seed. See DESIGN.md here."""
+"""Deterministic simulation of whole clusters in one process and thread, driven by a seed. See DESIGN.md here."""

@@ -1,10 +1,10 @@
-"""python -m tests.simulation: replay one seed with its full trace, or run many.
+"""python -m tests.simulation: replay one seed with its full trace, or run many seeds.
 
---seed N             one seed, trace and verdict
---story NAME         one of the stories that docs/stories.md explains; with --seed, under another seed
---from A --count N   many, one line for each that fails, figures at the end
---hashes             with --from and --count: a line for each seed with the hash of what --seed prints; a change that only moves code
-                     leaves every one as it was
+--seed N             Run one seed and print its trace and result.
+--story NAME         Run one of the scenarios in docs/stories.md. Add --seed to use a different seed.
+--from A --count N   Run N seeds starting at A. Print one line per failed seed, then totals.
+--hashes             With --from and --count, print a hash of each seed's --seed output. A change that only
+                     moves code leaves every hash unchanged.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from dataclasses import replace
 
 from tests.simulation.mutants import MUTANTS, seeds_needed
 from tests.simulation.run import SQL, Plan, Result, run_seed
-from tests.simulation.stories import SEED, STORIES, tell
+from tests.simulation.stories import SEED, STORIES, run_story
 
 
 def main() -> int:
-    """Exit code 1 if a seed failed."""
+    """Run the command and return its exit status, which is 1 if any seed failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
     parser.add_argument("--seed", type=int, help="replay this seed with its trace")
     parser.add_argument("--story", choices=STORIES, help="play this story")
@@ -36,7 +36,7 @@ def main() -> int:
     if arguments.mutants:
         return _mutants()
     if arguments.story:
-        print(tell(arguments.story, SEED if arguments.seed is None else arguments.seed))
+        print(run_story(arguments.story, SEED if arguments.seed is None else arguments.seed))
         return 0
     plan = replace(SQL if arguments.sql else Plan(), seconds=arguments.seconds)
     if arguments.seed is not None:
@@ -62,7 +62,7 @@ def main() -> int:
 
 
 def _text(result: Result) -> str:
-    """What --seed prints."""
+    """Return the output of --seed: the trace and a summary line."""
     return "\n".join([*result.trace, f"{result.steps} steps, {result.seconds:.3f} virtual seconds, {result.figures}"])
 
 

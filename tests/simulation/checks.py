@@ -1,8 +1,9 @@
-"""What must hold when a run has ended: the event log against everything that clients did and were told.
+"""End-of-run checks that compare the event log with the clients' requests and responses.
 
-The event log is the truth; `replay` of it gives every state that ever was. What the transactions of the history read, wrote and
-were told is judged by `tests/checker` (`evidence.py`): as clients see it, and with the event log at hand. Here is what is
-the journal's own: logs and views that must be alike, ranges, refusals and their reasons, ids and what `status` said.
+The event log is the source of truth, and `replay` reconstructs every historical state from it. Reads, writes and
+outcomes of transactions are checked by `tests/checker` (through `evidence.py`), both from the clients' view and against
+the event log. This module checks the journal-specific properties: identical logs and storage views, range reads,
+rejections and their reasons, transaction ids, and the results of `status`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from tests.simulation.rows import replay
 
 
 class Transaction:
-    """One event, its parts put together."""
+    """One event with its parts joined."""
 
     __slots__ = ("bulk", "commit_ts", "given_up", "locks", "position", "txid", "writes")
 
@@ -33,7 +34,7 @@ class Transaction:
 
 
 def transactions(events: list[Event]) -> Iterator[Transaction]:
-    """Whole transactions."""
+    """Yield one `Transaction` per event, joining multi-part events."""
     found: Transaction | None = None
     joiner = Joiner()
     for event in map(joiner.whole, events):
@@ -48,7 +49,10 @@ def transactions(events: list[Event]) -> Iterator[Transaction]:
 
 
 def check_logs(cluster: Cluster) -> list[str]:
-    """Every node's event log proves itself, is the same as all others, and is what its view has."""
+    """Verify that each member's event log is valid, equals the others, and matches its storage view.
+
+    Return a description of each problem found.
+    """
     problems = []
     reference: list[bytes] = []
     for node in cluster.members:
@@ -70,14 +74,21 @@ def check_logs(cluster: Cluster) -> list[str]:
 
 
 def check_history(node: SimulatedNode, history: History) -> list[str]:
-    """The history against one node's event log; all are alike by `check_logs`."""
+    """Check the history against one node's event log and return the problems found.
+
+    One log is enough, because `check_logs` verifies that all logs are identical.
+    """
     events = list(node.replica.events.read(1))  # type: ignore[union-attr]
     found = list(transactions(events))
     return [*_check_presence(found, history), *_check_refusals(found, history), *judge(history, events)]
 
 
 def _check_presence(found: list[Transaction], history: History) -> Iterator[str]:
-    """Acknowledged: once, as told. Refused: never. Everything: as proposed."""
+    """Yield a problem for each mismatch between the log and the clients' proposals and outcomes.
+
+    An acknowledged transaction must appear once, at the reported position. A rejected one must not appear. Every event
+    must contain exactly what was proposed.
+    """
     by_txid: dict[int, Transaction] = {}
     for transaction in found:
         if transaction.txid in by_txid:
@@ -106,7 +117,7 @@ def _check_presence(found: list[Transaction], history: History) -> Iterator[str]
 
 
 def _check_refusals(found: list[Transaction], history: History) -> Iterator[str]:
-    """Who lost, lost to somebody; and who read a range and committed, found it unchanged."""
+    """Yield a problem for each conflict without a real winner, and each commit despite a changed read range."""
     written: list[tuple[int, list[bytes]]] = []
     by_txid = {transaction.txid: transaction for transaction in found}
     for transaction in found:

@@ -1,11 +1,12 @@
-"""A cluster of simulated nodes: started, crashed, paused, restarted, with clocks that are wrong each in its own way.
+"""A cluster of simulated nodes that can be started, crashed, paused and restarted, each with its own clock error.
 
-    SimulatedNode ── Process (dies with it)        ── Replica ── Rows (a view in memory)
-                  ── SimulatedDisk (survives it, less what was not synchronized)
-                  ── NodeClock (skewed, drifting, jumping)
+    SimulatedNode ── Process (lost in a crash)     ── Replica ── Rows (an in-memory storage view)
+                  ── SimulatedDisk (survives a crash, except for writes that were not fsynced)
+                  ── NodeClock (with skew, drift and jumps)
 
-The nodes run the production `Replica`; everything below its `Environment` is simulated. Whoever needs more on a node
-(clients, a gateway with sessions) adds it through `on_started`, in the node's own process.
+The nodes run the production `Replica`; everything below its `Environment` is simulated. A caller that needs more on a
+node, such as clients or a gateway with sessions, adds it in the `on_started` callback, which runs in the node's own
+process.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from tests.simulation.rows import Rows
 from tests.simulation.shape import Shape
 
 SYNCHRONIZATION_SECONDS_MAX = 1.0
-"""However many faults slow a disk down: what is in flight when they end must end, too."""
+"""Upper bound on fsync latency under any number of faults, so that pending fsyncs finish after the faults end."""
 
 EPOCH_US = 1_700_000_000_000_000
 
@@ -45,7 +46,7 @@ REPLICA_SETTINGS = ReplicaSettings(
     transaction_bytes_max=32 << 10,
     raft_segment_bytes=16 << 10,
     event_segment_bytes=16 << 10,
-    # Most runs compact, and who was away for a while, or comes with an empty disk, needs a peer's feed.
+    # Most runs compact the log, so a node that was down for a while or has an empty disk needs a peer's feed.
     compact_bytes=24 << 10,
     lagging_bytes_max=48 << 10,
     event_log_sync_seconds=0.5,
@@ -54,16 +55,16 @@ REPLICA_SETTINGS = ReplicaSettings(
     election_seconds_max=0.6,
     unknown_after_seconds=0.4,
 )
-"""Everything small, so that every bound, roll and cut is met within seconds."""
+"""Replica settings with small limits, so that every bound, segment rollover and truncation occurs within seconds."""
 
 
 WITHOUT_DISK = "a voter without a disk"
-"""Why a node may stop by itself (`SimulatedNode.expected_failures`)."""
+"""A reason for which a node may stop itself (see `SimulatedNode.expected_failures`)."""
 
 
 @dataclass(frozen=True)
 class Geography:
-    """One-way delays in seconds between neighbours on the list of nodes, and the mean of what is added at random."""
+    """A latency profile: one-way delays between pairs of nodes and the mean random jitter, in seconds."""
 
     name: str
     seconds: tuple[float, ...]
@@ -78,7 +79,7 @@ GEOGRAPHIES = (
 
 
 class NodeClock:
-    """A host's clocks: `monotonic` runs at its own rate; `wall_us` follows it, off by an offset that faults change."""
+    """A host's clocks. `monotonic` runs at its own rate, and `wall_us` adds an offset that faults change."""
 
     def __init__(self, loop: SimulatedLoop, rate: float, offset_us: int) -> None:
         self._loop = loop
@@ -88,26 +89,26 @@ class NodeClock:
         self.offset_us = offset_us
 
     def set_rate(self, rate: float) -> None:
-        """From now on it runs so much faster than true time."""
+        """Make the clock run at `rate` times true time from now on."""
         self._base = self.monotonic()
         self._since = self._loop.time()
         self._rate = rate
 
     def wall_us(self) -> int:
-        """Microseconds since the Unix epoch, as this host believes."""
+        """Return this host's wall-clock time in microseconds since the Unix epoch."""
         return EPOCH_US + round(self.monotonic() * 1e6) + self.offset_us
 
     def monotonic(self) -> float:
-        """Seconds."""
+        """Return this host's monotonic time in seconds."""
         return self._base + (self._loop.time() - self._since) * self._rate
 
     def true_error_us(self) -> int:
-        """How far `wall_us` is from true time."""
+        """Return the absolute difference between `wall_us` and true time."""
         return abs(self.wall_us() - EPOCH_US - round(self._loop.time() * 1e6))
 
 
 class NodeClockError:
-    """What the host's synchronization daemon says: the truth and a margin, or nothing where clocks are wrong."""
+    """A simulated clock synchronization daemon, which reports the true error plus a margin if it is `known`."""
 
     _MARGIN_US = 500
 
@@ -116,13 +117,13 @@ class NodeClockError:
         self._known = known
 
     def error_us(self) -> int | None:
-        """A bound in µs."""
+        """Return an upper bound on the clock error, or None if it is unknown."""
         return self._clock.true_error_us() + self._MARGIN_US if self._known else None
 
 
 @dataclass
 class DiskPace:
-    """How long synchronizations take: at least `seconds`, `jitter` more on average; `slow` is a fault's factor."""
+    """A disk's fsync latency: `seconds` plus a random delay with mean `jitter`, times the fault factor `slow`."""
 
     seconds: float
     jitter: float
@@ -130,14 +131,14 @@ class DiskPace:
 
 
 class SimulatedNode:
-    """One machine.
+    """One simulated machine.
 
     Attributes:
-        process: its present incarnation; None while it is down.
-        replica, rows: of that incarnation.
-        expected_failures: why the node may stop by itself at present; empty if it may not.
-        absent: it is not meant to belong, and must not be started.
-        joining: it is started as one that waits to be added, should its disk be empty.
+        process: The node's current incarnation, or None while it is down.
+        replica, rows: The replica and storage view of that incarnation.
+        expected_failures: The reasons for which the node may currently stop itself. Empty if it must not.
+        absent: True if the node should not be a member and must not be started.
+        joining: True if the node, when started with an empty disk, waits to be added to the cluster.
     """
 
     def __init__(self, cluster: Cluster, number: int) -> None:
@@ -164,7 +165,7 @@ class SimulatedNode:
         self.absent = self.joining = not self.founder
 
     def __str__(self) -> str:
-        """Its state, for a trace that ends without a good end."""
+        """Describe the node's state for the trace of a failed run."""
         replica = self.replica
         if replica is None or not self.started:
             return "is down" if self.process is None else "starts"
@@ -178,11 +179,11 @@ class SimulatedNode:
 
     @property
     def up(self) -> bool:
-        """Whether its replica serves."""
+        """Return whether the node's replica is serving."""
         return self.started and self.process is not None
 
     def start(self) -> None:
-        """Boot: recover and serve, in a process of its own."""
+        """Boot the node in a new process, which recovers the replica and then serves."""
         assert self.process is None
         self.incarnation += 1
         self.process = Process(self.name)
@@ -229,7 +230,7 @@ class SimulatedNode:
         return min(seconds, SYNCHRONIZATION_SECONDS_MAX)
 
     def _failed(self, process: Process, error: BorealError) -> None:
-        """The replica stopped by itself: the process exits, and its supervisor starts it again."""
+        """Handle a replica that stopped itself: exit the process and restart it, as a supervisor would."""
         self.cluster.stopped_by.append(error)
         if not process.alive:
             return
@@ -241,7 +242,7 @@ class SimulatedNode:
         self.cluster.loop.call_later(0.5, self.start_unless_up, context=self.cluster.context)
 
     def crash(self, loss: Loss) -> None:
-        """The machine stops now: nothing more of it runs, is sent, or is written."""
+        """Stop the machine immediately, so that it runs, sends and writes nothing more."""
         process = self.process
         if process is None:
             return
@@ -263,7 +264,7 @@ class SimulatedNode:
         cluster.trace(self.name, f"crashes, losing {loss.value} of what was not synchronized")
 
     def crash_within(self, operations: int, loss: Loss) -> None:
-        """Stop in the middle of what it does, so many operations of its disk from now."""
+        """Crash the node in the middle of its work, after `operations` more disk operations."""
         process = self.process
 
         def stop() -> None:
@@ -274,12 +275,12 @@ class SimulatedNode:
         self.disk.stop_after(operations, stop)
 
     def start_unless_up(self) -> None:
-        """Start it if it is down, and meant to be there."""
+        """Start the node if it is down and should be running."""
         if self.process is None and not self.absent and not self.cluster.finished:
             self.start()
 
     def lose_disk(self) -> None:
-        """A new machine takes the place of this one, which is down: it remembers nothing."""
+        """Replace this machine, which must be down, with a new one that has an empty disk."""
         assert self.process is None
         self.disk = SimulatedDisk()
         self.rows = Rows()
@@ -288,13 +289,13 @@ class SimulatedNode:
         self.cluster.trace(self.name, "has an empty disk")
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Call something of its replica, as if the node did so itself."""
+        """Call `function` in the context of the node's process and return its result."""
         assert self.process is not None
         return self.process.call(function, *arguments)
 
 
 def _is_torn(before: SimulatedDisk, after: SimulatedDisk) -> bool:
-    """Whether of some file's writes that were not synchronized, some survived, and some did not."""
+    """Check whether a crash kept only part of some file's writes that were not fsynced."""
     return any(
         bool(inode.pending)
         and (found := after._names.get(path)) is not None
@@ -306,20 +307,20 @@ def _is_torn(before: SimulatedDisk, after: SimulatedDisk) -> bool:
 
 @dataclass
 class Cluster:
-    """The nodes and what is between them.
+    """The simulated nodes and the network between them.
 
     Args:
-        seed: of everything.
-        loop: virtual time.
-        trace: takes one line an event.
-        unexpected: takes what must not happen.
-        shape: how many nodes of what kinds.
-        on_started, on_crashed, on_disk_lost, on_candidate: called with a node to which it happens.
-        flood: has clients at a node propose many transactions without waiting for any.
+        seed: The seed for all randomness.
+        loop: The virtual-time event loop.
+        trace: Callback that receives each trace line.
+        unexpected: Callback that receives a description of each unexpected failure.
+        shape: The number and kinds of nodes.
+        on_started, on_crashed, on_disk_lost, on_candidate: Callbacks that receive the affected node.
+        flood: Callback that makes clients on a node propose many transactions without waiting for verdicts.
 
     Attributes:
-        counts: how often what struck, and what it led to; the proof that a run met something.
-        stopped_by: what replicas said that had to stop.
+        counts: How often each fault and each consequence occurred, which shows what a run exercised.
+        stopped_by: The errors with which replicas stopped themselves.
     """
 
     seed: int
@@ -354,7 +355,7 @@ class Cluster:
         self.trace("-", f"{self.shape}, {self.geography.name}")
 
     def replica_settings(self, node: SimulatedNode) -> ReplicaSettings:
-        """The settings of one node."""
+        """Return the replica settings for `node`."""
         shape = self.shape
         own: dict[str, Any] = {
             "node": node.number,
@@ -369,30 +370,30 @@ class Cluster:
         return ReplicaSettings(**{**asdict(self.settings), **own})
 
     def count(self, what: str) -> None:
-        """It happened."""
+        """Count one occurrence of `what`."""
         self.counts[what] += 1
 
     @property
     def members(self) -> list[SimulatedNode]:
-        """The nodes that are meant to belong."""
+        """Return the nodes that should be members of the cluster."""
         return [node for node in self.nodes if not node.absent]
 
     @property
     def leader(self) -> SimulatedNode | None:
-        """Some node that believes to lead."""
+        """Return a node that considers itself the leader, or None."""
         return next((node for node in self.nodes if node.up and node.replica and node.replica.is_leader), None)
 
     def node(self, name: str) -> SimulatedNode:
-        """A node by its name."""
+        """Return the node named `name`."""
         return next(node for node in self.nodes if node.name == name)
 
     def start(self) -> None:
-        """Boot all founders."""
+        """Boot all founding members."""
         for node in self.members:
             node.start()
 
     async def wait_for(self, condition: Callable[[], bool], seconds: float, what: str) -> None:
-        """Until the condition holds; AssertionError after so many virtual seconds."""
+        """Wait until `condition` holds, or raise AssertionError after `seconds` of virtual time."""
         deadline = self.loop.time() + seconds
         while not condition():
             if self.loop.time() > deadline:

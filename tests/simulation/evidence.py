@@ -1,10 +1,10 @@
-"""A run's history as the checker wants it (`tests/checker`): lists, registers and the bank, and the event log's decoder.
+"""Conversion of a run's history and event log to the input of `tests/checker`.
 
     Attempt, SnapshotRead ─▶ Transaction ─┐
                   the event log's events ─┴▶ check, prove_journal, check_bank ─▶ problems
 
-The keys of `keys.py` stand for themselves. Balances are registers whose values repeat, so they are left to the proof
-and to the bank's totals.
+The keys of `keys.py` map directly to the checker's lists and registers. Bank balances are registers whose values
+repeat, so only the proof and the bank checker examine them.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _DECIDED_AGAINST = frozenset(Outcome) - {Outcome.COMMITTED, Outcome.UNKNOWN}
 
 
 def judge(history: History, events: Sequence[Event]) -> list[str]:
-    """What the checkers object to; empty if nothing."""
+    """Run all checkers and return one problem description per failed checker."""
     transactions = [
         *(_transaction_of(attempt) for attempt in history.attempts.values()),
         *(_transaction_of_read(read) for read in history.reads),

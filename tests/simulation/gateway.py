@@ -1,11 +1,11 @@
-"""A node's gateway in the simulation: a real view in RocksDB, real sessions, the real connection class on a simulated stream.
+"""A node's gateway in the simulation, with a real storage view, sessions and connection class on a simulated stream.
 
-    client ─▶ SimulatedNetwork ─▶ PostgresConnection ─▶ Session ─▶ Gateway ─▶ View (RocksDB), Replica
+    client ─▶ SimulatedNetwork ─▶ PostgresConnection ─▶ Session ─▶ Gateway ─▶ StorageView (RocksDB), Replica
 
-The composition is deploy.node.server's, without TLS, authentication and HTTP. RocksDB is the one thing below it that is not
-simulated: its files lie in a temporary directory. It is deterministic for what is asked of it, since a view is read in its
-own thread only; and a crash is simulated from outside: the view comes back as it was at its last flush (a copy of its files
-taken then), or is deleted and replayed.
+The components are wired as in `deploy.node.server`, without TLS, authentication and HTTP. RocksDB is the only lower layer that
+is not simulated; its files are in a temporary directory. It is deterministic in this use, because a storage view is
+read only from its own thread. A crash is simulated externally: the storage view is either restored from a copy of its
+files taken at the last flush, or deleted and replayed.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
 from frontend.wire.write_batching import LoopTurn
 from journal.event import Event
-from storage.view import View, compare
+from storage.view import StorageView, compare
 from tests.indexes import index_differences
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.loop import SimulatedLoop
@@ -42,8 +42,10 @@ FRAGMENT_BYTES = 900
 
 @contextmanager
 def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
-    """Statements are cut into slices by the host's clock: by virtual time instead. And a transaction is large early, as logs are small; so
-    are the batches of an index."""
+    """Patch the gateway to measure statement time slices in virtual time and to use small size limits.
+
+    The large-transaction threshold and the index build batches are reduced to match the simulation's small logs.
+    """
     with (
         patch("frontend.offload.tasks.perf_counter", loop.time),
         patch("frontend.gateway.node_state.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
@@ -56,22 +58,22 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
 
 
 class Gateways:
-    """The gateways and views of a cluster.
+    """The gateways and storage views of a cluster.
 
     Args:
-        cluster: on whose nodes they run.
-        directory: for the views' files; disposable.
+        cluster: The cluster on whose nodes they run.
+        directory: A disposable directory for the storage views' files.
     """
 
     def __init__(self, cluster: Cluster, directory: Path) -> None:
         self._cluster = cluster
         self._directory = directory
         self._chance = Random(f"{cluster.seed}/views")
-        self.views: dict[str, View] = {}
+        self.views: dict[str, StorageView] = {}
         self._gateways: dict[str, Gateway] = {}
 
     def start(self, node: SimulatedNode) -> None:
-        """The node's replica serves: bring up view and gateway, in the node's process."""
+        """Start the storage view and gateway. Call this in the node's process once its replica is serving."""
         replica = node.replica
         assert replica is not None
         path = self._path(node)
@@ -84,7 +86,7 @@ class Gateways:
         replica.subscribe(view.apply, view.frontier.position, view)
         gateway = Gateway(
             view,
-            JournalAdapter(replica, patient=True),
+            JournalAdapter(replica, retries=True),
             HistoryAdapter(replica),
             replica.transaction_ids.next,
             node_id=node.number,
@@ -94,7 +96,7 @@ class Gateways:
         gateway.index_builds.leads = lambda: replica.is_leader
         registry = CancelRegistry(node.number)
         turn = LoopTurn(self._cluster.loop)
-        # A StreamWriter that nobody holds closes its transport.
+        # An unreferenced StreamWriter closes its transport.
         held: list[asyncio.StreamWriter] = []
 
         async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -112,16 +114,16 @@ class Gateways:
             while True:
                 await asyncio.sleep(0.3 + self._chance.random())
                 _flush(view)
-                gateway.index_builds.look()
+                gateway.index_builds.poll()
 
         self._cluster.loop.create_task(listen())
 
     def crash(self, node: SimulatedNode) -> None:
-        """The node is gone; so is what its view had not flushed, and now and then the whole view."""
+        """Simulate a crash: discard the storage view's unflushed data, and sometimes the whole storage view."""
         view = self.views.pop(node.name, None)
         if view is None:
             return
-        # The old database may live on for a moment, held by an iterator: the next incarnation has a directory of its own.
+        # An iterator may briefly keep the old database open, so the next incarnation gets its own directory.
         view.written_database().close()
         flushed = _flushed(view)
         if flushed.exists() and self._chance.random() < 0.7:
@@ -129,11 +131,11 @@ class Gateways:
 
     @property
     def has_jobs(self) -> bool:
-        """Whether an index is still to be built, as any node knows it."""
+        """Return whether any node knows of an unfinished index build."""
         return any(not job.is_over for name in self.views for job, _ in self._gateways[name].index_builds.jobs())
 
     def problems(self) -> list[str]:
-        """Every view against a fresh one that is given the whole event log."""
+        """Compare each storage view with a fresh replay of the event log, and return the problems found."""
         found = []
         for node in self._cluster.members:
             if node.witness:
@@ -153,7 +155,7 @@ class Gateways:
         return found
 
     def close(self) -> None:
-        """Let go of the files."""
+        """Close the RocksDB databases."""
         for name in sorted(self.views):
             self.views[name].written_database().close()
 
@@ -161,16 +163,16 @@ class Gateways:
         return self._directory / f"{node.name}-{node.incarnation}"
 
 
-def _open(path: Path) -> View:
-    return View(path, cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
+def _open(path: Path) -> StorageView:
+    return StorageView(path, cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
 
 
-def _flushed(view: View) -> Path:
+def _flushed(view: StorageView) -> Path:
     return view.path.with_suffix(".flushed")
 
 
-def _flush(view: View) -> None:
-    """Make the view durable, and keep a copy of what is."""
+def _flush(view: StorageView) -> None:
+    """Flush the storage view and save a checkpoint of its durable state."""
     view.flush()
     flushed = _flushed(view)
     shutil.rmtree(flushed, ignore_errors=True)

@@ -1,6 +1,7 @@
-"""What the clients of a run did and were told: the evidence that the checks judge.
+"""The record of the clients' requests and responses in a run, which is the input of the checks.
 
-Only what a living process saw is recorded: an answer that a machine was about to give when it stopped was never given.
+Only what a live process observed is recorded. A response that a machine was about to deliver when it crashed counts as
+never delivered.
 """
 
 from __future__ import annotations
@@ -13,27 +14,28 @@ from journal.event import Lock, Outcome, Verdict, Write
 from tests.checker.history import ReadPath
 
 Trace = Callable[[str, str], None]
-"""(node, what happened)"""
+"""Callback that receives (node name, description of what happened)."""
 
 
 @dataclass
 class Attempt:
-    """One transaction: what it read, what it proposed, what it was told.
+    """One transaction's reads, proposal and outcome.
 
     Attributes:
-        txid: its id.
-        node: where it ran.
-        client, process: its session.
-        read_path: how it got its snapshot; AS_OF: it took what was there.
-        began_us, ended_us: true time before the snapshot was asked for, and when the last answer came.
-        snapshot: commit timestamp it read at.
-        reads: key → value as read at the snapshot (None: no such row).
-        writes, locks, read_keys, ranges: as proposed.
-        outcome: the verdict's; None: no answer, or UNKNOWN.
-        position, commit_ts: when it committed.
-        answered: whether a verdict came.
-        ever_unknown: some proposal of this id was answered UNKNOWN, so that a later refusal to order says nothing of it.
-        resolved: what `resolve` said after UNKNOWN.
+        txid: The transaction id.
+        node: The node on which it ran.
+        client, process: Its session.
+        read_path: How it obtained its snapshot. AS_OF means that it used the local storage view without waiting.
+        began_us, ended_us: True time before it requested the snapshot, and when the last response arrived.
+        snapshot: The commit timestamp at which it read.
+        reads: Maps each key to the value read at the snapshot, or None if there was no row.
+        writes, locks, read_keys, ranges: As in the proposal.
+        outcome: The verdict's outcome, or None if there was no verdict or it was UNKNOWN.
+        position, commit_ts: Those of its event, if it committed.
+        answered: Whether a verdict arrived.
+        ever_unknown: Whether a proposal with this id got UNKNOWN. If so, a later refusal to order the id does not
+            reveal the outcome.
+        resolved: The result of `resolve` after an UNKNOWN verdict.
     """
 
     txid: int
@@ -61,7 +63,7 @@ class Attempt:
 
 @dataclass
 class SnapshotRead:
-    """A read-only transaction: values as read at a snapshot. See Attempt."""
+    """A read-only transaction and the values it read at its snapshot. See `Attempt` for the fields."""
 
     node: str
     client: str
@@ -77,13 +79,13 @@ class History:
     """All attempts and reads of a run.
 
     Attributes:
-        attempts: by transaction id; several in a row where an id was proposed again.
-        reads: read-only transactions.
-        newest_acknowledged: largest commit timestamp that any client has been told of, at this moment.
-        commits, refusals, unknowns: counts.
-        strong_reads: by read path.
-        last_commit_began: virtual seconds.
-        examined: what the checkers have looked at, and how much of it.
+        attempts: The attempts by transaction id. Repeated proposals of an id update the same attempt.
+        reads: The read-only transactions.
+        newest_acknowledged: The highest commit timestamp acknowledged to any client so far.
+        commits, refusals, unknowns: The number of each outcome.
+        strong_reads: The number of strong reads, by read path.
+        last_commit_began: The latest start time of a commit that succeeded, in virtual seconds.
+        examined: The number of items of each kind that the checkers examined.
     """
 
     def __init__(self) -> None:
@@ -99,18 +101,18 @@ class History:
         self.violations: list[str] = []
 
     def violation(self, what: str) -> None:
-        """Something that must not be, seen while running."""
+        """Record an invariant violation detected during the run. Only the first 20 are kept."""
         if len(self.violations) < 20:
             self.violations.append(what)
 
     def begin(self, attempt: Attempt) -> None:
-        """The attempt is about to be proposed."""
+        """Register an attempt that is about to be proposed."""
         if attempt.txid in self.attempts:
             self.violation(f"transaction id {attempt.txid} was given out twice")
         self.attempts[attempt.txid] = attempt
 
     def answer(self, attempt: Attempt, verdict: Verdict, began: float, now_us: int) -> None:
-        """The client got a verdict."""
+        """Record the verdict that the client received for `attempt`."""
         attempt.ended_us = now_us
         if verdict.outcome is Outcome.UNKNOWN:
             self.unknowns += 1
@@ -136,5 +138,8 @@ class History:
 SAY_NOTHING_OF_EARLIER = frozenset(
     {Outcome.NOT_LEADER, Outcome.OVERLOADED, Outcome.DISK_FULL, Outcome.TOO_LARGE, Outcome.TOO_OLD}
 )
-"""Refusals of a second proposal of one id that leave open what became of the first: it was not ordered, or it is so old
-that the journal may have forgotten the first (within the window, it answers with the first verdict)."""
+"""Rejections of a repeated proposal that do not reveal the outcome of the first proposal with that id.
+
+Either the repeat was not ordered, or it is so old that the journal may have forgotten the first. (Within the conflict
+window, the journal returns the first verdict.)
+"""

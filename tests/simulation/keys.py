@@ -1,7 +1,7 @@
-"""The rows that clients of the journal work on.
+"""The row keys that the simulated journal clients use.
 
-Four kinds: accounts, whose total never changes; lists, to which transactions append their ids; registers, which they
-overwrite with them; and bulk rows, which nobody reads.
+There are four kinds: accounts, whose total never changes; lists, to which transactions append their ids; registers,
+which transactions overwrite with their ids; and bulk rows, which are never read.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ TOTAL = ACCOUNTS * ACCOUNT_START
 LISTS = 4
 REGISTERS = 4
 LIST_SECONDS = 3.0
-"""How long a list is used: each read repeats it whole."""
+"""How long a list stays in use. The time is limited because every read repeats the whole list."""
 
 BANK = b"\0\0\0\x07\0\1"
 LIST = b"\0\0\0\x08\0\1"
@@ -24,21 +24,21 @@ REGISTER_KEYS = [REGISTER + b"%d" % number for number in range(REGISTERS)]
 
 
 def list_keys(seconds: float) -> list[bytes]:
-    """The lists in use at a time."""
+    """Return the keys of the lists in use at virtual time `seconds`."""
     generation = int(seconds / LIST_SECONDS)
     return [LIST + b"%d/%d" % (generation, number) for number in range(LISTS)]
 
 
 def is_account(key: bytes) -> bool:
-    """Whether it is an account's."""
+    """Check whether `key` belongs to an account."""
     return key.startswith(BANK)
 
 
 def is_list(key: bytes) -> bool:
-    """Whether it is a list's."""
+    """Check whether `key` belongs to a list."""
     return key.startswith(LIST)
 
 
 def is_register(key: bytes) -> bool:
-    """Whether it is a register's."""
+    """Check whether `key` belongs to a register."""
     return key.startswith(REGISTER)

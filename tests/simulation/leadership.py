@@ -1,7 +1,8 @@
-"""Faults that strike when the leadership moves, which chance alone meets too rarely.
+"""Faults timed to hit leadership changes, which random faults do too rarely.
 
-Most of Raft's arguments are about the moments around an election: who is bound to whom, which of two leaders may still
-answer, and whose acknowledgements count in which term. These faults wait for such a moment, or bring it about.
+Most of Raft's safety arguments concern the time around an election: which voter is bound to which leader, which of two
+leaders may still respond, and whose acknowledgments count in which term. These faults wait for a leadership change or
+provoke one.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _STEP_SECONDS = 0.005
 
 
 def transfer(nemesis: Nemesis, cluster: Cluster) -> bool:
-    """The leadership is handed over, in some cases to somebody who cannot be heard by the time."""
+    """Transfer leadership, sometimes blocking the target's outgoing messages during the transfer."""
     leader = cluster.leader
     if leader is None:
         return False
@@ -46,22 +47,25 @@ def _hand_over(cluster: Cluster, leader: SimulatedNode, target: SimulatedNode) -
 
 
 def _silence(nemesis: Nemesis, cluster: Cluster, node: SimulatedNode, seconds: float) -> None:
-    """Nobody hears it, while it hears everybody."""
+    """Block all outgoing messages of `node`, which still receives messages."""
     if not nemesis.healed:
         ways = [(node.name, other.name) for other in cluster.nodes if other is not node]
         nemesis.block(cluster, ways, f"nobody hears {node.name}", seconds=seconds)
 
 
 def _deafen(nemesis: Nemesis, cluster: Cluster, node: SimulatedNode, seconds: float) -> None:
-    """It hears nobody, while everybody hears it."""
+    """Block all incoming messages of `node`, which can still send messages."""
     if not nemesis.healed:
         ways = [(other.name, node.name) for other in cluster.nodes if other is not node]
         nemesis.block(cluster, ways, f"{node.name} hears nobody", seconds=seconds, cut=False)
 
 
 def ambush(nemesis: Nemesis, cluster: Cluster) -> bool:
-    """When the next member stands for election: nobody hears it, or the leader before it hears nobody, so that it learns
-    nothing of its successor. An election is brought about: one member stops hearing the leader."""
+    """Provoke an election, and inject a one-way partition when a member becomes a candidate.
+
+    The election is provoked by blocking the leader's messages to one member. The partition then blocks either the
+    candidate's outgoing messages, or the old leader's incoming messages so that it does not learn of its successor.
+    """
     leader = cluster.leader
     if leader is None:
         return False
@@ -93,8 +97,12 @@ def ambush(nemesis: Nemesis, cluster: Cluster) -> bool:
 
 
 def return_of_the_leader(nemesis: Nemesis, cluster: Cluster) -> bool:
-    """Of five members, the leader and one other are cut off from the rest, go on writing in vain, and are overruled; soon
-    after, the old leader leads again, while the other's acknowledgements from then are still on their way to it."""
+    """Depose and re-elect a leader while acknowledgments from its old term are still in flight.
+
+    In a five-member cluster, the leader and one follower are partitioned from the rest and keep appending entries that
+    cannot commit, until the majority elects a new leader. Leadership is then transferred back before the follower's
+    delayed acknowledgments reach the old leader.
+    """
     leader = cluster.leader
     if leader is None or len(cluster.members) < 5:
         return False
@@ -108,7 +116,7 @@ async def _return(nemesis: Nemesis, cluster: Cluster, leader: SimulatedNode) -> 
     partner = chance.choice(others)
     rest = [node for node in others if node is not partner]
     link = cluster.network.link(partner.name, leader.name)
-    factor = 1.0 / max(link.seconds, 1e-5)  # to what a link takes at most
+    factor = 1.0 / max(link.seconds, 1e-5)  # Slow the link to its maximum delay.
     link.slow *= factor
     ways = [way for a in (leader, partner) for b in rest for way in ((a.name, b.name), (b.name, a.name))]
     for source, target in ways:

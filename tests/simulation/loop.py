@@ -1,19 +1,19 @@
-"""An event loop whose time is a number, and whose callbacks belong to simulated processes.
+"""An event loop with virtual time, whose callbacks belong to simulated processes.
 
     run ─▶ ready callbacks, in the order they were scheduled ─▶ nothing ready: time jumps to the next timer ─▶ …
 
-Real code (asyncio tasks, streams, the replica's chain of callbacks) runs on it unchanged. Nothing waits, nothing is
-polled, there are no threads and no sockets, so that a run depends on nothing but what it was given: the same seed gives
-the same order of callbacks, down to the last one.
+Real code (asyncio tasks, streams, the replica's callback chain) runs on it unchanged. There is no waiting or polling,
+and there are no threads or sockets. A run therefore depends only on its inputs, and the same seed gives exactly the
+same order of callbacks.
 
-**Processes.** Several nodes share the loop, and one of them can be killed or stopped at any moment. Every callback
-carries a `contextvars` context, which asyncio hands on from whoever schedules to what is scheduled; a context variable
-in it names the `Process` that the callback belongs to. A callback of a dead process is dropped, without any clean-up,
-as SIGKILL would have it; one of a paused process waits until it goes on (SIGSTOP). Whoever calls into another process
-(the network does) schedules in that process's context.
+**Processes.** Several nodes share the loop, and any of them can be killed or paused at any time. Every callback carries
+a `contextvars` context, which asyncio inherits from the code that schedules it. A context variable names the `Process`
+that owns the callback. A dead process's callbacks are dropped without cleanup, as with SIGKILL. A paused process's
+callbacks are deferred until it resumes, as with SIGSTOP. Code that calls into another process, such as the network,
+schedules the call in that process's context.
 
-What a killed process leaves behind (suspended coroutines with `finally` blocks) is kept until the loop is closed, since
-the garbage collector would otherwise run it at a moment of its choosing.
+A killed process's suspended coroutines are kept alive until the loop is closed. Otherwise the garbage collector would
+run their `finally` blocks at an unpredictable time.
 """
 
 from __future__ import annotations
@@ -31,21 +31,21 @@ _process: contextvars.ContextVar[Process | None] = contextvars.ContextVar("simul
 
 
 class Deadlock(AssertionError):
-    """Nothing is scheduled any more, and the run is not finished."""
+    """The run has not finished, but no callback or timer is scheduled."""
 
 
 class OutOfTime(AssertionError):
-    """The run is not finished at the end of its virtual time."""
+    """The run did not finish within its virtual time limit."""
 
 
 class Process:
-    """What callbacks belong to: one incarnation of a node, or a client.
+    """An owner of callbacks: one incarnation of a node, or a client.
 
     Attributes:
-        name: for traces.
-        alive: False once killed; for ever.
-        paused: whether its callbacks wait.
-        context: in which to schedule what belongs to it.
+        name: The name used in traces.
+        alive: Permanently False once the process is killed.
+        paused: Whether its callbacks are deferred.
+        context: The context in which to schedule its callbacks.
     """
 
     def __init__(self, name: str) -> None:
@@ -57,25 +57,25 @@ class Process:
         self.context.run(_process.set, self)
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Call a function now, as if the process did it itself."""
+        """Call `function` immediately in this process's context and return its result."""
         return self.context.copy().run(function, *arguments)
 
 
 def current_process() -> Process | None:
-    """The process whose callback is running."""
+    """Return the process that owns the running callback, or None."""
     return _process.get()
 
 
 class SimulatedLoop(asyncio.AbstractEventLoop):
-    """See the module.
+    """A deterministic asyncio event loop with virtual time. See the module docstring.
 
     Args:
-        executor_seconds: how long work takes that is given to a thread.
+        executor_seconds: Returns the virtual duration of one `run_in_executor` call.
 
     Attributes:
-        steps: callbacks run so far.
-        errors: what nobody caught: (process, description, exception).
-        after_step: called after each callback of a process, with the process.
+        steps: The number of callbacks run so far.
+        errors: Uncaught exceptions, as (process name, description, exception).
+        after_step: Called with the process after each callback that belongs to a process.
     """
 
     def __init__(self, executor_seconds: Callable[[], float] = lambda: 0.0) -> None:
@@ -96,11 +96,11 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
     # ---- scheduling -------------------------------------------------------------------------------------------------
 
     def time(self) -> float:
-        """Virtual seconds since the loop was made."""
+        """Return the virtual seconds since the loop was created."""
         return self._now
 
     def call_soon(self, callback: Callable[..., Any], *args: Any, context: contextvars.Context | None = None) -> Handle:  # type: ignore[override]
-        """After what is ready already."""
+        """Schedule `callback` after the callbacks that are already ready."""
         handle = Handle(callback, args, self, context)
         if not self._closed:
             self._ready.append((handle, handle._context.get(_process)))
@@ -111,13 +111,13 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
     def call_later(  # type: ignore[override]
         self, delay: float, callback: Callable[..., Any], *args: Any, context: contextvars.Context | None = None
     ) -> TimerHandle:
-        """In so many virtual seconds."""
+        """Schedule `callback` after `delay` virtual seconds."""
         return self.call_at(self._now + delay, callback, *args, context=context)
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., Any], *args: Any, context: contextvars.Context | None = None
     ) -> TimerHandle:
-        """At a virtual time; those of one moment in the order in which they were scheduled."""
+        """Schedule `callback` at virtual time `when`. Timers with equal times run in scheduling order."""
         handle = TimerHandle(when, callback, args, self, context)
         handle._scheduled = True
         if not self._closed:
@@ -126,10 +126,10 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         return handle
 
     def _timer_handle_cancelled(self, handle: TimerHandle) -> None:
-        """asyncio tells when a timer is cancelled; it is dropped when its time comes."""
+        """Ignore asyncio's notification. A canceled timer is dropped when it comes due."""
 
     def create_future(self) -> asyncio.Future[Any]:
-        """A future of this loop."""
+        """Create a future attached to this loop."""
         return asyncio.Future(loop=self)
 
     def create_task(  # type: ignore[override]
@@ -139,7 +139,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         name: str | None = None,
         context: contextvars.Context | None = None,
     ) -> asyncio.Task[Any]:
-        """A task, remembered until it is done."""
+        """Create a task and keep a reference to it until it is done."""
         if self._closed:
             coro.close()
         task: asyncio.Task[Any] = asyncio.Task(coro, loop=self, name=name, context=context)
@@ -151,7 +151,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         return task
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        """The function runs whole, a little later, in the loop's own thread."""
+        """Run `func` to completion in the loop's own thread after a virtual delay."""
         future = self.create_future()
 
         def work() -> None:
@@ -168,22 +168,22 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
     # ---- processes --------------------------------------------------------------------------------------------------
 
     def kill(self, process: Process) -> None:
-        """Nothing of it runs any more."""
+        """Kill `process`, so that none of its callbacks runs again."""
         process.alive = False
         process.deferred.clear()
 
     def pause(self, process: Process) -> None:
-        """Its callbacks wait."""
+        """Defer the callbacks of `process` until `resume`."""
         process.paused = True
 
     def resume(self, process: Process) -> None:
-        """It goes on with what has become due, in order."""
+        """Resume `process` and schedule its deferred callbacks in order."""
         process.paused = False
         self._ready.extend((handle, process) for handle in process.deferred)
         process.deferred.clear()
 
     def failures(self) -> list[tuple[str, BaseException]]:
-        """Tasks of living processes that ended with an exception which nobody has looked at yet."""
+        """Return (process name, exception) for each unretrieved task exception in a live process."""
         found = []
         for task, process in self._tasks:
             if task.done() and not task.cancelled() and process is not None and process.alive:
@@ -195,11 +195,11 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
     # ---- running ----------------------------------------------------------------------------------------------------
 
     def run_until_complete(self, future: Any, *, seconds_max: float = float("inf")) -> Any:
-        """Run until a coroutine or future is done.
+        """Run until a coroutine or future is done, and return its result.
 
         Raises:
-            Deadlock: nothing is scheduled, and it is not done.
-            OutOfTime: it is not done after so many virtual seconds from now.
+            Deadlock: Nothing is scheduled and the future is not done.
+            OutOfTime: The future is not done within `seconds_max` virtual seconds.
         """
         task = asyncio.ensure_future(future, loop=self)
         deadline = self._now + seconds_max
@@ -239,39 +239,39 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
             self.after_step(process)
 
     def is_running(self) -> bool:
-        """Whether `run_until_complete` is at work."""
+        """Check whether `run_until_complete` is in progress."""
         return self._running
 
     def is_closed(self) -> bool:
-        """Whether `close` was called."""
+        """Check whether `close` was called."""
         return self._closed
 
     def close(self) -> None:
-        """Forget everything. What is still scheduled, or will be by finalizers, never runs."""
+        """Discard all callbacks and tasks. Callbacks that finalizers schedule later never run either."""
         self._closed = True
         for task, _ in self._tasks:
             coroutine: Any = task.get_coro()
             if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
-                coroutine.close()  # killed before its first step: Python would warn that nobody awaited it
+                coroutine.close()  # Killed before its first step; avoid Python's "never awaited" warning.
         self._ready.clear()
         self._timers.clear()
         self._tasks.clear()
 
     async def shutdown_asyncgens(self) -> None:
-        """There are none to speak of."""
+        """Do nothing, because this loop does not track asynchronous generators."""
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        """There is none."""
+        """Do nothing, because this loop has no executor."""
 
     def get_debug(self) -> bool:
-        """Never."""
+        """Return False, because debug mode is not supported."""
         return False
 
     def set_debug(self, enabled: bool) -> None:
-        """Not supported: debugging looks at real time."""
+        """Do nothing. Debug mode is not supported because it reads the real clock."""
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """What nobody caught is an error of the run."""
+        """Record an uncaught exception as an error of the run, unless its process is dead."""
         process = _process.get()
         if not self._closed and (process is None or process.alive):
             name = "-" if process is None else process.name

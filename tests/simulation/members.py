@@ -1,10 +1,11 @@
-"""The operator of a run: changes who belongs, one step at a time, as `boreal member` lets people do it.
+"""The simulated operator, which changes cluster membership one step at a time, like `boreal member`.
 
-    replace: remove ─▶ the machine stops, its disk is emptied ─▶ it joins again: add as a learner ─▶ promote
-    grow:    a spare joins: add ─▶ promote
+    replace: remove ─▶ stop the machine and wipe its disk ─▶ add it again as a learner ─▶ promote
+    grow:    add a spare as a learner ─▶ promote
 
-Each step is repeated until a leader with a lease says that it is done, whatever faults strike meanwhile. With the disk
-lost first, the member comes back empty while it still has its vote: it must refuse to go on until it has been removed.
+Each step is retried, despite any concurrent faults, until a leader with a lease reports that it is done. If the disk is
+lost before the removal, the member restarts empty while it is still a voter, and it must refuse to run until it has
+been removed.
 """
 
 from __future__ import annotations
@@ -28,10 +29,10 @@ _RETRY_SECONDS = 0.1
 
 
 class Operator:
-    """Changes the membership of a cluster.
+    """A simulated administrator that changes the membership of a cluster.
 
     Attributes:
-        busy: a change is under way; the next one has to wait.
+        busy: True while a change is in progress. The next change must wait.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -40,11 +41,14 @@ class Operator:
         self.busy = False
 
     def replace(self, node: SimulatedNode, *, disk_first: bool) -> None:
-        """Have a member's disk emptied, and its place taken by the same machine."""
+        """Start replacing a member with the same machine on an empty disk.
+
+        If `disk_first` is True, the disk is lost before the member is removed.
+        """
         self._begin(self._replace(node, disk_first))
 
     def grow(self, spare: SimulatedNode) -> None:
-        """Have a spare become a voter."""
+        """Start adding a spare node as a voter."""
         self._begin(self.join(spare))
 
     def _begin(self, work: Coroutine[None, None, None]) -> None:
@@ -77,7 +81,7 @@ class Operator:
         node.expected_failures.discard(WITHOUT_DISK)
 
     async def join(self, node: SimulatedNode) -> None:
-        """Have a machine with an empty disk become a voter."""
+        """Add a machine with an empty disk as a learner, then promote it to voter."""
         node.absent = False
         node.joining = True
         node.start_unless_up()
@@ -88,7 +92,7 @@ class Operator:
         self._cluster.count("learner promoted")
 
     async def change(self, change: Change, node: SimulatedNode) -> None:
-        """One step, asked for again and again until a leader says that it is done."""
+        """Request one membership change, retrying until a leader reports that it is done."""
         member = Member(node.name, node.name, 1, witness=node.witness)
         told = ""
         while not self._cluster.finished:
@@ -135,7 +139,7 @@ def _is_done(leader: Replica, change: Change, name: str) -> bool:
 
 
 def replace(nemesis: Nemesis, cluster: Cluster) -> bool:
-    """Fault: a member's disk is lost, or its machine is exchanged; it is removed, and added with an empty disk."""
+    """Inject a disk loss or machine swap: remove a member and add it again with an empty disk."""
     if nemesis.operator.busy:
         return False
     node = nemesis.chance.choice(cluster.members)
@@ -145,7 +149,7 @@ def replace(nemesis: Nemesis, cluster: Cluster) -> bool:
 
 
 def grow(nemesis: Nemesis, cluster: Cluster) -> bool:
-    """Fault: there is to be a member more."""
+    """Inject a cluster expansion: add a spare node as a member."""
     spares = [node for node in cluster.nodes if node.absent]
     if nemesis.operator.busy or not spares:
         return False

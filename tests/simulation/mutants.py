@@ -1,8 +1,8 @@
-"""Boreal with one defect at a time: each must be caught by the simulation's checks within a number of seeds.
+"""Mutation tests: each injects one defect that the simulation must detect within a number of seeds.
 
-A check that never fails proves nothing. So every safety argument of journal/PROOFS.md has a mutant here that breaks it,
-by replacing one method, and a test that counts the seeds until some check objects (`seeds_needed`). Whoever adds an
-argument adds its mutant; whoever weakens a check learns of it.
+A check that never fails proves nothing. Every safety argument in journal/PROOFS.md therefore has a mutant here that
+breaks it by replacing one method, and a test counts the seeds until a check fails (`seeds_needed`). Add a mutant with
+every new argument. If a check is weakened, a mutant survives and its test fails.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ from storage.mvcc.store import VersionedStore
 from tests.simulation.run import SQL, Plan, run_seed
 
 CRASHES = Plan(fault_pause_seconds=0.1, faults=("crash", "crash_all", "slow_disk"))
-OVERTAKING = Plan(fault_pause_seconds=0.1, pause_seconds=0.01, clients=3, faults=("cut", "crash", "slow_link"))
+REORDERING = Plan(fault_pause_seconds=0.1, pause_seconds=0.01, clients=3, faults=("cut", "crash", "slow_link"))
 DETOURS = Plan(fault_pause_seconds=0.1, pause_seconds=0.01, nodes_count=3, faults=("slow_link", "transfer"))
-"""A proposal is under way to one leader while another one is asked what has become of it."""
+"""A plan in which a proposal is in flight to one leader while another leader is asked for its status."""
 REPLACEMENTS = Plan(
     fault_pause_seconds=0.15, pause_seconds=0.01, nodes_count=3, faults=("replace", "crash", "slow_disk", "cut")
 )
@@ -49,25 +49,25 @@ RETURNS = Plan(pause_seconds=0.01, nodes_count=5, fault_pause_seconds=0.8, fault
 
 AMBUSHES = Plan(pause_seconds=0.005, nodes_count=5, fault_pause_seconds=0.5, faults=("return_of_the_leader", "ambush"))
 
-PIECES = Plan(
+CHUNKED_VALUES = Plan(
     value_bytes=9000, pause_seconds=0.01, fault_pause_seconds=0.2, faults=("crash", "crash_all", "cut", "transfer")
 )
-"""Large transactions with a value of several fragments."""
+"""A plan whose large transactions contain a value that spans several fragments."""
 
 Replacement = Callable[[Callable[..., Any]], Callable[..., Any]]
-"""original method → defective one"""
+"""A function that builds the defective method from the original one."""
 
 
 @dataclass(frozen=True)
 class Mutant:
-    """One defect.
+    """One injected defect.
 
     Attributes:
-        what: in words.
-        owner, method: what is replaced; a property's getter is replaced as such.
-        replacement: makes the defective method from the original.
-        seeds_max: within how many seeds it must be caught.
-        plan: the kind of run that gets at it; drawn from the seed like any other otherwise.
+        what: A description of the defect.
+        owner, method: The class and the name of the method to replace. For a property, the getter is replaced.
+        replacement: Builds the defective method from the original.
+        seeds_max: The number of seeds within which the defect must be detected.
+        plan: A plan likely to expose the defect. By default, the run is derived from the seed as usual.
     """
 
     what: str
@@ -79,7 +79,7 @@ class Mutant:
 
     @contextmanager
     def active(self) -> Iterator[None]:
-        """Boreal has the defect meanwhile."""
+        """Inject the defect for the duration of the `with` block."""
         original = self.owner.__dict__[self.method]
         if isinstance(original, property):
             assert original.fget is not None
@@ -91,7 +91,7 @@ class Mutant:
 
 
 def seeds_needed(mutant: Mutant, first: int = 1) -> tuple[int, str]:
-    """(number of seeds run until a check objected, its words); (0, "") if none did within the bound."""
+    """Return (number of seeds run until a check failed, its message), or (0, "") if none failed."""
     with mutant.active():
         for count in range(mutant.seeds_max):
             result = run_seed(first + count, mutant.plan)
@@ -112,7 +112,7 @@ def _skip_a_key(original: Callable[..., Any]) -> Callable[..., Any]:
 
 def _judge_too_new(original: Callable[..., Any]) -> Callable[..., Any]:
     def judge(self: Any, proposal: Any, timestamp: int, staged: Any = None) -> Any:
-        """As if the transaction had seen the newest event when it had seen the one before."""
+        """Adjudicate as if the transaction's snapshot included the newest event, although it did not."""
         last = next(reversed(self._recent), None)
         newest = last.commit_ts if last is not None else 0
         if 0 < newest - proposal.snapshot < 50_000:
@@ -165,7 +165,7 @@ def _read_the_newest(original: Callable[..., Any]) -> Callable[..., Any]:
     return lambda self, key, snapshot: original(self, key, (1 << 63) - 1)
 
 
-def _take_the_last_piece(original: Callable[..., Any]) -> Callable[..., Any]:
+def _take_only_the_last_chunk(original: Callable[..., Any]) -> Callable[..., Any]:
     def join(self: Any, writes: Any) -> Any:
         joined = original(self, writes)
         return writes if joined and len(joined) == len(writes) else joined
@@ -173,7 +173,7 @@ def _take_the_last_piece(original: Callable[..., Any]) -> Callable[..., Any]:
     return join
 
 
-def _check_no_last_piece(original: Callable[..., Any]) -> Callable[..., Any]:
+def _leave_last_chunk_unchecked(original: Callable[..., Any]) -> Callable[..., Any]:
     def divided(self: Any, writes: Any) -> Iterator[Any]:
         goes_on = False
         for some in original(self, writes):
@@ -235,7 +235,7 @@ def _vote_twice(original: Callable[..., Any]) -> Callable[..., Any]:
     return on_message
 
 
-def _vote_for_anybody(original: Callable[..., Any]) -> Callable[..., Any]:
+def _vote_without_comparing_logs(original: Callable[..., Any]) -> Callable[..., Any]:
     def on_message(self: Any, node: Any, message: Any) -> None:
         if message["type"] == "request_vote":
             message = {**message, "last_log_index": 1 << 40, "last_log_term": 1 << 40}
@@ -266,7 +266,7 @@ def _count_every_acknowledgement(original: Callable[..., Any]) -> Callable[..., 
     return deliver
 
 
-def _release_at_once(original: Callable[..., Any]) -> Callable[..., Any]:
+def _release_before_fsync(original: Callable[..., Any]) -> Callable[..., Any]:
     def turn(self: Any) -> None:
         original(self)
         if self._lifetime.running:
@@ -297,7 +297,7 @@ def _durable_when_flushed(original: Callable[..., Any]) -> Callable[..., Any]:
 
 def _answer_when_ordered(original: Callable[..., Any]) -> Callable[..., Any]:
     def on_ordered(self: Any, index: int, term: int) -> None:
-        """The verdict is guessed, and given, before anything is committed."""
+        """Guess the verdict and send it before the entry is committed."""
         original(self, index, term)
         ordered = self.ordered.get(index)
         if ordered is None:
@@ -350,7 +350,7 @@ def _publish_later(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _reserve_from_memory(original: Callable[..., Any]) -> Callable[..., Any]:
-    """The snapshot is that of the proposal; what is proposed was computed before."""
+    """Reuse the first computed write on every attempt, although each proposal has a fresh snapshot."""
 
     def write(self: Any, make: Callable[[], Any], *rest: Any) -> None:
         made: list[Any] = []
@@ -382,7 +382,7 @@ def _see_nothing_coming(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _ask_the_first_one(original: Callable[..., Any]) -> Callable[..., Any]:
-    """As if a reference to the adjudicator were kept, which is another one when the node has caught up."""
+    """Simulate a cached reference to the adjudicator, which goes stale when the node catches up."""
     known: dict[int, Any] = {}
     return lambda self: known.setdefault(id(self), original(self))
 
@@ -391,7 +391,7 @@ MUTANTS: dict[str, Mutant] = {
     "blind_snapshots": Mutant(
         "a READ COMMITTED snapshot moves whatever others have done to the transaction's rows",
         TransactionBlock,
-        "foresee",
+        "predict_conflict",
         _see_nothing_coming,
         20,
         SQL,
@@ -418,15 +418,15 @@ MUTANTS: dict[str, Mutant] = {
     ),
     "duplicates_commit": Mutant("an id that committed may commit again", Adjudicator, "judge", _no_memory_of_ids),
     "last_piece_is_value": Mutant(
-        "of a value in pieces a reader has the last one", Joiner, "join", _take_the_last_piece, 10, PIECES
+        "of a value in pieces a reader has the last one", Joiner, "join", _take_only_the_last_chunk, 10, CHUNKED_VALUES
     ),
     "last_piece_unchecked": Mutant(
         "a write whose value came in pieces is not checked",
         LargeTransaction,
         "_divided",
-        _check_no_last_piece,
+        _leave_last_chunk_unchecked,
         10,
-        PIECES,
+        CHUNKED_VALUES,
     ),
     "no_recall": Mutant("a restarted adjudicator does not ask the event log", Adjudicator, "_recall", _nothing),
     "ignore_window": Mutant("a snapshot is never too old", Adjudicator, "_is_too_old", _false),
@@ -445,7 +445,7 @@ MUTANTS: dict[str, Mutant] = {
         "a vote is given to every candidate of a term", Consensus, "_SyncObj__onMessageReceived", _vote_twice
     ),
     "vote_for_anybody": Mutant(
-        "voters do not compare logs", Consensus, "_SyncObj__onMessageReceived", _vote_for_anybody
+        "voters do not compare logs", Consensus, "_SyncObj__onMessageReceived", _vote_without_comparing_logs
     ),
     "commit_alone": Mutant("a leader commits what only it has", Consensus, "_tick_leading", _commit_alone),
     "count_every_acknowledgement": Mutant(
@@ -457,7 +457,7 @@ MUTANTS: dict[str, Mutant] = {
         RETURNS,
     ),
     "acknowledge_before_sync": Mutant(
-        "messages leave before the synchronization", Driver, "turn", _release_at_once, 40, CRASHES
+        "messages leave before the synchronization", Driver, "run_iteration", _release_before_fsync, 40, CRASHES
     ),
     "answer_when_ordered": Mutant("COMMIT is answered when ordered", ProposalQueue, "on_ordered", _answer_when_ordered),
     "apply_twice": Mutant("an entry is applied twice", StateMachine, "apply", _apply_twice),

@@ -1,7 +1,9 @@
-"""The faults of a run: which, when, to whom and for how long is drawn from the seed.
+"""Fault injection for a run. The seed determines each fault's kind, time, target and duration.
 
-Each fault begins, lasts, and ends; they overlap. `heal` ends whatever still lasts, and what follows must be a healthy
-cluster: that is when liveness is demanded.
+Faults last for a while and may overlap. `heal` ends all remaining faults. The cluster must then become healthy, and
+liveness is checked from that point on.
+
+Each fault function returns whether it found a target and injected the fault.
 """
 
 from __future__ import annotations
@@ -21,17 +23,17 @@ Undo = Callable[[], None]
 
 
 class Nemesis:
-    """Draws and inflicts faults.
+    """The fault injector, which picks random faults and applies them.
 
     Args:
-        cluster: the victims.
-        pause_seconds: mean time between two faults.
-        faults: names of faults to draw from; all if empty.
+        cluster: The target cluster.
+        pause_seconds: Mean time between two faults.
+        faults: Names of the faults to choose from. If empty, any fault may be chosen.
 
     Attributes:
-        chance: of this nemesis.
-        operator: who changes the membership.
-        healed: nothing may strike any more.
+        chance: This injector's random number generator.
+        operator: The operator that performs membership changes.
+        healed: True once no more faults may be injected.
     """
 
     def __init__(self, cluster: Cluster, pause_seconds: float = 0.5, faults: tuple[str, ...] = ()) -> None:
@@ -42,7 +44,7 @@ class Nemesis:
         self._count = 0
         self.healed = False
         names = faults or tuple(name for name in FAULTS if not cluster.shape.good_clocks or name not in CLOCKS)
-        # Some runs meet everything, others the same few things again and again.
+        # Some runs use every kind of fault, and others repeat a few kinds.
         if not faults and self.chance.random() < 0.5:
             names = tuple(sorted(self.chance.sample(names, self.chance.randrange(1, 5))))
         self._names = names
@@ -50,7 +52,7 @@ class Nemesis:
         self.operator = Operator(cluster)
 
     async def strike(self, seconds: float) -> None:
-        """Inflict faults for so long, then heal everything."""
+        """Inject faults for `seconds` of virtual time, then heal them all."""
         loop = self._cluster.loop
         end = loop.time() + seconds
         while True:
@@ -65,7 +67,7 @@ class Nemesis:
         self.heal()
 
     def heal(self) -> None:
-        """End every fault. What an operator has begun goes on."""
+        """End every fault. A membership change in progress continues."""
         self.healed = True
         for number in sorted(self._lasting):
             self._lasting.pop(number)()
@@ -77,7 +79,7 @@ class Nemesis:
     # ---- helpers ----------------------------------------------------------------------------------------------------
 
     def last(self, seconds: float, undo: Undo) -> None:
-        """Have a fault end after so long, or when all is healed."""
+        """Schedule `undo` to end a fault after `seconds`, or at `heal` if that comes first."""
         self._count += 1
         number = self._count
         self._lasting[number] = undo
@@ -89,7 +91,7 @@ class Nemesis:
         self._cluster.loop.call_later(seconds, end)
 
     def victim(self) -> SimulatedNode:
-        """Any node; the leader more often than others."""
+        """Pick a random node, with a bias toward the leader."""
         nodes = self._cluster.nodes
         leaders = [node for node in nodes if node.up and node.replica is not None and node.replica.is_leader]
         if leaders and self.chance.random() < 0.4:
@@ -97,13 +99,13 @@ class Nemesis:
         return self.chance.choice(nodes)
 
     def seconds(self) -> float:
-        """How long a fault lasts: mostly about an election timeout, where it hurts most."""
+        """Return a random fault duration, usually near the election timeout, where faults are most disruptive."""
         return self.chance.choice((0.05, 0.3, 0.6, 1.2)) * (0.5 + self.chance.random())
 
     # ---- faults -----------------------------------------------------------------------------------------------------
 
     def crash(self, cluster: Cluster) -> bool:
-        """Power failure or kill of one machine, at a moment of rest or within its work."""
+        """Kill or power off one machine, either between callbacks or in the middle of its disk operations."""
         node = self.victim()
         if node.process is None:
             return False
@@ -116,7 +118,7 @@ class Nemesis:
         return True
 
     def crash_all(self, cluster: Cluster) -> bool:
-        """The whole cluster loses power at once."""
+        """Cut the power to all nodes simultaneously."""
         loss = self.chance.choice((Loss.EVERYTHING, Loss.SOME))
         for node in cluster.nodes:
             node.crash(loss)
@@ -124,7 +126,7 @@ class Nemesis:
         return True
 
     def pause(self, cluster: Cluster) -> bool:
-        """SIGSTOP, then SIGCONT."""
+        """Pause one node and resume it later, like SIGSTOP and SIGCONT."""
         node = self.victim()
         process = node.process
         if process is None or process.paused:
@@ -141,7 +143,7 @@ class Nemesis:
         return True
 
     def isolate(self, cluster: Cluster) -> bool:
-        """One node hears nobody, is heard by nobody, or both."""
+        """Block one node's incoming messages, its outgoing messages, or both."""
         node = self.victim()
         inward, outward = self.chance.choice(((True, True), (True, True), (True, False), (False, True)))
         ways = [
@@ -156,7 +158,10 @@ class Nemesis:
         return True
 
     def bridge(self, cluster: Cluster) -> bool:
-        """Two halves that meet only in one node; with three nodes, two that do not see each other."""
+        """Partition the cluster into two halves that are connected only through one node.
+
+        With three nodes, this leaves two nodes that cannot reach each other.
+        """
         names = [node.name for node in cluster.nodes]
         middle = self.victim().name
         others = [name for name in names if name != middle]
@@ -167,7 +172,7 @@ class Nemesis:
         return True
 
     def split(self, cluster: Cluster) -> bool:
-        """A minority of nodes apart from the others; of three nodes that is one, of five two."""
+        """Partition a minority from the other nodes: one node of three, or two of five."""
         names = [node.name for node in cluster.nodes]
         self.chance.shuffle(names)
         count = len(names) // 2
@@ -178,7 +183,7 @@ class Nemesis:
     def block(
         self, cluster: Cluster, ways: list[tuple[str, str]], what: str, *, seconds: float = 0.0, cut: bool | None = None
     ) -> None:
-        """Let nothing pass on these ways for a while; in some cases connections die of it."""
+        """Block the (source, target) links in `ways` for a while, sometimes also resetting their connections."""
         cluster.trace("-", what)
         if cut is None:
             cut = self.chance.random() < 0.3
@@ -195,14 +200,14 @@ class Nemesis:
         self.last(seconds or self.seconds(), heal)
 
     def cut(self, cluster: Cluster) -> bool:
-        """The connections between two nodes die; they dial again."""
+        """Reset the connections between two nodes, which then reconnect."""
         one, other = self.chance.sample(cluster.nodes, 2)
         cluster.trace("-", f"connections between {one.name} and {other.name} are cut")
         cluster.network.cut_between(one.name, other.name, "cut")
         return True
 
     def slow_link(self, cluster: Cluster) -> bool:
-        """One direction becomes much slower."""
+        """Multiply the latency of one direction of a link for a while."""
         one, other = self.chance.sample(cluster.nodes, 2)
         link = cluster.network.link(one.name, other.name)
         factor = self.chance.choice((3.0, 20.0, 100.0))
@@ -216,8 +221,10 @@ class Nemesis:
         return True
 
     def jump_clock(self, cluster: Cluster) -> bool:
-        """The wall clock of a node jumps; small steps are common, large ones happen. Two clocks are never further apart than
-        `sys.transaction_status` can bear."""
+        """Step one node's wall clock, usually by a small amount and sometimes by a large one.
+
+        The skew between two clocks never exceeds what `sys.transaction_status` tolerates.
+        """
         node = self.victim()
         step_us = self.chance.choice((-1, 1)) * self.chance.choice((1_000, 100_000, 2_000_000, 60_000_000))
         if abs(node.clock.offset_us + step_us) > CLOCKS_APART_US_MAX // 2 - 1_000_000:
@@ -227,7 +234,7 @@ class Nemesis:
         return True
 
     def drift_clock(self, cluster: Cluster) -> bool:
-        """The rate of a node's clock changes within the tenth that the lease allows for."""
+        """Change one node's clock rate, within the 10% drift that the lease tolerates."""
         node = self.victim()
         now = cluster.loop.time()
         rate = 1 + (self.chance.random() - 0.5) * 0.16
@@ -236,7 +243,7 @@ class Nemesis:
         return True
 
     def slow_disk(self, cluster: Cluster) -> bool:
-        """Synchronizations take long."""
+        """Multiply one node's fsync latency for a while."""
         node = self.victim()
         factor = self.chance.choice((10.0, 100.0, 500.0))
         cluster.trace(node.name, f"disk is {factor:.0f} times slower")
@@ -249,7 +256,7 @@ class Nemesis:
         return True
 
     def fail_synchronize(self, cluster: Cluster) -> bool:
-        """An fsync fails: the node must stop."""
+        """Make an upcoming fsync fail, which must stop the node."""
         node = self.victim()
         if node.process is None:
             return False
@@ -259,7 +266,7 @@ class Nemesis:
         return True
 
     def fill_disk(self, cluster: Cluster) -> bool:
-        """No byte more can be allocated, for a while."""
+        """Make one node's disk full for a while."""
         node = self.victim()
         disk = node.disk
         if node.process is None or disk.capacity_bytes is not None:
@@ -297,7 +304,7 @@ FAULTS: dict[str, tuple[int, Callable[[Nemesis, Cluster], bool]]] = {
     "ambush": (2, ambush),
     "return_of_the_leader": (1, return_of_the_leader),
 }
-"""Name → (weight, what it does, if it finds a victim)."""
+"""Maps each fault's name to (weight, function). The function returns False if it finds no target."""
 
 CLOCKS = ("jump_clock", "drift_clock")
-"""Faults that do not happen to good clocks."""
+"""Faults that are not injected into clusters with good clocks."""

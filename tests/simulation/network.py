@@ -1,16 +1,17 @@
-"""Byte streams between simulated nodes: late, cut at any byte, blocked one way or both, never reordered or lost inside.
+"""Simulated TCP streams between nodes, which can be delayed, cut at any byte, or blocked in either direction.
 
-    StreamWriter ─▶ _Half: arrival = latency + queue of this direction ─▶ the receiver's StreamReader, in its own process
-                      └ blocked? the bytes wait, as TCP's do, and come when the way is free again, or the connection dies
+    StreamWriter ─▶ _Half: arrival = latency + queue of this direction ─▶ the receiver's StreamReader, in its process
+                      └ if blocked, the bytes wait, as in TCP, until the link is unblocked or the connection dies
 
-That is TCP as a program sees it. A living connection delivers its bytes whole and in order, however late. A connection
-that is cut delivers some prefix. Messages are lost when a connection dies with them; they are repeated because whoever
-sent them sends again on the next connection; and they are reordered *across* connections: the bytes of one that the
-sender has given up may still arrive after those of its successor.
+This models TCP as a program sees it. A live connection delivers all its bytes in order, however late. A connection that
+is cut delivers a prefix. Messages are lost when their connection dies, and duplicated when the sender resends them on
+the next connection. They are reordered only *across* connections: bytes from a connection that the sender has abandoned
+may arrive after those from its successor.
 
-A connection goes between two `Process`es. What it delivers runs in the receiver's process, so a paused node receives
-nothing while its kernel goes on accepting (up to `WINDOW_BYTES`; beyond that the sender's buffer grows), and a dead one
-never again. Nobody is told of a death at once: a reset takes its time, and none comes through a partition.
+A connection joins two `Process` objects, and delivery runs in the receiver's process. A paused node therefore receives
+nothing while its kernel keeps accepting data (up to `WINDOW_BYTES`; beyond that the sender's buffer grows), and a dead
+node never receives anything again. A peer does not learn of a crash immediately: a reset is delayed, and does not cross
+a partition.
 """
 
 from __future__ import annotations
@@ -27,25 +28,25 @@ from journal.raft.listener import ConnectionHandler
 from tests.simulation.loop import Process, SimulatedLoop, current_process
 
 WINDOW_BYTES = 64 << 10
-"""What the receiver's kernel takes in while the program does not read."""
+"""Bytes that the receiver's kernel accepts while the program is not reading."""
 
 CONNECT_SECONDS_MAX = 2.0
 RETRANSMISSION_SECONDS = 0.2
 DELAY_SECONDS_MAX = 1.0
-"""However many faults slow a link down: what is on its way when they end must arrive, too."""
+"""Upper bound on latency under any number of faults, so that data in flight arrives after the faults end."""
 
 Watcher = Callable[[str, str], None]
-"""(node, what happened)"""
+"""Callback that receives (node name, description of what happened)."""
 
 
 class Link:
-    """One direction between two nodes.
+    """One direction of the network path between two nodes.
 
     Attributes:
-        seconds: least one-way delay.
-        jitter: mean of the exponential part of the delay.
-        blocked: how many faults block it; nothing passes while there is one.
-        slow: factor on both, a fault.
+        seconds: The minimum one-way delay.
+        jitter: The mean of the exponentially distributed extra delay, in seconds.
+        blocked: The number of faults that block the link. No data passes while it is nonzero.
+        slow: A fault's multiplier for both parts of the delay.
     """
 
     __slots__ = ("blocked", "jitter", "seconds", "slow")
@@ -58,7 +59,7 @@ class Link:
 
 
 class _Half:
-    """What one side has sent and the other has not received yet."""
+    """The data that one end of a connection has sent and the other has not yet received."""
 
     __slots__ = ("arrival", "bytes_waiting", "closed", "held", "queue")
 
@@ -130,7 +131,7 @@ class _Transport(asyncio.Transport):
         return not self.reading_paused
 
     def close(self) -> None:
-        """What was written still arrives, then the end."""
+        """Close gracefully: the peer receives all written data, then EOF."""
         if not self.is_closing():
             self.outgoing.closed = True
             self.network.send_end(self)
@@ -139,10 +140,10 @@ class _Transport(asyncio.Transport):
     def abort(self) -> None:
         self.network.cut(self, "aborted")
 
-    # ---- what the network calls, in this end's process ----
+    # ---- called by the network, in this end's process ----
 
     def receive(self, data: bytes | None) -> None:
-        """Bytes, or None for the end."""
+        """Deliver `data` to the protocol, or EOF if it is None."""
         if self.ended:
             return
         if self.reading_paused or self.backlog:
@@ -172,14 +173,14 @@ class _Transport(asyncio.Transport):
 
 
 class _Server(asyncio.AbstractServer):
-    """A listening node."""
+    """A node's listening socket."""
 
     def __init__(self, network: SimulatedNetwork, address: tuple[str, int], handler: ConnectionHandler) -> None:
         self._network = network
         self._address = address
         self.handler = handler
         self.process = current_process()
-        # Keeps the handlers' tasks: asyncio itself does not.
+        # Holds references to the handler tasks, because asyncio does not.
         self.tasks: set[asyncio.Task[Any]] = set()
 
     def close(self) -> None:
@@ -194,12 +195,12 @@ class _Server(asyncio.AbstractServer):
 
 
 class SimulatedNetwork:
-    """All links and connections of a simulated world.
+    """All links and connections of a simulation.
 
     Args:
-        loop: whose time counts.
-        chance: for delays, splits and cuts.
-        watch: told of connections that begin and end, for the trace.
+        loop: The virtual-time event loop.
+        chance: The random number generator for delays, splits and cuts.
+        watch: Callback that receives a trace line when a connection opens or closes.
     """
 
     def __init__(self, loop: SimulatedLoop, chance: Random, watch: Watcher) -> None:
@@ -212,11 +213,11 @@ class SimulatedNetwork:
         self.bytes_sent = 0
 
     def of(self, node: str) -> NodeNetwork:
-        """The network as a node sees it: a `journal.environment.Network`."""
+        """Return the `journal.environment.Network` for one node."""
         return NodeNetwork(self, node)
 
     def link(self, source: str, target: str) -> Link:
-        """The way from one node to another."""
+        """Return the link from `source` to `target`, creating it if necessary."""
         found = self._links.get((source, target))
         if found is None:
             found = self._links[source, target] = Link(0.0001, 0.0001)
@@ -225,11 +226,11 @@ class SimulatedNetwork:
     # ---- faults -----------------------------------------------------------------------------------------------------
 
     def block(self, source: str, target: str) -> None:
-        """Nothing passes from source to target until `unblock`; connections do not notice by themselves."""
+        """Hold all data from `source` to `target` until `unblock`. Connections get no error."""
         self.link(source, target).blocked += 1
 
     def unblock(self, source: str, target: str) -> None:
-        """What waited arrives after a retransmission timeout, in order."""
+        """Undo one `block`. After the last, held data arrives in order following a retransmission timeout."""
         link = self.link(source, target)
         link.blocked -= 1
         if link.blocked:
@@ -240,14 +241,14 @@ class SimulatedNetwork:
                 self._schedule(end, RETRANSMISSION_SECONDS * self._chance.random(), len(end.outgoing.queue))
 
     def cut_between(self, one: str, other: str, reason: str) -> int:
-        """Kill every connection between two nodes; returns how many."""
+        """Reset every connection between two nodes and return how many there were."""
         ends = [end for end in self._ends if end.own == one and end.peer == other]
         for end in ends:
             self.cut(end, reason)
         return len(ends)
 
     def cut(self, end: _Transport, reason: str) -> None:
-        """One connection dies. Each side learns of it in its own time; what is in flight arrives up to some byte."""
+        """Reset one connection. Each end notices after its own delay, and a prefix of in-flight data arrives."""
         for each in (end, end.other):
             half = each.outgoing
             if not half.closed:
@@ -257,7 +258,7 @@ class SimulatedNetwork:
             self._call(each, delay, each.lose, ConnectionResetError(reason))
 
     def process_died(self, process: Process) -> None:
-        """The connections of a killed process: the peers are reset, unless the way is blocked (then they stay)."""
+        """Close a killed process's sockets. Each peer gets a reset, or a later timeout if the link is blocked."""
         for end in [end for end in self._ends if end.process is process]:
             half = end.outgoing
             half.closed = True
@@ -268,13 +269,13 @@ class SimulatedNetwork:
                 delay = self._chance.random() * (0.02 if self._chance.random() < 0.7 else 1.0)
                 self._call(end.other, delay, end.other.lose, ConnectionResetError("peer died"))
             else:
-                # A keep-alive, or the peer's own timeout, finds out.
+                # A keepalive or the peer's own timeout detects the failure.
                 self._call(end.other, 1.0 + self._chance.random(), end.other.lose, TimeoutError("peer is gone"))
         for server in [server for server in self.servers.values() if server.process is process]:
             server.close()
 
     def _tear(self, half: _Half) -> None:
-        """Some prefix of what is in flight still arrives."""
+        """Truncate the in-flight data to a random prefix."""
         keep = self._chance.randrange(half.bytes_waiting + 1) if half.bytes_waiting else 0
         pieces = list(half.queue)
         for place, data in enumerate(pieces):
@@ -284,7 +285,7 @@ class SimulatedNetwork:
     # ---- sending ----------------------------------------------------------------------------------------------------
 
     def send(self, end: _Transport, data: bytes) -> None:
-        """Queue bytes; they arrive one by one or in pieces."""
+        """Queue `data` for delivery, occasionally split into two chunks."""
         half = end.outgoing
         pieces = [data]
         if len(data) > 1 and self._chance.random() < 0.05:
@@ -302,7 +303,7 @@ class SimulatedNetwork:
             end.protocol.pause_writing()
 
     def send_end(self, end: _Transport) -> None:
-        """The end arrives after everything else, or, where the way is blocked, is concluded from silence."""
+        """Deliver EOF after all queued data. If the link is blocked, the peer times out instead."""
         if self.link(end.own, end.peer).blocked or end.outgoing.held:
             self._call(end.other, 1.0 + self._chance.random(), end.other.lose, TimeoutError("peer is gone"))
             return
@@ -321,7 +322,7 @@ class SimulatedNetwork:
         if self.link(end.own, end.peer).blocked:
             half.held = True
         if half.held or not half.queue:
-            # It was on its way when the way was blocked: it comes with the rest.
+            # The link was blocked while this data was in flight. It is delivered with the other held data.
             return
         data = half.queue.popleft()
         half.bytes_waiting -= len(data)
@@ -343,7 +344,7 @@ class SimulatedNetwork:
     # ---- connecting -------------------------------------------------------------------------------------------------
 
     async def connect(self, source: str, host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """A connection, or OSError."""
+        """Open a connection from node `source`, or raise OSError."""
         await asyncio.sleep(self._delay(source, host) + self._delay(host, source))
         if self.link(source, host).blocked or self.link(host, source).blocked:
             await asyncio.sleep(self._chance.random() * CONNECT_SECONDS_MAX)
@@ -367,7 +368,7 @@ class SimulatedNetwork:
         task.add_done_callback(server.tasks.discard)
 
     def forget(self, end: _Transport) -> None:
-        """The end is gone."""
+        """Unregister a closed end of a connection."""
         if end in self._ends:
             self._ends.remove(end)
             self._watch(end.own, f"connection with {end.peer} ended")
@@ -382,7 +383,7 @@ def _streams(loop: SimulatedLoop, end: _Transport) -> tuple[PeerReader, asyncio.
 
 
 class NodeNetwork:
-    """`journal.environment.Network` of one node; hosts are node names."""
+    """The `journal.environment.Network` of one node. Host names are node names."""
 
     def __init__(self, network: SimulatedNetwork, node: str) -> None:
         self._network = network

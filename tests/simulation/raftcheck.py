@@ -1,12 +1,13 @@
-"""Raft's five safety properties (figure 3 of the paper), watched on the real logs while the cluster runs.
+"""Continuous checks of Raft's five safety properties (figure 3 of the paper) on the real logs.
 
     every callback of a node ─▶ observe(node): leader? commit index? ─▶ election safety, append-only, completeness
-    every entry that any log takes ─▶ note(entry): log matching
+    every entry appended to any log ─▶ note(entry): log matching
     every event that any node publishes ─▶ publish(event): state machine safety
-    every message that leaves, every restart ─▶ term, vote and log are persistent (figure 2): what was told, stays
+    every message sent, every restart ─▶ term, vote and log are persistent (figure 2): state sent to peers survives
 
-Watching is complete and cheap: entries are compared when they are written, by (index, term), together with the term of
-the entry before them; by induction that is the whole prefix. So nothing is compared twice, and nothing is sampled.
+The checks are complete and cheap. Each entry is compared when it is written, by (index, term) and together with the
+term of the preceding entry. By induction this covers the whole prefix, so nothing is compared twice and nothing is
+sampled.
 """
 
 from __future__ import annotations
@@ -22,13 +23,13 @@ from tests.simulation.cluster import WITHOUT_DISK, Cluster, SimulatedNode
 from tests.simulation.history import Trace
 
 _CANDIDATE, _LEADER = 1, 2
-"""pysyncobj's _RAFT_STATE"""
+"""Values of pysyncobj's _RAFT_STATE."""
 
 _PLACEHOLDER = bytes([EntryKind.NO_OP])
 
 
 class _Seen:
-    """What was last seen of one incarnation."""
+    """The last observed state of one incarnation of a node."""
 
     __slots__ = ("committed", "last_index", "last_term", "leading", "standing", "term", "voters")
 
@@ -43,17 +44,17 @@ class _Seen:
 
 
 class RaftObserver:
-    """Watches every node of a run.
+    """A checker of Raft's safety properties on every node of a run.
 
     Args:
-        cluster: whose nodes.
-        violation: told of what must not be.
-        trace: told of elections.
+        cluster: The cluster to observe.
+        violation: Callback that receives a description of each violation.
+        trace: Callback that receives trace lines about elections.
 
     Attributes:
-        leaders: term → the node that leads, or led it.
-        committed: Raft index → (term, checksum) of what some node took for committed.
-        events: (position, part) → checksum of what some node published.
+        leaders: Maps each term to its leader.
+        committed: Maps a Raft index to (term, checksum) of the entry that some node considered committed.
+        events: Maps (position, part) to the checksum of the event that some node published.
     """
 
     def __init__(self, cluster: Cluster, violation: Callable[[str], None], trace: Trace) -> None:
@@ -63,20 +64,20 @@ class RaftObserver:
         self.leaders: dict[int, str] = {}
         self.committed: dict[int, tuple[int, int]] = {}
         self._committed_in: dict[int, int] = {}
-        """Raft index → the term of whoever took it for committed first."""
+        """Maps a Raft index to the term of the first node that considered it committed."""
         self._committed_end = 0
         self._entries: dict[tuple[int, int], tuple[int, int]] = {}
         self.events: dict[tuple[int, int], int] = {}
         self._seen: dict[str, _Seen] = {}
-        self._told_terms: dict[str, int] = {}
-        self._told_votes: dict[tuple[str, int], str] = {}
-        self._told_ends: dict[str, int] = {}
+        self._sent_terms: dict[str, int] = {}
+        self._sent_votes: dict[tuple[str, int], str] = {}
+        self._acknowledged_ends: dict[str, int] = {}
         self._lost_ends: dict[str, int] = {}
-        """What voters had acknowledged whose disk was lost: a majority may have been one with them."""
+        """The last index acknowledged by each voter that lost its disk. A majority may have included that voter."""
         self._durable: dict[str, int] = {}
 
     def attach(self, node: SimulatedNode) -> None:
-        """A node has recovered: look at all that it holds, then at each entry that it takes."""
+        """Check a recovered node's existing log, and install hooks that check each new entry."""
         assert node.replica is not None
         log: Any = node.replica.log
         self._check_persistent_state(node.name, log)
@@ -90,28 +91,29 @@ class RaftObserver:
                 known = self.committed.get(idx)
                 if known is not None and log._term_at(idx) == known[0] != term:
                     self._violation(f"{node.name} replaces entry {idx}, committed in term {known[0]}, by one of {term}")
-            if idx <= log.last_index and idx <= self._told_ends.get(node.name, 0) and log._term_at(idx) != term:
-                # A newer leader has another entry there: what was acknowledged from here on is void, and rightly so.
-                self._told_ends[node.name] = idx - 1
+            if idx <= log.last_index and idx <= self._acknowledged_ends.get(node.name, 0) and log._term_at(idx) != term:
+                # A newer leader has a different entry here, which legitimately voids acknowledgments from this index
+                # on.
+                self._acknowledged_ends[node.name] = idx - 1
             add(command, idx, term)
             self._note(node.name, log, command, idx, term)
 
         log.add = noted_add
-        synchronized = log.synchronized
+        synchronized = log.mark_durable
 
         def noted_synchronized() -> None:
             synchronized()
             self._durable[node.name] = log.last_index
 
-        log.synchronized = noted_synchronized
+        log.mark_durable = noted_synchronized
         begin_after = log.begin_after
 
         def noted_begin_after(index: int, term: int) -> None:
-            """A feed has brought everything up to here; what this log had beyond it had followed a wrong entry."""
+            """Record that a feed supplied everything up to `index`. Any later entries followed a wrong one."""
             begin_after(index, term)
             self._cluster.count("log begun anew")
             self._durable[node.name] = index
-            self._told_ends[node.name] = min(index, self._told_ends.get(node.name, 0))
+            self._acknowledged_ends[node.name] = min(index, self._acknowledged_ends.get(node.name, 0))
 
         log.begin_after = noted_begin_after
         compact = log.compact
@@ -128,14 +130,14 @@ class RaftObserver:
         self._seen[node.name] = _Seen(0)
 
     def forget(self, node: SimulatedNode) -> None:
-        """Its disk is lost, and it will be somebody else: what it told is void."""
-        self._told_terms.pop(node.name, None)
-        told = self._told_ends.pop(node.name, 0)
+        """Discard the recorded promises of a node that lost its disk and will return as a new member."""
+        self._sent_terms.pop(node.name, None)
+        told = self._acknowledged_ends.pop(node.name, 0)
         self._lost_ends[node.name] = told if WITHOUT_DISK in node.expected_failures else 0
-        self._told_votes = {told: vote for told, vote in self._told_votes.items() if told[0] != node.name}
+        self._sent_votes = {told: vote for told, vote in self._sent_votes.items() if told[0] != node.name}
 
     def _listen(self, node: SimulatedNode) -> None:
-        """Remember the terms and votes that leave this node."""
+        """Hook the node's transport to record the terms, votes and acknowledgments that it sends."""
         transport: Any = node.replica.transport  # type: ignore[union-attr]
         log: Any = node.replica.log  # type: ignore[union-attr]
         process = node.process
@@ -144,44 +146,45 @@ class RaftObserver:
         def noted_release() -> None:
             if process is not None and process.alive:
                 for name, _, term, message in transport._outbox:
-                    self.tell(node.name, name, term, message, log)
+                    self.on_send(node.name, name, term, message, log)
             release()
 
         transport.release = noted_release
 
-    def tell(self, name: str, to: str, sent_in: int, message: dict[str, Any], log: Any) -> None:
-        """A message leaves a node, for another one; `sent_in` is the term in which Raft gave it out."""
+    def on_send(self, name: str, to: str, sent_in: int, message: dict[str, Any], log: Any) -> None:
+        """Record a message from node `name` to node `to`. `sent_in` is the term in which Raft produced it."""
         term = message.get("term", 0)
         if message["type"] in ("request_vote", "append_entries", "response_vote"):
-            self._told_terms[name] = max(term, self._told_terms.get(name, 0))
+            self._sent_terms[name] = max(term, self._sent_terms.get(name, 0))
         if message["type"] in ("request_vote", "response_vote"):
             vote = name if message["type"] == "request_vote" else to
-            if self._told_votes.setdefault((name, term), vote) != vote:
+            if self._sent_votes.setdefault((name, term), vote) != vote:
                 self._violation(f"{name} votes for {vote} in term {term}, and had voted for another")
 
         if message["type"] == "next_node_idx" and message["success"]:
             end = message["next_node_idx"] - 1
             if sent_in < log.getCurrentTerm():
-                # Acknowledged and replaced by a newer leader's in one turn: as if the one had been told before the other came.
+                # A newer leader replaced the acknowledged entries in the same driver iteration. Treat the
+                # acknowledgment as sent before the replacement.
                 end = min(end, log.last_index)
-            self._told_ends[name] = max(end, self._told_ends.get(name, 0))
+            self._acknowledged_ends[name] = max(end, self._acknowledged_ends.get(name, 0))
 
     def _check_persistent_state(self, name: str, log: Any) -> None:
-        """What a node told others of its term, its vote and its entries has survived its restart."""
-        if log.last_index < self._told_ends.get(name, 0):
+        """Check that the term, vote and entries that a node reported to its peers survived its restart."""
+        if log.last_index < self._acknowledged_ends.get(name, 0):
             self._violation(
-                f"{name} comes back with entries to {log.last_index}, and had acknowledged {self._told_ends[name]}"
+                f"{name} comes back with entries to {log.last_index}, and had acknowledged {self._acknowledged_ends[name]}"
             )
-        told = self._told_terms.get(name, 0)
+        told = self._sent_terms.get(name, 0)
         term = max(log.getCurrentTerm(), log._term_at(log.last_index) if log.last_index >= log.first_index else 0)
-        vote = self._told_votes.get((name, term))
+        vote = self._sent_votes.get((name, term))
         if term < told:
             self._violation(f"{name} comes back with term {term}; others know of its term {told}")
         elif vote is not None and vote != log.getVotedForNodeId():
             self._violation(f"{name} comes back without its vote for {vote} in term {term}")
 
     def _note(self, name: str, log: Any, command: bytes, index: int, term: int) -> None:
-        if _stands_for_others(log, index, command):
+        if _is_placeholder(log, index, command):
             return
         before = log._term_at(index - 1) if index > log.first_index else -1
         checksum = crc32(command)
@@ -196,7 +199,7 @@ class RaftObserver:
             )
 
     def observe(self, node: SimulatedNode) -> None:
-        """Called after each callback of a node that serves."""
+        """Check a serving node's term, role and commit index. Called after each of its callbacks."""
         consensus: Any = node.replica.consensus  # type: ignore[union-attr]
         seen = self._seen.get(node.name)
         if seen is None:
@@ -217,14 +220,14 @@ class RaftObserver:
             seen.standing = term
             self._trace(node.name, f"stands in term {term}")
             self._cluster.on_candidate(node)
-        if log.last_index < self._told_ends.get(node.name, 0):
+        if log.last_index < self._acknowledged_ends.get(node.name, 0):
             self._violation(f"{node.name} forgot entries after {log.last_index}, and had acknowledged them")
         if node.replica.applier.is_suspended:  # type: ignore[union-attr]
-            return  # by a feed, which is ahead of the log until its end
+            return  # A feed suspended the applier, and is ahead of the log until it ends.
         applied = node.replica.applier.index  # type: ignore[union-attr]
         if applied > self._durable[node.name]:
             self._violation(f"{node.name} applied entry {applied} before it was durable there")
-        # With fast commit, a follower applies what it has concluded to be committed.
+        # With fast commit, a follower applies entries that it infers to be committed.
         committed = max(consensus.committed_index, applied)
         if committed > seen.committed:
             self._observe_commit(node.name, seen, committed, log, consensus.voters)
@@ -239,7 +242,7 @@ class RaftObserver:
                 self._violation(f"election safety: {name} and {other} lead term {term}")
             self._check_completeness(name, term, log)
             seen.leading = term
-            seen.last_term = 0  # of an earlier office; what came after it may have been truncated meanwhile
+            seen.last_term = 0  # Left from an earlier term as leader; the log may have been truncated since.
         elif last < seen.last_index or (
             seen.last_index >= log.first_index and log._term_at(seen.last_index) != seen.last_term
         ):
@@ -252,7 +255,7 @@ class RaftObserver:
         for index in range(max(1, log.first_index), self._committed_end + 1):
             known = self.committed.get(index)
             if known is None or self._committed_in[index] >= term:
-                continue  # a late vote may make a leader of a term that others have left behind
+                continue  # A late vote can elect a leader for a term that other nodes have already left.
             if index > log.last_index or log._term_at(index) != known[0]:
                 self._violation(f"leader completeness: {name} leads term {term} without entry {index} of {known[0]}")
                 return
@@ -260,7 +263,7 @@ class RaftObserver:
     def _observe_commit(self, name: str, seen: _Seen, committed: int, log: Any, voters: frozenset[str]) -> None:
         for index in range(max(seen.committed + 1, log.first_index), min(committed, log.last_index) + 1):
             command, _, term = log.entry(index)
-            if _stands_for_others(log, index, command):
+            if _is_placeholder(log, index, command):
                 continue
             entry = (term, crc32(command))
             self._committed_in.setdefault(index, seen.term)
@@ -272,9 +275,10 @@ class RaftObserver:
         self._committed_end = max(self._committed_end, min(committed, log.last_index))
 
     def _check_majority(self, name: str, index: int, log: Any, *configurations: frozenset[str]) -> None:
-        """What a leader takes for committed is in the logs of a majority. Nodes that are down may have it.
+        """Check that an entry committed by a leader is in the logs of a majority.
 
-        A step may commit entries and then append another configuration: the majority may be that of either.
+        Nodes that are down are assumed to have the entry. One step may commit entries and then append a new
+        configuration, so a majority of either configuration is accepted.
         """
         term = log._term_at(index)
         lacking = []
@@ -287,7 +291,7 @@ class RaftObserver:
             self._violation(f"{name} took entry {index} of term {term} for committed; {lacking} do not have it")
 
     def publish(self, name: str, events: list[Event]) -> None:
-        """State machine safety, and the order of positions and timestamps."""
+        """Check state machine safety: all nodes must publish the same event, with its timestamp, at each position."""
         for event in events:
             content = (event.txid, event.commit_ts, event.more, event.catalog_changes, event.locks, event.writes)
             entry = crc32(msgspec.msgpack.encode(content))
@@ -295,6 +299,6 @@ class RaftObserver:
                 self._violation(f"state machine safety: {name} published another event at position {event.position}")
 
 
-def _stands_for_others(log: Any, index: int, command: bytes) -> bool:
-    """Whether it is the first entry of a log that was begun anew: of the entry there, only the term is known."""
+def _is_placeholder(log: Any, index: int, command: bytes) -> bool:
+    """Check whether this is the placeholder entry that starts a reset log. Only its term is known."""
     return index == log.first_index > 1 and command == _PLACEHOLDER

@@ -1,4 +1,7 @@
-"""A view in memory: all versions of all keys, readable at any snapshot. Two microseconds an event instead of RocksDB's files."""
+"""An in-memory storage view that keeps all versions of all keys and is readable at any snapshot.
+
+It replaces RocksDB and its files, and takes two microseconds per event.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +15,11 @@ from journal.value_chunks import Joiner
 
 
 class Rows:
-    """What a `storage.view.View` promises, without the files.
+    """An in-memory stand-in for `storage.view.View`.
 
     Attributes:
-        position, snapshot: the frontier.
-        flushed: the frontier (position, commit timestamp) that a crash leaves.
+        position, snapshot: The frontier.
+        flushed: The frontier (position, commit timestamp) that survives a crash.
     """
 
     def __init__(self) -> None:
@@ -29,7 +32,7 @@ class Rows:
         self._joiner = Joiner()
 
     def apply(self, events: Sequence[Event]) -> None:
-        """The next events, or parts; those at or below the frontier are skipped."""
+        """Apply the next events or event parts, skipping those at or below the frontier."""
         for event in events:
             if event.position <= self.position:
                 continue
@@ -49,29 +52,29 @@ class Rows:
 
     @property
     def is_behind(self) -> bool:
-        """As `View.is_behind`."""
+        """Return False. See `StorageView.is_behind`."""
         return False
 
     def stage(self, txid: int, writes: list[Write]) -> None:
-        """As `View.stage`."""
+        """Stage writes of a large transaction, like `StorageView.stage`."""
         self._staged.setdefault(txid, []).append(writes)
 
     def unstage(self, txid: int) -> None:
-        """As `View.unstage`."""
+        """Discard a transaction's staged writes, like `StorageView.unstage`."""
         self._staged.pop(txid, None)
 
     def publish(self, event: Event) -> None:
-        """As `View.publish`."""
+        """Apply `event` together with its staged writes, like `StorageView.publish`."""
         joiner = Joiner()
         writes = [write for staged in self._staged.pop(event.txid, []) for write in joiner.join(staged)]
         self.apply([msgspec.structs.replace(event, writes=writes + joiner.join(event.writes))])
 
     def move(self) -> int:
-        """As `View.move`: there is nothing to do."""
+        """Return 0, because there is nothing to move. See `StorageView.move`."""
         return 0
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:
-        """The value that a snapshot sees; None where there is no row."""
+        """Return the value of `key` that is visible at `snapshot`, or None if there is no row."""
         stamps = self._stamps.get(key)
         if not stamps:
             return None
@@ -79,11 +82,11 @@ class Rows:
         return (self._values[key][place - 1] or None) if place else None
 
     def flush(self) -> None:
-        """What is here now survives a crash."""
+        """Make the current state survive a crash."""
         self.flushed = (self.position, self.snapshot)
 
     def crash(self) -> None:
-        """Back to what was flushed. Parts of an event that had not ended by then are gone, too."""
+        """Revert to the last flushed state. Parts of an event that was incomplete then are also discarded."""
         self.position, self.snapshot = self.flushed
         self._staged.clear()
         self._joiner = Joiner()
@@ -92,14 +95,14 @@ class Rows:
             del stamps[keep:], self._values[key][keep:]
 
     def contents(self) -> dict[bytes, list[tuple[int, bytes]]]:
-        """Every version of every key."""
+        """Return all versions of each key as (commit timestamp, value) pairs."""
         return {
             key: list(zip(stamps, self._values[key], strict=True)) for key, stamps in self._stamps.items() if stamps
         }
 
 
 def replay(events: Iterable[Event]) -> Rows:
-    """A view made of nothing but the event log."""
+    """Build a storage view from `events` alone."""
     rows = Rows()
     for event in events:
         rows.apply([event])

@@ -1,9 +1,9 @@
-"""One seed, from start to verdict.
+"""The execution of one seed, from cluster start to result.
 
-    cluster starts ─▶ clients work, the nemesis strikes ─▶ everything is healed ─▶ it must commit again, and agree
-                                                                                     └▶ checks over logs and history
+    cluster starts ─▶ clients run under faults ─▶ all faults are healed ─▶ the cluster must commit again and converge
+                                                                             └▶ checks of the logs and the history
 
-`run_seed` is a function of the seed and of nothing else: the trace, which it returns, is the same on every machine.
+`run_seed` is deterministic: for a given seed and plan, it returns the same trace on every machine.
 """
 
 from __future__ import annotations
@@ -33,29 +33,29 @@ from tests.simulation.sql import Ledger, SqlClient
 from tests.simulation.workload import Client
 
 LIVENESS_SECONDS = 6.0
-"""After the faults have ended, a transaction that begins then must commit within this."""
+"""Time limit after the faults end for a new transaction to commit."""
 
 OPERATOR_SECONDS = 15.0
-"""After the faults have ended, a change of the membership must come to its end within this."""
+"""Time limit after the faults end for a membership change to finish."""
 
 AGREEMENT_SECONDS = 10.0
-"""After the last transaction, all nodes must have the same events within this."""
+"""Time limit after the last transaction for all nodes to have the same events."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """What to do to a cluster.
+    """The workload and fault settings of a run.
 
     Attributes:
-        seconds: virtual time under faults.
-        nodes_count: voters; 0: drawn from the seed.
-        clients: per node.
-        pause_seconds: a client's mean time between transactions.
-        fault_pause_seconds: mean time between faults; 0: none.
-        faults: names to draw from; empty: all.
-        sql: clients speak SQL to gateways on the nodes, instead of proposing by themselves.
-        draw_count_max: sequence values that one statement draws at most.
-        value_bytes: size of one value in each large transaction; 0: like the others.
+        seconds: Virtual time during which faults are injected.
+        nodes_count: The number of voters, or 0 to derive it from the seed.
+        clients: The number of clients per node.
+        pause_seconds: A client's mean time between transactions.
+        fault_pause_seconds: Mean time between faults, or 0 for no faults.
+        faults: Names of the faults to choose from. If empty, any fault may be chosen.
+        sql: Whether clients send SQL to gateways on the nodes instead of proposing directly.
+        draw_count_max: Maximum number of sequence values that one nextval() query fetches.
+        value_bytes: The size of one value in each large transaction, or 0 to size it like the other values.
     """
 
     seconds: float = 4.0
@@ -74,11 +74,11 @@ SQL = Plan(seconds=2.0, nodes_count=3, clients=1, pause_seconds=0.03, fault_paus
 
 @dataclass
 class Result:
-    """What came of a seed.
+    """The result of running one seed.
 
     Attributes:
-        figures: how much was done.
-        counts: how often which fault struck, and what it led to.
+        figures: Totals of the work done, such as commits and terms.
+        counts: How often each fault and each consequence occurred.
     """
 
     seed: int
@@ -92,7 +92,7 @@ class Result:
 
 
 class _Trace:
-    """Lines of (time, node, what); made into text only when somebody wants to read them."""
+    """A trace of (time, node, description) entries, which are formatted only on demand."""
 
     def __init__(self, loop: SimulatedLoop) -> None:
         self._loop = loop
@@ -107,8 +107,11 @@ class _Trace:
 
 @contextmanager
 def deterministic_world() -> Iterator[None]:
-    """pysyncobj keeps nodes in sets, in the order of hashes, which Python salts for every process: a fixed hash instead.
-    And logging is for people; here the trace is."""
+    """Make pysyncobj deterministic and disable logging, which the trace replaces.
+
+    pysyncobj keeps nodes in sets, whose order depends on hashes that Python salts per process. This installs a fixed
+    hash function.
+    """
     original = Node.__hash__
     Node.__hash__ = lambda self: crc32(str(self.id).encode())  # type: ignore[method-assign]
     level = logging.root.manager.disable
@@ -121,17 +124,18 @@ def deterministic_world() -> Iterator[None]:
 
 
 def run_seed(seed: int, plan: Plan | None = None, on_line: Callable[[str], None] | None = None) -> Result:
-    """Run one seed.
+    """Run one seed and return its result.
 
     Args:
-        seed: decides everything that is left open by `plan`.
-        plan: what to do.
-        on_line: given each line of the trace, and each of the connections', once the run has ended.
+        seed: Determines everything that `plan` leaves open.
+        plan: The workload and fault settings, or None for the defaults.
+        on_line: Not used. The trace is returned in the result.
     """
     plan = plan or Plan()
     chance = Random(f"{seed}/run")
     loop = SimulatedLoop(lambda: 0.0005 + chance.random() * 0.002)
-    # An iterator may hold a crashed node's database open for a moment, and that may make a file while its directory is removed.
+    # An iterator may briefly keep a crashed node's database open, and the database may create a file while its
+    # directory is being removed.
     files = TemporaryDirectory(ignore_cleanup_errors=True)
     with deterministic_world(), virtual_slices(loop), files as directory:
         run = _Run(seed, plan, loop, Path(directory))
@@ -168,11 +172,12 @@ class _Run:
     def run(self) -> Result:
         try:
             self._loop.run_until_complete(self._main(), seconds_max=self._plan.seconds + 90)
-        except Exception as error:  # whatever it is, it is what this seed came to
+        except Exception as error:  # Any exception is a failure of this seed.
             self._problems.append(f"{type(error).__name__}: {error}")
             for node in self._cluster.nodes:
                 self._trace(node.name, str(node))
-        # What has stopped a replica is also raised to whoever was using it, and judged where the replica says it.
+        # An error that stopped a replica is also raised to its callers. It was already checked when the replica
+        # stopped.
         told = {id(error) for error in self._cluster.stopped_by}
         errors = [item for item in self._loop.errors if id(item[2]) not in told]
         failures = [item for item in self._loop.failures() if id(item[1]) not in told]
@@ -197,7 +202,7 @@ class _Run:
         return Result(self._seed, problems, trace, history, self._loop.steps, self._loop.time(), figures, counts)
 
     def close(self) -> None:
-        """Give back what is real."""
+        """Release the real resources of the run."""
         if self._gateways is not None:
             self._gateways.close()
 
@@ -274,7 +279,7 @@ class _Run:
             await clients[0].judge()
 
     def _agree(self) -> bool:
-        """All are up, have applied all that the leader's log has, and nothing is in flight."""
+        """Check that all members are up, one is the leader, and all have applied its whole log."""
         members = self._cluster.members
         replicas = [node.replica for node in members if node.up]
         if len(replicas) < len(members) or not any(each and each.is_leader for each in replicas):

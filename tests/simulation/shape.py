@@ -1,6 +1,6 @@
-"""What kind of cluster a seed is about: how many members of which kinds, with which settings and how good clocks.
+"""The cluster configuration for a seed: the number and kinds of members, their settings and their clock quality.
 
-Everything that is drawn once and holds for the whole run; what happens in it is the nemesis' and the clients'.
+These choices are made once and hold for the whole run. The nemesis and the clients decide what happens during the run.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from random import Random
 
 @dataclass(frozen=True)
 class Shape:
-    """One kind of cluster.
+    """One cluster configuration.
 
     Attributes:
-        voters: founding members, all with a vote.
-        spares: nodes that belong to nobody yet; an operator may add them.
-        witness: the name of the founder that has no role but the journal's; "" if there is none.
-        preferred: who should lead; "" if it does not matter.
-        fast_commit, commit_lead_ms, closed_seconds: see `ReplicaSettings`.
-        good_clocks: the hosts' clocks are within milliseconds, stay so, and know it; otherwise they are wrong in all ways, and
-            nobody knows by how much.
+        voters: The number of founding members, all of which vote.
+        spares: The number of nodes that are not yet members. The operator may add them.
+        witness: The name of the founding member that has only the journal role, or "".
+        preferred: The name of the preferred leader, or "".
+        fast_commit, commit_lead_ms, closed_seconds: See `ReplicaSettings`.
+        good_clocks: If True, the hosts' clocks stay accurate to milliseconds and report an error bound. If False, they
+            have skew, drift and jumps, and no known bound.
     """
 
     voters: int = 3
@@ -42,7 +42,7 @@ class Shape:
 
 
 def draw(seed: int, voters: int = 0) -> Shape:
-    """The shape of a seed, with so many voters, or as many as the seed says."""
+    """Return the cluster configuration for `seed`. If `voters` is 0, the seed also picks the voter count."""
     chance = Random(f"{seed}/shape")
     voters = voters or (5 if chance.random() < 0.2 else 3)
     names = [f"n{number + 1}" for number in range(voters)]
@@ -55,7 +55,7 @@ def draw(seed: int, voters: int = 0) -> Shape:
         witness=witness,
         preferred=chance.choice(names[:2]) if chance.random() < 0.25 else "",
         fast_commit=fast_commit,
-        # An acknowledgement waits until its timestamp has passed: not where a clock may be a minute behind.
+        # An acknowledgment waits until its timestamp has passed, so use no lead if a clock may be a minute behind.
         commit_lead_ms=chance.choice((0.0, 12.0)) if fast_commit and good_clocks else 0.0,
         closed_seconds=chance.choice((0.0, 0.02)),
         good_clocks=good_clocks,

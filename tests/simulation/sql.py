@@ -1,14 +1,14 @@
-"""Clients that speak SQL to the gateways of a simulated cluster, over the simulated network.
+"""Clients that send SQL over the simulated network to the gateways of a simulated cluster.
 
-Each has a process of its own, connects to some node, and goes to another when that one fails it. It moves money between
-accounts, with a ledger entry of its own in the same transaction, and believes what PostgreSQL's protocol lets a client
-believe: CommandComplete of COMMIT is committed; an error of class 40001, 57P03 or any other before COMMIT is not;
-40003, or a connection that ends while COMMIT is on its way, is not known.
+Each client has its own process, connects to a random node, and reconnects when that node fails. It transfers money
+between accounts and inserts a ledger entry in the same transaction. It infers outcomes only as the PostgreSQL protocol
+allows. CommandComplete for COMMIT means committed. 40001, 57P03 or any error before COMMIT means not committed. 40003,
+or a connection lost during COMMIT, means unknown.
 
-Some of the time it has nodes give something out instead: see tests/checker/allocations.py.
+Part of the time, a client runs the allocation workload instead; see tests/checker/allocations.py.
 
-At the end the ledger is the judge: every transfer that was acknowledged is in it, once, and none that was refused; and the
-balances are exactly what the ledger's entries add up to, so that no update was lost, doubled or seen half.
+At the end, the ledger must contain every acknowledged transfer exactly once and no rejected one. The balances must
+equal the sums of the ledger's entries, which shows that no update was lost, duplicated or partially visible.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ INDEXES = (
 
 
 class Refused(Exception):
-    """An ErrorResponse."""
+    """The server sent an ErrorResponse."""
 
     def __init__(self, sqlstate: str, message: str) -> None:
         super().__init__(f"{sqlstate} {message}")
@@ -53,11 +53,11 @@ class Refused(Exception):
 
 
 class Gone(Exception):
-    """The connection ended, or did not answer in time."""
+    """The connection was lost, or the response timed out."""
 
 
 class Connection:
-    """The simple query protocol over a simulated stream."""
+    """A simple query protocol client on a simulated stream."""
 
     def __init__(self, node: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.node = node
@@ -65,13 +65,18 @@ class Connection:
         self._writer = writer
 
     async def query(self, sql: str) -> list[list[str | None]]:
-        """The rows of the last statement that returns some. Raises Refused, Gone."""
+        """Run `sql` and return the rows of the last statement that returns rows.
+
+        Raises:
+            Refused: The server sent an ErrorResponse.
+            Gone: The connection was lost, or the response timed out.
+        """
         body = sql.encode() + b"\0"
         self._writer.write(b"Q" + struct.pack("!I", len(body) + 4) + body)
         return await self.answer()
 
     async def answer(self) -> list[list[str | None]]:
-        """Everything up to ReadyForQuery."""
+        """Read messages up to ReadyForQuery and return the last result's rows. Raises as `query` does."""
         try:
             return await asyncio.wait_for(self._answer(), _ANSWER_SECONDS_MAX)
         except (OSError, asyncio.IncompleteReadError, TimeoutError) as error:
@@ -98,7 +103,7 @@ class Connection:
                 return rows
 
     def close(self) -> None:
-        """Leave."""
+        """Close the connection."""
         self._writer.close()
 
 
@@ -117,7 +122,7 @@ def _row(body: bytes) -> list[str | None]:
 
 
 class Ledger:
-    """What the clients believe of each transfer: token → "committed", "refused" or "unknown"."""
+    """The outcome of each transfer as its client saw it: token → "committed", "refused" or "unknown"."""
 
     def __init__(self, violation: Callable[[str], None], draw_count_max: int) -> None:
         self.outcomes: dict[str, str] = {}
@@ -125,15 +130,15 @@ class Ledger:
 
 
 class SqlClient:
-    """One client.
+    """One SQL client.
 
     Args:
-        cluster: whose gateways.
-        number: of this client.
-        history: for counts and violations.
-        ledger: for beliefs.
-        pause_seconds: mean time between two transactions.
-        going: False when it is to end.
+        cluster: The cluster to whose gateways it connects.
+        number: The client's number.
+        history: Receives counts and violations.
+        ledger: Receives the observed outcomes.
+        pause_seconds: Mean time between two transactions.
+        going: Returns False when the client should stop.
     """
 
     def __init__(
@@ -156,12 +161,12 @@ class SqlClient:
         self._count = 0
 
     def start(self) -> asyncio.Task[None]:
-        """Run in a process of its own."""
+        """Start the client in its own process."""
         process = Process(self._name)
         return self._cluster.loop.create_task(self.run(), context=process.context)
 
     async def run(self) -> None:
-        """Transactions until told to end."""
+        """Run transactions until `going` returns False."""
         while self._going():
             await asyncio.sleep(self._chance.expovariate(1.0) * self._pause_seconds)
             try:
@@ -170,12 +175,12 @@ class SqlClient:
                 work = self._chance.choices(works, (10, 6, 4, 1))[0]
                 await work(connection)
             except (Refused, Gone) as error:
-                # Whoever refused may not lead: try elsewhere.
+                # The node may not be the leader, so try another one.
                 if isinstance(error, Gone) or error.sqlstate != "40001":
                     self._leave()
 
     async def connected(self) -> Connection:
-        """The present connection, or one to some node. Raises Gone."""
+        """Return the current connection, or connect to a random node. Raises `Gone` on failure."""
         if self._connection is None:
             node = self._chance.choice([node for node in self._cluster.nodes if not node.witness])
             try:
@@ -193,7 +198,7 @@ class SqlClient:
             self._connection = None
 
     async def create_schema(self) -> None:
-        """Until some node, the leader, has made everything."""
+        """Create the schema, retrying each statement on random nodes until it succeeds."""
         for statement in SCHEMA:
             while True:
                 try:
@@ -217,7 +222,7 @@ class SqlClient:
         try:
             keeps = self._chance.random() < 0.4
             await connection.query(f"BEGIN ISOLATION LEVEL {'REPEATABLE READ' if keeps else 'READ COMMITTED'}")
-            # What is computed here from what was read must still be so when it is written.
+            # The client computes the new balance from this read, so the row must not change before the write.
             locks = "" if keeps else " FOR UPDATE"
             rows = await connection.query(f"SELECT balance FROM account WHERE id = {source}{locks}")
             if not rows:
@@ -274,7 +279,7 @@ class SqlClient:
         made.done(work, rows, where)
 
     async def _define(self, connection: Connection) -> None:
-        """Indexes come, are built beside all that writes, and go."""
+        """Create or drop an index. Index builds run concurrently with the writers."""
         name, definition = self._chance.choice(INDEXES)
         if self._chance.random() < 0.3:
             await connection.query(f"DROP INDEX IF EXISTS {name}")
@@ -287,7 +292,10 @@ class SqlClient:
         self._cluster.trace(self._name, f"{token} {outcome}")
 
     async def _audit(self, connection: Connection) -> None:
-        """The total is right, read at once and read row by row in one transaction; accounts and ledger are of one snapshot."""
+        """Check the total, both row by row in one transaction and with a single query.
+
+        Also check that the accounts and the ledger agree within one snapshot.
+        """
         await connection.query("BEGIN ISOLATION LEVEL REPEATABLE READ")
         total = 0
         seen = 0
@@ -299,7 +307,7 @@ class SqlClient:
         if seen and (seen, total) != (ACCOUNTS, ACCOUNTS * START):
             self._history.violation(f"{self._name} at {connection.node}: row by row, {seen} accounts hold {total}")
         rows = await connection.query("SELECT count(*), sum(balance) FROM account")
-        # A node that is behind reads an older snapshot, as long as it does not claim to read strongly.
+        # A lagging node may read an older snapshot, provided that it does not present the read as strong.
         if rows not in ([[str(ACCOUNTS), str(ACCOUNTS * START)]], [["0", None]]):
             self._history.violation(f"{self._name} at {connection.node}: accounts hold {rows}")
         await self._check_balances(connection)
@@ -314,7 +322,7 @@ class SqlClient:
             self._history.violation(f"{self._name} at {connection.node}: balances are not the ledger's: {wrong}")
 
     async def judge(self) -> None:
-        """At the end: ledger against beliefs, at every node."""
+        """Compare the final ledger on every node with the outcomes that the clients saw."""
         for node in self._cluster.members:
             if node.witness:
                 continue

@@ -1,9 +1,10 @@
-"""What the stories are played on: three members under a seed, clients, and a trace of what the members say to each other.
+"""The harness for scripted scenarios (stories): three seeded members, clients, and a trace of their messages.
 
-    story ─▶ Stage: commit here, stop that machine, cut this line ─▶ a cluster of production replicas ─▶ lines, in chapters
+    story ─▶ Stage: commit, crash, partition ─▶ a cluster of production replicas ─▶ trace lines, in chapters
 
-The times are those of production (`ReplicaSettings`); only the bounds are small, as in every simulated cluster. Raft's
-properties are watched (`raftcheck.py`), and at the end all logs and views must be equal.
+Timeouts have their production values (`ReplicaSettings`). Only the size limits are small, as in every simulated
+cluster. Raft's safety properties are checked throughout (`raftcheck.py`), and at the end all logs and storage views
+must be equal.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _SETTINGS = replace(
 )
 
 _WAIT_SECONDS_MAX = 20.0
-"""What a story waits for comes within this virtual time, or the story fails."""
+"""Virtual time limit for each wait in a story. The story fails if it is exceeded."""
 
 _QUIET_SECONDS = 3 * _SETTINGS.heartbeat_seconds
 
@@ -42,7 +43,7 @@ _TABLE = b"\0\0\0\x07\0\1"
 
 @dataclass
 class _Line:
-    """One line of the trace; a message to several members is one line."""
+    """One line of the trace. A message sent to several members takes a single line."""
 
     seconds: float
     node: str
@@ -55,17 +56,17 @@ class _Line:
 
 
 class Stage:
-    """See the module.
+    """A three-member simulated cluster with the operations that a story needs. See the module docstring.
 
     Args:
-        seed: of distances, disks and delays.
-        loop: virtual time.
-        summary: the first line of the trace.
-        preferred: who should lead; "": nobody more than others.
+        seed: Determines network latencies, disk speeds and delays.
+        loop: The virtual-time event loop.
+        summary: The first line of the trace.
+        preferred: The name of the preferred leader, or "".
 
     Attributes:
-        cluster: the members, their disks and the network.
-        problems: what must not happen, and did.
+        cluster: The members, their disks and the network.
+        problems: The invariant violations found so far.
     """
 
     def __init__(self, seed: int, loop: SimulatedLoop, summary: str, preferred: str = "") -> None:
@@ -80,14 +81,17 @@ class Stage:
         self.cluster.on_disk_lost = self._observer.forget
         loop.after_step = self._after_step
 
-    # ---- what happens -----------------------------------------------------------------------------------------------
+    # ---- actions ----------------------------------------------------------------------------------------------------
 
     def chapter(self, title: str) -> None:
-        """The title of what follows."""
+        """Start a new chapter of the trace."""
         self._lines += ["", title]
 
     async def started(self) -> SimulatedNode:
-        """Three members with a row, and the one that leads them. How they come to a leader is a story of its own, and left out."""
+        """Start the cluster, commit one row, and return the leader.
+
+        The initial election is left out of the trace, because it is a separate story.
+        """
         before = len(self._lines)
         self.cluster.start()
         leader = await self.leader()
@@ -98,7 +102,7 @@ class Stage:
         return leader
 
     async def commit(self, node: SimulatedNode, name: str, balance: int) -> int:
-        """A client at this node sets a balance, and waits for the verdict. Returns the transaction's id."""
+        """Set a balance from a client on `node`, wait for the verdict, and return the transaction id."""
         assert node.replica is not None
         client, what = f"{node.name}.1", f"{name} = {balance}"
         txid = node.replica.transaction_ids.next()
@@ -110,7 +114,7 @@ class Stage:
         return txid
 
     async def ask(self, node: SimulatedNode, txid: int, what: str) -> None:
-        """A client at this node asks what became of a transaction."""
+        """Ask for a transaction's status from a client on `node`, and trace the response."""
         assert node.replica is not None
         client = f"{node.name}.1"
         self._trace(client, f"what became of {what}?")
@@ -118,21 +122,21 @@ class Stage:
         self._trace(client, f"{what}: {status.value}")
 
     def cut_off(self, node: SimulatedNode) -> None:
-        """Nothing passes between this node and the others. Nobody is told."""
+        """Silently block all traffic between `node` and the other members."""
         self._trace("-", f"nothing passes between {node.name} and the others")
         for other in self.others(node):
             self.cluster.network.block(node.name, other.name)
             self.cluster.network.block(other.name, node.name)
 
     def reconnect(self, node: SimulatedNode) -> None:
-        """The end of `cut_off`."""
+        """Undo `cut_off`."""
         self._trace("-", f"{node.name} and the others reach each other again")
         for other in self.others(node):
             self.cluster.network.unblock(node.name, other.name)
             self.cluster.network.unblock(other.name, node.name)
 
     async def lose_disk(self, node: SimulatedNode) -> None:
-        """The machine starts with an empty disk, as if it were new. Returns when it has stopped."""
+        """Restart the machine with an empty disk as if it were new, and wait until it stops itself."""
         node.expected_failures.add("its disk is lost")
         node.crash(Loss.EVERYTHING)
         node.lose_disk()
@@ -141,10 +145,10 @@ class Stage:
         await self._until(lambda: node.process is None, f"{node.name} goes on with an empty disk")
         node.absent = True
 
-    # ---- what is waited for -----------------------------------------------------------------------------------------
+    # ---- waiting ----------------------------------------------------------------------------------------------------
 
     async def leader(self, *, other_than: SimulatedNode | None = None) -> SimulatedNode:
-        """The node that leads, as soon as there is one."""
+        """Wait until a node other than `other_than` holds the leader lease, and return it."""
 
         def leaders() -> list[SimulatedNode]:
             return [
@@ -155,17 +159,17 @@ class Stage:
         return leaders()[0]
 
     async def quiet(self) -> None:
-        """Until every member has heard what is committed."""
+        """Wait long enough for every member to learn the commit index."""
         await asyncio.sleep(_QUIET_SECONDS)
 
     async def end(self) -> None:
-        """All members have applied the same, and all that they hold is equal."""
+        """Wait until all members have applied the same entries, then check that their data is equal."""
         await self._until(self._agree, "the members do not agree")
         self.problems += check_logs(self.cluster)
         self._trace("-", f"all have events 1 to {self.cluster.nodes[0].rows.position}, and the same rows")
 
     def others(self, node: SimulatedNode | None) -> list[SimulatedNode]:
-        """All nodes but one."""
+        """Return all nodes except `node`."""
         return [each for each in self.cluster.nodes if each is not node]
 
     def _agree(self) -> bool:
@@ -179,15 +183,18 @@ class Stage:
     # ---- the trace --------------------------------------------------------------------------------------------------
 
     def text(self) -> str:
-        """The whole trace."""
+        """Return the whole trace."""
         return "\n".join(map(str, self._lines))
 
     def _trace(self, node: str, what: str) -> None:
-        if not what.startswith("connect"):  # the network's own lines
+        if not what.startswith("connect"):  # Skip the network's connection lines.
             self._lines.append(_Line(self._loop.time(), node, what))
 
     def _trace_message(self, node: str, to: str, what: str) -> None:
-        """Once: a member that gets no answer asks again, and answers each heartbeat as it answers entries."""
+        """Trace a message only the first time that it is sent.
+
+        Members resend unanswered requests, and reply to each heartbeat as they reply to entries.
+        """
         if (node, to, what) in self._said:
             return
         self._said.add((node, to, what))
@@ -208,10 +215,10 @@ class Stage:
 
 
 class _Listener(RaftObserver):
-    """Checks what every run's observer checks, and hands on what members say and publish.
+    """A `RaftObserver` that also forwards the members' messages and published events to the trace.
 
     Args:
-        say: called with (node, recipient, words) for each message but heartbeats.
+        say: Called with (sender, recipient, description) for each message except heartbeats.
     """
 
     def __init__(
@@ -225,15 +232,15 @@ class _Listener(RaftObserver):
         self._publishes = trace
         self._say = say
 
-    def tell(self, name: str, to: str, sent_in: int, message: dict[str, Any], log: Any) -> None:
-        """A message leaves a node."""
-        super().tell(name, to, sent_in, message, log)
+    def on_send(self, name: str, to: str, sent_in: int, message: dict[str, Any], log: Any) -> None:
+        """Check and trace a message that a node sends."""
+        super().on_send(name, to, sent_in, message, log)
         said = _message_in_words(message)
         if said:
             self._say(name, to, said)
 
     def publish(self, name: str, events: list[Event]) -> None:
-        """A node's view gets events."""
+        """Check and trace the events that a node's storage view receives."""
         super().publish(name, events)
         for event in events:
             rows = [f"{key.removeprefix(_TABLE).decode()} = {value.decode()}" for key, value, _ in event.writes]
@@ -247,7 +254,7 @@ _ENTRIES = {
 
 
 def _message_in_words(message: dict[str, Any]) -> str:
-    """What one member says to another; "" for a heartbeat."""
+    """Describe a Raft message for the trace. Return "" for a heartbeat."""
     term = message.get("term")
     match message["type"]:
         case "pre_vote":

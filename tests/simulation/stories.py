@@ -1,9 +1,10 @@
-"""Three stories of a cluster: an election, a partition that heals, a member replaced. docs/stories.md explains their output.
+"""Three scripted cluster scenarios (stories): an election, a partition that heals, and a member replacement.
 
-    python -m tests.simulation --story election     one story; with --seed N, other distances, disks and delays
-    python -m tests.simulation.stories              write the output of all into docs/stories.md
+    python -m tests.simulation --story election     run one story; --seed N varies latencies, disks and delays
+    python -m tests.simulation.stories              write the output of all stories into docs/stories.md
 
-A story is a function of its stage; read it from top to bottom.
+docs/stories.md explains the output. Each story is a function that drives a `Stage` and reads from top to bottom. Its
+docstring becomes the first line of its trace.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from tests.simulation.stage import Stage
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "stories.md"
 SEED = 2
-"""Of the output in the document: members tens of milliseconds apart, so that one sees who waits for whom."""
+"""The seed used in the document. It puts members tens of milliseconds apart, which makes waits visible."""
 
 _STORY_SECONDS_MAX = 120.0
 
@@ -99,11 +100,11 @@ STORIES: dict[str, Callable[[Stage], Awaitable[None]]] = {
 }
 
 
-def tell(name: str, seed: int = SEED) -> str:
-    """Play a story and return its trace.
+def run_story(name: str, seed: int = SEED) -> str:
+    """Run a story and return its trace.
 
     Raises:
-        AssertionError: it came to another end.
+        AssertionError: The story violated an invariant or did not reach its expected end.
     """
     chance = Random(f"{seed}/story")
     story = STORIES[name]
@@ -120,9 +121,9 @@ def tell(name: str, seed: int = SEED) -> str:
 
 
 def with_output(document: str) -> str:
-    """The document with the present output in its blocks: one for each chapter of each story, in order."""
+    """Return `document` with its code blocks replaced by the current output, one per chapter, in order."""
     parts = document.split("```\n")
-    chapters = list(chain.from_iterable(tell(name).split("\n\n") for name in STORIES))
+    chapters = list(chain.from_iterable(run_story(name).split("\n\n") for name in STORIES))
     assert len(parts) == 2 * len(chapters) + 1, f"{len(parts) // 2} blocks in the document, {len(chapters)} chapters"
     parts[1::2] = [f"{chapter}\n" for chapter in chapters]
     return "```\n".join(parts)

@@ -1,7 +1,10 @@
-"""A clock beyond its bound, in a whole cluster: who reads by the clock, and who closes time.
+"""Tests of a clock that exceeds its error bound in a whole cluster.
 
-Method: a simulated cluster whose hosts' clocks say that they are good; one is set, behind at a follower or ahead at the leader, and set right
-later. What the watch decides by itself is shown in tests/journal/reads/test_clock_skew.py; here it meets messages, leases and promises.
+Goal: a wrong clock is used neither for clock-based reads nor to advance the closed timestamp.
+
+Method: in a simulated cluster whose hosts all report good clocks, a follower's clock is set back or the leader's is set
+forward, and later corrected. tests/journal/reads/test_clock_skew.py tests the skew detector in isolation; this module tests
+it together with messages, leases and closed timestamps.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ def closed_us(node: SimulatedNode) -> int:
 
 @pytest.mark.parametrize("of_leader", [False, True])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_wrong_clock_serves_no_read_and_closes_no_time(seed: int, of_leader: bool) -> None:
+def test_skewed_clock_serves_no_reads_and_does_not_advance_closed_timestamp(seed: int, of_leader: bool) -> None:
     chance = Random(seed)
     loop = SimulatedLoop(lambda: 0.0005 + chance.random() * 0.002)
     problems: list[str] = []

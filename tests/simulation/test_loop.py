@@ -1,7 +1,8 @@
-"""The loop of virtual time.
+"""Tests of the virtual-time event loop.
 
-Goal: order, time, pausing and killing are exact, since every simulated run rests on them. Method: small programs whose
-order of events is known beforehand.
+Goal: ordering, time, pausing and killing are exact, because every simulated run depends on them.
+
+Method: small programs whose order of events is known in advance.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import pytest
 from tests.simulation.loop import Deadlock, OutOfTime, Process, SimulatedLoop
 
 
-def test_time_jumps_and_order_is_that_of_scheduling() -> None:
+def test_time_jumps_to_the_next_timer_and_ties_run_in_scheduling_order() -> None:
     loop = SimulatedLoop()
     seen: list[tuple[str, float]] = []
 
@@ -61,7 +62,7 @@ def test_a_run_that_never_ends_runs_out_of_time() -> None:
         loop.run_until_complete(main(), seconds_max=100)
 
 
-def test_a_killed_process_does_nothing_more_and_a_paused_one_does_it_later() -> None:
+def test_killed_process_never_runs_again_and_paused_process_resumes() -> None:
     loop = SimulatedLoop()
     seen: list[tuple[str, float]] = []
 
@@ -91,7 +92,7 @@ def test_a_killed_process_does_nothing_more_and_a_paused_one_does_it_later() -> 
     assert seen[2:4] == [("paused", 6.5), ("paused", 7.5)]
 
 
-def test_what_nobody_caught_is_kept() -> None:
+def test_uncaught_exception_is_recorded() -> None:
     loop = SimulatedLoop()
 
     def broken() -> None:

@@ -1,7 +1,9 @@
-"""The checks check: every mutant of `mutants.py` is caught.
+"""Mutation tests of the simulation's checks, using the mutants in `mutants.py`.
 
-Goal: each defect is seen within its bound of seeds; how many it took is printed (`pytest -rP`, or `python -m
-tests.simulation --mutants`). Those that need many seeds run in the soak only.
+Goal: each defect is detected within its seed limit.
+
+Method: run seeds until a check fails, and print how many were needed (`pytest -rP`, or `python -m tests.simulation
+--mutants`). Mutants that need many seeds run only in the soak test.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ SLOW = {
     "ignore_window",
     "lead_is_lease",
 }
-"""Within these, and so many seconds that only the soak has them."""
+"""Mutants that are within `QUICK_SEEDS_MAX` but take so long that they run only in the soak test."""
 SOAK = os.environ.get("BOREAL_SOAK") == "1"
 
 

@@ -1,7 +1,9 @@
-"""The simulated network.
+"""Tests of the simulated network.
 
-Goal: a living connection loses and reorders nothing, however slow; a blocked one delivers when it is free; a cut one
-delivers a prefix; a dead process is noticed, a paused one is not. Method: one node writes a counted stream, another reads.
+Goal: a live connection loses and reorders nothing, however slow it is. A blocked connection delivers once it is
+unblocked, and a cut connection delivers a prefix. The peer detects a dead process but not a paused one.
+
+Method: one node writes a known byte sequence and another reads it.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ MESSAGE = bytes(range(256)) * 20
 
 
 class World:
-    """A sender `a` and a receiver `b`, each in a process of its own."""
+    """A sender `a` and a receiver `b`, each in its own process."""
 
     def __init__(self, seed: int) -> None:
         self.loop = SimulatedLoop()
@@ -59,7 +61,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_living_connection_loses_and_reorders_nothing(seed: int) -> None:
+def test_live_connection_loses_and_reorders_nothing(seed: int) -> None:
     world = World(seed)
 
     async def main() -> None:
@@ -98,7 +100,7 @@ def test_a_cut_connection_delivers_a_prefix_and_both_sides_learn_of_it() -> None
     assert len(lengths) > 5
 
 
-def test_a_paused_reader_takes_a_window_and_gets_all_in_the_end() -> None:
+def test_paused_reader_causes_backpressure_and_receives_everything_after_resuming() -> None:
     world = World(1)
     data = bytes(200_000)
 
@@ -119,7 +121,7 @@ def test_a_paused_reader_takes_a_window_and_gets_all_in_the_end() -> None:
     assert bytes(world.received) == data
 
 
-def test_a_dead_process_is_noticed_and_nobody_listens_any_more() -> None:
+def test_dead_process_resets_connections_and_stops_listening() -> None:
     world = World(1)
 
     async def main() -> None:

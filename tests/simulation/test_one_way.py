@@ -1,7 +1,10 @@
-"""Partitions that are one-way and last: whoever is left must find a leader without waiting for the healing.
+"""Tests of persistent one-way partitions.
 
-Method: a simulated cluster without clients; the ways into the leader are blocked, and stay so. What it sends still arrives, also its
-wish to be elected again, whose grants it cannot hear. Another node must lead within a few election timeouts.
+Goal: the remaining members elect a leader without waiting for the partition to heal.
+
+Method: in a simulated cluster without clients, all links into the leader are blocked permanently. Its outgoing messages
+still arrive, including its requests for re-election, but it never receives the replies. Another node must become leader
+within a few election timeouts.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ WITHIN_SECONDS = 5 * REPLICA_SETTINGS.election_seconds_max
 
 @pytest.mark.parametrize("nodes_count", [3, 5])
 @pytest.mark.parametrize("seed", range(10))
-def test_a_leader_that_hears_nobody_is_replaced(seed: int, nodes_count: int) -> None:
+def test_leader_that_receives_no_messages_is_replaced(seed: int, nodes_count: int) -> None:
     chance = Random(seed)
     loop = SimulatedLoop(lambda: 0.0005 + chance.random() * 0.002)
     problems: list[str] = []

@@ -1,8 +1,10 @@
-"""The simulation itself: many short lives of a cluster under faults, and the proof that a seed is a seed.
+"""The main simulation tests: many short cluster runs under faults, and checks that runs are deterministic.
 
-Goal: no seed violates Raft's properties, loses or doubles a transaction, breaks an isolation rule, reads stale where a read
-is strong, or stays unavailable once its faults are over. Method: see DESIGN.md. `BOREAL_SOAK=1` runs `BOREAL_SEEDS` seeds
-(20,000 by default) instead of a slice of them; `python -m tests.simulation --seed N` replays one.
+Goal: no seed violates Raft's properties, loses or duplicates a transaction, breaks an isolation rule, returns a stale
+strong read, or stays unavailable after its faults end.
+
+Method: see DESIGN.md. `BOREAL_SOAK=1` runs `BOREAL_SEEDS` seeds (20,000 by default) instead of a small sample. `python
+-m tests.simulation --seed N` replays one seed.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.simulation.mutants import PIECES
+from tests.simulation.mutants import CHUNKED_VALUES
 from tests.simulation.nemesis import FAULTS
 from tests.simulation.run import SQL, run_seed
 from tests.soak import soak
@@ -36,7 +38,7 @@ CONSEQUENCES = (
     "candidate ambushed",
     "leader returned",
 )
-"""What must have come of the faults in every slice of a soak."""
+"""Consequences of faults that must occur in every slice of seeds in a soak run."""
 
 
 @pytest.mark.timeout(SLICE * 15)
@@ -55,7 +57,7 @@ def test_seeds(first: int) -> None:
         strong_reads += sum(result.history.strong_reads.values())
         terms += result.figures["terms"]
         struck.update(result.counts)
-    # A slice in which nothing happened would prove nothing.
+    # A slice of seeds with no activity would prove nothing.
     assert commits > 10 * SLICE
     assert strong_reads > SLICE
     assert terms > SLICE
@@ -64,14 +66,14 @@ def test_seeds(first: int) -> None:
 
 
 @pytest.mark.timeout(SLICE * 15)
-def test_values_in_pieces() -> None:
-    """Members crash, catch up by feeds and change leaders while a value is under way in pieces."""
+def test_chunked_values_survive_faults() -> None:
+    """Members crash, catch up from feeds and change leaders while a chunked value is in flight."""
     count = 0
     for seed in range(1, SLICE + 1 if SOAK else 5):
-        result = run_seed(seed, PIECES)
+        result = run_seed(seed, CHUNKED_VALUES)
         assert not result.problems, f"seed {seed}: {result.problems[0]}"
         committed = [each for each in result.history.attempts.values() if each.position and each.writes]
-        count += sum(len(each.writes[0][1]) == PIECES.value_bytes for each in committed)
+        count += sum(len(each.writes[0][1]) == CHUNKED_VALUES.value_bytes for each in committed)
     assert count > 3
 
 
@@ -95,7 +97,10 @@ def test_sql_seeds() -> None:
 
 @pytest.mark.timeout(600)
 def test_many_sequence_values() -> None:
-    """100,000 from three nodes under faults in the soak, a tenth otherwise: none twice, and no 40001 (`Allocations` objects to both)."""
+    """Three nodes under faults allocate sequence values with no duplicates and no 40001 errors.
+
+    `Allocations` reports both problems. The test fetches 100,000 values in a soak run, and 10,000 otherwise.
+    """
     wanted = 100_000 if SOAK else 10_000
     drawn = seed = 0
     while drawn < wanted:
@@ -109,7 +114,7 @@ def test_many_sequence_values() -> None:
 @soak
 @pytest.mark.parametrize("options", [[], ["--sql"]][: 1 + SOAK], ids=["journal", "sql"][: 1 + SOAK])
 def test_the_same_seed_gives_the_same_trace_in_any_process(options: list[str]) -> None:
-    """Byte for byte, whatever Python's hash salt is; and another seed gives another."""
+    """The trace is byte-identical under any Python hash salt, and differs for a different seed."""
     outputs = []
     for salt, seed in (("1", "11"), ("2", "11"), ("1", "12")):
         environment = {**os.environ, "PYTHONHASHSEED": salt}

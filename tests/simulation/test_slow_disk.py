@@ -1,8 +1,10 @@
-"""One member's disk is slow: whom that harms, and for how long.
+"""Tests of which clients a member's slow disk affects, and for how long.
 
-Goal: a follower's slow disk costs nobody but its own clients anything; a leader's does so for some seconds, until another member leads; where
-all disks are slow the leadership stays; the preferred member leads again when its disk is well, and not before. Method: three production
-replicas in virtual time (`tests.simulation.stage`), so that how long a commit takes is exact.
+Goal: a follower's slow disk affects only that follower's clients. A leader's slow disk affects other clients for a few
+seconds, until another member takes over. If all disks are slow, the leader does not change. The preferred member
+becomes leader again once its disk recovers, and not before.
+
+Method: three production replicas run in virtual time (`tests.simulation.stage`), so commit latencies are exact.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ def play(story: Callable[[Stage], Awaitable[None]], seed: int, preferred: str = 
 
 
 async def commits(stage: Stage, node: SimulatedNode, seconds: float, pause: float = 0.1) -> list[float]:
-    """A client commits again and again at this node for so long; how long each took."""
+    """Commit repeatedly on `node` for `seconds`, and return each commit's latency in seconds."""
     time, taken = stage.cluster.loop.time, []
     end = time() + seconds
     while time() < end:
@@ -50,7 +52,7 @@ async def commits(stage: Stage, node: SimulatedNode, seconds: float, pause: floa
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_slow_follower_costs_others_nothing(seed: int) -> None:
+def test_slow_follower_does_not_delay_other_clients(seed: int) -> None:
     async def story(stage: Stage) -> None:
         leader = await stage.started()
         slow = stage.others(leader)[0]
@@ -67,7 +69,7 @@ def test_a_slow_follower_costs_others_nothing(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_slow_leader_hands_over(seed: int) -> None:
+def test_slow_leader_transfers_leadership(seed: int) -> None:
     async def story(stage: Stage) -> None:
         old = await stage.started()
         client = stage.others(old)[0]
@@ -83,8 +85,8 @@ def test_a_slow_leader_hands_over(seed: int) -> None:
     play(story, seed)
 
 
-def test_a_slow_leader_ends_what_is_on_its_way_first() -> None:
-    """A large transaction takes longer than the leader needs to notice its disk, and would be lost with it."""
+def test_slow_leader_finishes_a_large_transaction_before_transferring_leadership() -> None:
+    """The transaction lasts longer than slow-disk detection takes, and a leadership transfer would lose it."""
 
     async def story(stage: Stage) -> None:
         old = await stage.started()
@@ -105,7 +107,7 @@ def test_a_slow_leader_ends_what_is_on_its_way_first() -> None:
     play(story, 1)
 
 
-def test_where_all_disks_are_slow_the_leader_stays() -> None:
+def test_leader_is_kept_if_all_disks_are_slow() -> None:
     async def story(stage: Stage) -> None:
         leader = await stage.started()
         for node in stage.cluster.nodes:
@@ -116,8 +118,8 @@ def test_where_all_disks_are_slow_the_leader_stays() -> None:
     play(story, 1)
 
 
-def test_a_leader_that_writes_nothing_stays() -> None:
-    """Its disk was slow for a moment, and nobody waits for it now."""
+def test_idle_leader_is_kept() -> None:
+    """The leader's disk was briefly slow, but no commit is waiting for it now."""
 
     async def story(stage: Stage) -> None:
         leader = await stage.started()
@@ -132,7 +134,7 @@ def test_a_leader_that_writes_nothing_stays() -> None:
     play(story, 1)
 
 
-def test_the_preferred_member_leads_again_when_its_disk_is_well() -> None:
+def test_preferred_member_leads_again_after_its_disk_recovers() -> None:
     async def story(stage: Stage) -> None:
         await stage.started()
         preferred, client = stage.cluster.nodes[:2]

@@ -1,4 +1,4 @@
-"""The stories of docs/stories.md: they end well under any seed, and the document shows what the command prints."""
+"""Tests that the stories succeed under different seeds, and that docs/stories.md matches their output."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import sys
 import pytest
 
 from tests.simulation.__main__ import main
-from tests.simulation.stories import DOCUMENT, SEED, STORIES, tell, with_output
+from tests.simulation.stories import DOCUMENT, SEED, STORIES, run_story, with_output
 
 
 @pytest.mark.parametrize("name", STORIES)
-def test_a_story_ends_well_in_any_geography(name: str) -> None:
-    """`tell` raises if a property of Raft is violated, or if the members do not agree at the end."""
-    traces = {tell(name, seed) for seed in range(SEED, SEED + 8)}
+def test_story_succeeds_with_every_latency_profile(name: str) -> None:
+    """`run_story` raises if a Raft property is violated or the members disagree at the end."""
+    traces = {run_story(name, seed) for seed in range(SEED, SEED + 8)}
     assert {trace.splitlines()[1].rpartition(" ")[2] for trace in traces} == {"rack", "metro", "regions"}
 
 

@@ -1,20 +1,20 @@
-"""Clients of the journal: they live on a node, read its view at its frontier, and propose there.
+"""Journal clients that run on a node, read its storage view at the frontier, and propose there.
 
-A client proposes at its own node, whichever that is. A refusal (NOT_LEADER) is followed by a pause and another try; so the
-same clients do for a journal in which only the leader takes proposals and for one that forwards them.
+A client always proposes on its own node. After a NOT_LEADER rejection it pauses and tries again, so the same clients
+work whether the journal forwards proposals or only the leader accepts them.
 
 Transactions:
-- *bank*: move money between two of eight accounts, or read all of them: the total never changes.
-- *append*: add the own transaction id to a list, which shows every order, loss and duplicate.
-- *locks*: lock rows of the bank in different strengths, with or without writing a register.
-- *serializable*: read some lists and registers, and a range; write a register.
-- *large*: more than one Raft entry, in fragments; some beyond the bound of keys, judged by relations. A plan may ask for a value that is
-  larger than an entry itself.
-- *again*: propose an id again whose outcome is unknown, or ask some node for it, and then perhaps propose it again.
-- *burst*: several of these at once, so that blocks hold more than one proposal and most of them conflict.
+- *bank*: transfer money between two of eight accounts, or read all of them. The total never changes.
+- *append*: append the transaction's id to a list, which reveals ordering, losses and duplicates.
+- *locks*: lock account rows with different strengths, and optionally write a register.
+- *serializable*: read some lists, registers and a range, and write a register.
+- *large*: write more than one Raft entry holds, in fragments. Some exceed the key limit and are adjudicated by
+  relation. A plan may request a single value that is larger than an entry.
+- *again*: propose an id with an unknown outcome again, or ask a node for its status and then maybe propose it again.
+- *burst*: run several of these concurrently, so that batches hold several proposals and most of them conflict.
 
-Half of them are strong: they wait as a session on this node would, on whatever read path serves (`deploy.node.strong_reads`). The
-others take what is there, so that a node without a leader still proposes.
+Half of the transactions are strong: they wait as a session on this node would, using whichever read path is available
+(`deploy.node.strong_reads`). The others use the current local snapshot, so that a node without a leader still proposes.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ from tests.simulation.history import Attempt, History, SnapshotRead
 from tests.simulation.keys import ACCOUNT_KEYS, ACCOUNT_START, BULK, LIST, REGISTER_KEYS, TOTAL, list_keys
 
 STATUS_SECONDS_MAX = 15.0
-"""How long whoever is asked for an outcome may take; it may have crashed."""
+"""Timeout for a transaction status request. The node that was asked may have crashed."""
 
 _STRENGTHS = (int(LockStrength.KEY_SHARE), int(LockStrength.EXCLUSIVE), int(LockStrength.NO_KEY_UPDATE))
 
 
 def amount(value: bytes | None) -> int:
-    """An account's balance; accounts that are not there have their first balance still."""
+    """Decode an account's balance. An account without a row still has its opening balance."""
     return ACCOUNT_START if value is None else int(value)
 
 
@@ -49,12 +49,12 @@ class Client:
     """One client on one incarnation of a node.
 
     Args:
-        node: where.
-        number: of this client on the node.
-        history: where its life is recorded.
-        pause_seconds: mean time between two transactions.
-        going: False when it is to end.
-        value_bytes: size of the first value of each large transaction; 0: like the others.
+        node: The node on which the client runs.
+        number: The client's number on that node.
+        history: The history in which its transactions are recorded.
+        pause_seconds: Mean time between two transactions.
+        going: Returns False when the client should stop.
+        value_bytes: The size of the first value in each large transaction, or 0 to size it like the other values.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Client:
         self._chance = Random(f"{node.cluster.seed}/client/{self._name}/{node.incarnation}")
         self._unknown: Attempt | None = None
         self._session = node.incarnation * 1_000_000
-        self._apart = False
+        self._concurrent = False
         self._reads = ReplicaReads(
             self._replica.reads,
             node.clock,
@@ -92,7 +92,7 @@ class Client:
         )
 
     async def run(self) -> None:
-        """Transactions until told to end."""
+        """Run transactions until `going` returns False."""
         single = (self._transfer, self._append, self._audit, self._lock, self._serializable, self._large, self._again)
         actions = (*single, self._burst)
         weights = (8, 6, 6, 3, 3, 1, 2, 3)
@@ -101,14 +101,14 @@ class Client:
             await self._chance.choices(actions, weights)[0]()
 
     async def read_on(self) -> None:
-        """Only read: also while the others wait for verdicts that do not come."""
+        """Run only read-only transactions, so that reads continue while other clients wait for verdicts."""
         while self._going():
             await asyncio.sleep(self._chance.expovariate(1.0) * self._pause_seconds)
             await self._audit()
 
     async def flood(self, count: int) -> None:
-        """Append and append, without waiting for any answer."""
-        self._apart = True
+        """Start `count` append transactions in quick succession without waiting for verdicts."""
+        self._concurrent = True
         for _ in range(count):
             self._cluster.loop.create_task(self._append())
             await asyncio.sleep(0.004)
@@ -133,7 +133,7 @@ class Client:
         await self._commit(attempt)
 
     async def _audit(self) -> None:
-        """A read of everything: a strong one where this node can tell that it is up to date."""
+        """Read all accounts, registers and current lists, with a strong read if this node can serve one."""
         history, began_us = self._history, self._now_us()
         path = await self._strongly() or ReadPath.AS_OF
         snapshot = self._rows.snapshot
@@ -172,7 +172,7 @@ class Client:
         await self._commit(attempt)
 
     async def _large(self) -> None:
-        """In fragments; of the two kinds one is judged by keys, the other by relations."""
+        """Commit a fragmented transaction. Depending on its size, it is adjudicated by key or by relation."""
         attempt = await self._begin()
         count = self._chance.choice((12, 40))
         token = b"%d." % attempt.txid * (3000 // count // 20)
@@ -189,25 +189,25 @@ class Client:
     async def _burst(self) -> None:
         some = (self._transfer, self._append, self._lock, self._lock, self._serializable)
         count = self._chance.randrange(2, 6)
-        self._apart = True
+        self._concurrent = True
         await asyncio.gather(*[self._chance.choice(some)() for _ in range(count)])
-        self._apart = False
+        self._concurrent = False
 
     async def _again(self) -> None:
-        """The outcome of a transaction is unknown: ask, or propose it once more."""
+        """Follow up on a transaction with an unknown outcome: ask for its status, propose it again, or both."""
         attempt, self._unknown = self._unknown, None
         if attempt is None:
             return
         if self._chance.random() < 0.5:
             asked = self._chance.choice([node for node in self._cluster.nodes if node.up])
             assert asked.replica is not None
-            # By the process that is asked: what it began to do must not end with the one that asks.
+            # Run the request in the queried node's process, so that a crash of the caller does not cancel it.
             answer = asked.call(self._cluster.loop.create_task, asked.replica.resolve(attempt.txid))
             done, _ = await asyncio.wait({answer}, timeout=STATUS_SECONDS_MAX)
             if not done:
-                return  # whom it asked has crashed
+                return  # The queried node crashed.
             if isinstance(answer.exception(), NodeFatal):
-                return  # its disk has failed it, and it stops
+                return  # The queried node's disk failed, and it is stopping.
             status = answer.result()
             if status not in (TransactionStatus.ABORTED, TransactionStatus.COMMITTED):
                 return
@@ -216,13 +216,13 @@ class Client:
             self._cluster.trace(self._name, f"{attempt.txid} has {attempt.resolved}")
             if self._chance.random() < 0.5:
                 return
-        # What has been said of it holds, also for a proposal that comes late.
+        # A reported status is final, even if a proposal with that id arrives later.
         await self._commit(attempt)
 
     # ---- parts ------------------------------------------------------------------------------------------------------
 
     async def _strongly(self) -> ReadPath | None:
-        """Wait until a transaction that begins now may read strongly, and tell how; None if nobody can tell."""
+        """Wait until a strong read is possible and return its read path, or None if the read barrier fails."""
         floor = self._history.newest_acknowledged
         path = ReadPath.LOCAL
         if self._reads.waits:
@@ -245,7 +245,7 @@ class Client:
             path = await self._strongly()
         snapshot = self._rows.snapshot
         if self._chance.random() < 0.05:
-            # A transaction that began a while ago.
+            # Simulate a transaction that began a while ago.
             snapshot, path = max(0, snapshot - self._chance.choice((100_000, 2_000_000))), None
         txid = self._replica.transaction_ids.next()
         session = self._session_now()
@@ -255,8 +255,8 @@ class Client:
         return round(self._cluster.loop.time() * 1e6)
 
     def _session_now(self) -> int:
-        """A session's transactions come one after the other: what runs beside others has one of its own."""
-        if self._apart:
+        """Return the session index. A concurrent transaction gets a new one, because sessions are sequential."""
+        if self._concurrent:
             self._session += 1
         return self._session
 
@@ -266,7 +266,7 @@ class Client:
         return value
 
     async def _commit(self, attempt: Attempt) -> None:
-        """Propose, and record the verdict the moment it comes."""
+        """Propose the attempt, and record the verdict as soon as it arrives."""
         history, process = self._history, self._process
         await asyncio.sleep(self._chance.choice((0.0, 0.0, 0.002, 0.05)))
         if attempt.txid not in history.attempts:
@@ -303,7 +303,7 @@ class Client:
             await asyncio.sleep(0.1)
 
     def _check_own(self, attempt: Attempt, verdict: Verdict) -> None:
-        """A session sees its own commit at once."""
+        """Check that the session sees its own commit immediately."""
         if self._rows.position < verdict.position:
             self._history.violation(f"{self._name} was told that {attempt.txid} committed before its view had it")
             return
@@ -314,7 +314,7 @@ class Client:
 
 
 def in_words(verdict: Verdict) -> str:
-    """What a client is told, for the trace."""
+    """Describe a verdict for the trace."""
     if verdict.committed:
         return f"committed at {verdict.position}"
     return f"{verdict.outcome.name.lower()}{': ' + verdict.reason if verdict.reason else ''}"

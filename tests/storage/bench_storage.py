@@ -1,4 +1,4 @@
-"""What the storage layer costs: `python -m tests.storage.bench_storage`. Not collected by pytest."""
+"""Benchmark of the storage layer. Run `python -m tests.storage.bench_storage`; pytest does not collect it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from time import perf_counter
 from journal.event import Event
 from storage.encoding import keys
 from storage.encoding.rows import encode_row, row_decoder
-from storage.view import View, replay
+from storage.view import StorageView, replay
 
 ROWS = 200_000
 READS = 50_000
@@ -30,7 +30,7 @@ def main() -> None:
         encode = keys.key_encoder(keys.prefix(1000, 0), [keys.KeyColumn(23, False)])
         decode = row_decoder([23, 23, 23, 1042], [None] * 4)
         value = encode_row([1, 1, 0, "x" * 84])
-        view = View(Path(directory) / "view")
+        view = StorageView(Path(directory) / "view")
         view.apply([event(1, [(encode((number,)), value, 0) for number in range(ROWS)])])
         snapshot = view.snapshot
         wanted = [random.randrange(ROWS) for _ in range(READS)]

@@ -1,7 +1,10 @@
-"""The base is what removed events have left, and a view can be made of it and the events behind it.
+"""Tests of the base snapshot, which holds the effects of events that were removed from the log.
 
-Method: a history with updates, deletes, dropped and truncated tables and a large event; a base that has taken in a part of it, in one go or
-interrupted; the view made of it and the rest, beside the replay of everything.
+Goal: a storage view can be rebuilt from the base snapshot and the later events.
+
+Method: a history has updates, deletes, dropped and truncated tables, and a large event. The base snapshot absorbs a
+prefix of it, in one run or with interruptions. The storage view built from the base snapshot and the remaining events
+is compared with a full replay.
 """
 
 from __future__ import annotations
@@ -12,10 +15,10 @@ from pathlib import Path
 import pytest
 
 from journal.event import Event, WriteKind
-from storage.base_snapshot import advance, open_base, renew, restore
+from storage.base_snapshot import advance, open_base, rebuild, restore
 from storage.encoding import keys
 from storage.encoding.versions import DamagedView
-from storage.view import View, apply_all, compare, replay
+from storage.view import StorageView, apply_all, compare, replay
 from tests.storage.test_view import KEYS, catalog_event, event, table_record
 
 LARGE = 6
@@ -24,7 +27,7 @@ NEW_KEYS = [keys.prefix(1001, 0) + bytes([number]) for number in range(len(KEYS)
 
 
 def history() -> list[Event]:
-    """Commit timestamps are ten times the positions."""
+    """Return the test's events. Each commit timestamp is ten times the position."""
     events = [catalog_event(1, table_record()), event(2, [(key, b"row", WriteKind.INSERT) for key in KEYS])]
     present = set(KEYS)
     for position in range(3, 60):
@@ -54,7 +57,7 @@ def behind(events: list[Event], position: int) -> list[Event]:
     return [each for each in events if each.position > position]
 
 
-def test_a_view_is_the_base_and_what_follows(tmp_path: Path) -> None:
+def test_base_snapshot_plus_later_events_equals_full_replay(tmp_path: Path) -> None:
     events = history()
     whole = replay(events, tmp_path / "whole")
     for position in (2, LARGE, 19, TRUNCATED, 21, 45, 59):
@@ -65,7 +68,7 @@ def test_a_view_is_the_base_and_what_follows(tmp_path: Path) -> None:
         assert base.frontier.position == position
         base.close()
         restore(tmp_path / "base", tmp_path / "view")
-        view = View(tmp_path / "view")
+        view = StorageView(tmp_path / "view")
         assert view.frontier.position == position
         assert view.horizon <= horizon
         apply_all(view, behind(events, position))
@@ -79,7 +82,7 @@ def test_a_view_is_the_base_and_what_follows(tmp_path: Path) -> None:
     whole.close()
 
 
-def test_interrupted_and_begun_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_advancing_the_base_resumes_after_interruptions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("storage.base_snapshot.STEP_SECONDS", 0)
     events = history()
     for _ in range(30):
@@ -97,7 +100,7 @@ def test_interrupted_and_begun_again(tmp_path: Path, monkeypatch: pytest.MonkeyP
     whole.close()
 
 
-def test_without_a_base_the_view_begins_with_nothing(tmp_path: Path) -> None:
+def test_restore_without_a_base_removes_the_view(tmp_path: Path) -> None:
     replay(history(), tmp_path / "view").close()
     restore(tmp_path / "base", tmp_path / "view")
     assert not (tmp_path / "view").exists()
@@ -110,31 +113,31 @@ def damage(directory: Path) -> None:
     largest.write_bytes(data)
 
 
-def test_made_anew_from_the_view(tmp_path: Path) -> None:
+def test_base_is_rebuilt_from_the_view(tmp_path: Path) -> None:
     view = replay(history(), tmp_path / "view")
     (tmp_path / "base").mkdir()
     (tmp_path / "base" / "CURRENT").write_text("nonsense")
-    asyncio.run(renew(tmp_path / "base", view))
+    asyncio.run(rebuild(tmp_path / "base", view))
     assert sorted(path.name for path in tmp_path.iterdir()) == ["base", "view"]
     base = open_base(tmp_path / "base")
     assert base.frontier == view.frontier
     assert list(base.contents()) == list(view.contents())
     base.close()
     view.close()
-    # They share no file: what is damaged in one is whole in the other.
+    # The two share no files, so corrupting the storage view leaves the base snapshot intact.
     damage(tmp_path / "view")
     base = open_base(tmp_path / "base")
     assert len(list(base.contents())) > 1200
     base.close()
 
 
-def test_a_damaged_view_makes_no_base(tmp_path: Path) -> None:
+def test_corrupt_view_does_not_replace_the_base(tmp_path: Path) -> None:
     replay(history(), tmp_path / "view").close()
     damage(tmp_path / "view")
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     replay(history()[:1], tmp_path / "base").close()
     with pytest.raises(DamagedView):
-        asyncio.run(renew(tmp_path / "base", view))
+        asyncio.run(rebuild(tmp_path / "base", view))
     view.close()
     base = open_base(tmp_path / "base")
     assert base.frontier.position == 1

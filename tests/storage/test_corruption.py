@@ -1,8 +1,8 @@
-"""A flipped bit in a view's file is an error for whoever reads there, never a shorter answer.
+"""Tests that a flipped bit in a storage view's file raises an error in the reader, and never truncates a result.
 
-Method: a view with 20 000 rows is flushed and closed; one bit of its SST file is flipped in the middle of the data; the view is
-opened again and every way of reading is tried: point reads, scans both ways, whole contents, garbage collection. Each read
-either gives what was written or raises DamagedView; and at least one must raise.
+Method: a storage view with 20,000 rows is flushed and closed, and one bit in the middle of its SST file is flipped. The
+storage view is reopened and every read path is tried: point reads, scans in both directions, the full contents, and
+compaction. Each read either returns what was written or raises DamagedView, and at least one must raise.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import pytest
 from journal.event import Event, WriteKind
 from storage.encoding import keys
 from storage.encoding.versions import DamagedView
-from storage.view import View
+from storage.view import StorageView
 
 ROWS = 20_000
 TABLE = keys.prefix(77, 0)
@@ -28,8 +28,8 @@ def value_of(number: int) -> bytes:
 
 
 @pytest.fixture
-def damaged(tmp_path: Path) -> View:
-    view = View(tmp_path / "view")
+def damaged(tmp_path: Path) -> StorageView:
+    view = StorageView(tmp_path / "view")
     writes = [(key, value_of(number), WriteKind.INSERT) for number, key in enumerate(KEYS)]
     view.apply([Event(1, 1000, 1, (1, "", ""), [], [], 0, False, [], False, writes)])
     view.close()
@@ -37,10 +37,10 @@ def damaged(tmp_path: Path) -> View:
     data = bytearray(largest.read_bytes())
     data[len(data) // 2] ^= 0x10
     largest.write_bytes(data)
-    return View(tmp_path / "view")
+    return StorageView(tmp_path / "view")
 
 
-def test_point_reads(damaged: View) -> None:
+def test_point_reads(damaged: StorageView) -> None:
     errors = []
     for number, key in enumerate(KEYS):
         try:
@@ -52,7 +52,7 @@ def test_point_reads(damaged: View) -> None:
     damaged.close()
 
 
-def fetch_all(view: View, low: bytes, high: bytes, *, reverse: bool) -> list[bytes]:
+def fetch_all(view: StorageView, low: bytes, high: bytes, *, reverse: bool) -> list[bytes]:
     scan = view.store.scan(low, high, 2000, reverse=reverse)
     found = []
     while not scan.done:
@@ -62,7 +62,7 @@ def fetch_all(view: View, low: bytes, high: bytes, *, reverse: bool) -> list[byt
 
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("high", [keys.successor(TABLE), b""])
-def test_scans(damaged: View, reverse: bool, high: bytes) -> None:
+def test_scans(damaged: StorageView, reverse: bool, high: bytes) -> None:
     with pytest.raises(DamagedView):
         fetch_all(damaged, TABLE, high, reverse=reverse)
     assert fetch_all(damaged, TABLE, KEYS[100], reverse=reverse) == (KEYS[99::-1] if reverse else KEYS[:100])
@@ -74,18 +74,18 @@ def test_scans(damaged: View, reverse: bool, high: bytes) -> None:
     [
         lambda view: list(view.contents()),
         lambda view: [
-            view.store.scan_apart(TABLE, keys.successor(TABLE), 2000).fetch_rows(ROWS, lambda value: [value])
+            view.store.dedicated_scan(TABLE, keys.successor(TABLE), 2000).fetch_rows(ROWS, lambda value: [value])
         ],
     ],
 )
-def test_whole_contents(damaged: View, read: Callable[[View], object]) -> None:
+def test_whole_contents(damaged: StorageView, read: Callable[[StorageView], object]) -> None:
     with pytest.raises(DamagedView):
         read(damaged)
     damaged.close()
 
 
-def test_compaction_of_damaged_files(damaged: View) -> None:
-    """What RocksDB finds by itself, while it merges files, comes back as DamagedView with the next write or flush."""
+def test_compaction_of_damaged_files(damaged: StorageView) -> None:
+    """Check that corruption found by RocksDB's compaction raises DamagedView at the next write or flush."""
     with pytest.raises(DamagedView, match=r"\.sst"):
         for number in range(2, 100):
             writes = [(key, b"new", WriteKind.UPDATE) for key in KEYS[::50]]

@@ -1,7 +1,8 @@
-"""A replica and its view: rows of large transactions are in the view before their event.
+"""Tests of early apply: the rows of a large transaction are staged in the storage view before its event arrives.
 
-Goal: others' commits wait neither for the rows nor for the event log; the view is the replay of the log in every case: also where the
-transaction was given up or lost, had nothing but locks, began before the view was there, or the node ended in the middle.
+Goal: other commits wait neither for those rows nor for the event log. The storage view always equals a replay of the
+log, including when the transaction was abandoned, conflicted, held only locks, started before the storage view was
+opened, or was interrupted by a node restart.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from journal.runtime.replica import Replica, ReplicaSettings
 from journal.runtime.simulated import SimulatedDisk
 from storage.encoding import keys
 from storage.mvcc import staged_writes
-from storage.view import View, compare, replay
+from storage.view import StorageView, compare, replay
 from tests.journal.cluster import run, simulated
 
 PREFIX = keys.prefix(1000, 0)
@@ -29,24 +30,24 @@ SETTINGS = ReplicaSettings(directory="/j", entry_bytes_max=4 << 10, event_segmen
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(early_apply, "ROWS_PER_STEP", 7)
     monkeypatch.setattr(staged_writes, "ROWS_PER_STEP", 7)
-    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)  # the table was there before
+    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)  # treat the table as already existing
 
 
 def rows(value: bytes, kind: int = 0, count: int = ROWS) -> list[Write]:
-    """Every hundredth value travels in five pieces."""
+    """Return `count` writes; every hundredth value is large enough to be sent in five chunks."""
     sizes = [9999 if number % 100 == 50 else 20 for number in range(count)]
     return [(PREFIX + b"%05d" % number, value * size, kind) for number, size in enumerate(sizes)]
 
 
-async def started(disk: SimulatedDisk, path: Path) -> tuple[Replica, View]:
+async def started(disk: SimulatedDisk, path: Path) -> tuple[Replica, StorageView]:
     replica = Replica(simulated(disk), SETTINGS)
     await replica.start()
-    view = View(path)
+    view = StorageView(path)
     replica.subscribe(view.apply, view.frontier.position, view)
     return replica, view
 
 
-def check(replica: Replica, view: View, path: Path) -> None:
+def check(replica: Replica, view: StorageView, path: Path) -> None:
     assert view.frontier.position == replica.frontier.position
     replayed = replay(replica.events.read(1), path)
     for snapshot in (view.snapshot, view.snapshot - 1):
@@ -63,12 +64,12 @@ def check(replica: Replica, view: View, path: Path) -> None:
 def test_while_the_view_is_behind_only_large_transactions_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
         replica, view = await started(SimulatedDisk(), tmp_path / "view")
-        monkeypatch.setattr(View, "is_behind", True)
+        monkeypatch.setattr(StorageView, "is_behind", True)
         large = asyncio.ensure_future(replica.propose_large(Proposal(1, 0), [rows(b"a")]))
         for number in range(2, 9):
             assert (await replica.submit(Proposal(number, 0, [(PREFIX + b"other%d" % number, b"", 0)]))).committed
         assert not large.done()
-        monkeypatch.setattr(View, "is_behind", False)
+        monkeypatch.setattr(StorageView, "is_behind", False)
         assert (await large).committed
         check(replica, view, tmp_path / "replay")
         await replica.stop()
@@ -77,7 +78,7 @@ def test_while_the_view_is_behind_only_large_transactions_wait(tmp_path: Path, m
     run(work())
 
 
-def test_others_commit_before_the_rows_are_in_their_place(tmp_path: Path) -> None:
+def test_other_transactions_commit_before_staged_rows_are_moved(tmp_path: Path) -> None:
     async def work() -> None:
         replica, view = await started(SimulatedDisk(), tmp_path / "view")
         first = await replica.propose_large(Proposal(1, 0), [rows(b"a")])
@@ -87,14 +88,14 @@ def test_others_commit_before_the_rows_are_in_their_place(tmp_path: Path) -> Non
             value for _, value, _ in rows(b"a")
         ]
         assert view.store.get(PREFIX + b"00399", first.commit_ts - 1) is None
-        assert view.store.layers  # the verdict did not wait for that,
-        assert replica.events.large_behind  # nor for this
+        assert view.store.layers  # the verdict did not wait for the staged rows to be moved
+        assert replica.events.large_behind  # nor for the event log write
         others = [
             await replica.submit(Proposal(number, first.commit_ts, [(PREFIX + b"%05d" % number, b"other", 1)]))
             for number in range(2, 6)
         ]
         assert all(verdict.committed for verdict in others)
-        # The keys of a large transaction are judged like any others.
+        # The keys of a large transaction are adjudicated like any others.
         assert (await replica.submit(Proposal(9, 0, [(PREFIX + b"00300", b"", 2)]))).winner == 1
         lost = await replica.propose_large(Proposal(10, first.commit_ts), [rows(b"b", 1)])
         assert (lost.outcome, lost.winner) == (Outcome.CONFLICT, 2)
@@ -110,7 +111,7 @@ def test_others_commit_before_the_rows_are_in_their_place(tmp_path: Path) -> Non
     run(work())
 
 
-def test_given_up_and_without_rows(tmp_path: Path) -> None:
+def test_abandoned_and_lock_only_transactions_leave_no_staged_writes(tmp_path: Path) -> None:
     async def work() -> None:
         replica, view = await started(SimulatedDisk(), tmp_path / "view")
         large = replica.begin_large(1, 0)
@@ -121,7 +122,7 @@ def test_given_up_and_without_rows(tmp_path: Path) -> None:
         assert (await large.commit(Proposal(2, 0))).committed
         assert view.store.get(PREFIX + b"00000", view.snapshot) is None
         for _ in range(1000):
-            await asyncio.sleep(0)  # whatever was begun has ended
+            await asyncio.sleep(0)  # let background work finish
         assert not [key for key, _ in view.written_database().items() if key.startswith(staged_writes.LAYERS_PREFIX)]
         check(replica, view, tmp_path / "replay")
         await replica.stop()
@@ -131,8 +132,8 @@ def test_given_up_and_without_rows(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("commits_before", [True, False])
-def test_a_node_that_ends_in_between(tmp_path: Path, commits_before: bool) -> None:
-    """Its view was told of some fragments only, or has rows that are not in their place."""
+def test_restart_during_a_large_transaction(tmp_path: Path, commits_before: bool) -> None:
+    """Check a storage view that has received only some fragments, or has staged rows not yet moved."""
     disk = SimulatedDisk()
 
     async def work() -> None:

@@ -1,10 +1,12 @@
-"""All that a view does to be quick, at the same time: every read gives what the journal says.
+"""Tests of all the storage view's optimizations in combination: every read must agree with the journal.
 
-Each shortcut has tests of its own. They cannot see what one does to another: a scan once remembered where a queue began, found nothing there after its
-rows had been put aside, and from then on began at the first key of the view, in other tables.
+Each optimization has its own tests, but those cannot detect interactions. For example, a scan may start at the
+remembered first live key of a queue table after that table's rows were archived; it must not then fall back to the
+first key of the storage view, which belongs to another table.
 
-Method: a seed makes a history of small, partial and staged events in three neighbouring places, and between them the view's own work and reads that go on
-while others write. A dict of all versions is the model. Every threshold is tiny, and the test fails if a shortcut was never taken.
+Method: a seed generates a history of small, partial and staged events in three adjacent key ranges, interleaved with
+the storage view's background work and with reads that continue across writes. The model is a dict of all versions.
+Every threshold is tiny, and the test fails if an optimization was never used.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from storage.encoding import keys
 from storage.encoding.rows import decode_stored, encode_row
 from storage.mvcc import scans, staged_writes
 from storage.mvcc import store as mvcc
-from storage.view import View
+from storage.view import StorageView
 from tests.soak import SOAK
 from tests.storage.cache.test_read_cache import Versions, seen
 
@@ -40,17 +42,17 @@ TINY = (
 
 
 class History:
-    """One view, and what it should hold."""
+    """A storage view and the model of its expected contents."""
 
     def __init__(self, seed: int, path: Path) -> None:
         self.random = random.Random(seed)
-        self.view = View(path, cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
+        self.view = StorageView(path, cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
         self.versions: Versions = {}
         self.reads: list[tuple[int, Iterator[None]]] = []
         self.met: Counter[str] = Counter()
 
     def _writes(self) -> list[Write]:
-        """Of a few keys anywhere, or of all in a range, which are deleted more often than not: tables become empty."""
+        """Return writes to a few random keys, or to a whole range, which is mostly deleted so that tables empty."""
         rows, chance = seen(self.versions, self.view.snapshot), self.random
         chosen, deleted = chance.sample(KEYS, chance.randint(1, 4)), 0.4
         if chance.random() < 0.3:
@@ -90,19 +92,19 @@ class History:
             self.versions.setdefault(key, []).append((position * 10, value))
 
     def tidy(self) -> None:
-        """What a node does when others leave it time."""
+        """Run a step of the background work that a node does when it is idle."""
         view, chance = self.view, self.random
         oldest = min([view.snapshot + 1, *[snapshot for snapshot, _ in self.reads]])
         view.move()
-        view.settle(oldest, keys_max=chance.choice([1, 100]))
+        view.archive(oldest, keys_max=chance.choice([1, 100]))
         if chance.random() < 0.2:
             view.collect(oldest - chance.choice([0, 50]), keys_max=chance.choice([1, 100]))
         if chance.random() < 0.2:
-            view.prepare_copy()
+            view.prepare_fork()
         view.read_ahead()
 
     def read(self) -> None:
-        """Begin a read, and have some of those that are under way go on."""
+        """Start a read, and advance the reads that are in progress."""
         view, chance = self.view, self.random
         snapshot = view.snapshot
         if chance.random() < 0.3:
@@ -111,8 +113,10 @@ class History:
         for _ in range(chance.choice([1, 30, 30])):
             self.reads = [each for each in self.reads if next(each[1], each) is None]
         store = view.store
-        self.met.update(fronts=len(store.fronts.starts), layers=len(store.layers), pages=store.cache.column_bytes)
-        self.met.update(past=snapshot < store.settled_us, collected=view.horizon)
+        self.met.update(
+            fronts=len(store.first_live_keys.starts), layers=len(store.layers), pages=store.cache.column_bytes
+        )
+        self.met.update(past=snapshot < store.archived_us, collected=view.horizon)
 
     def _reading(self, snapshot: int) -> Iterator[None]:
         store, chance, rows = self.view.store, self.random, seen(self.versions, snapshot)
@@ -141,7 +145,7 @@ class History:
             ends = [key for key in KEYS if key > low and key.startswith(low[: keys.PREFIX_LENGTH])]
             high = chance.choice(ends) if ends and chance.random() < 0.3 else keys.successor(low)
             reverse, limit = chance.random() < 0.3, chance.choice([1, 2, 40])
-            scan = chance.choice([store.scan, store.scan_apart])(low, high, snapshot, reverse=reverse)
+            scan = chance.choice([store.scan, store.dedicated_scan])(low, high, snapshot, reverse=reverse)
             while not scan.done:
                 found += scan.fetch(limit)
                 yield
@@ -149,10 +153,10 @@ class History:
 
 
 @pytest.mark.parametrize("seed", range(400 if SOAK else 8))
-def test_every_read_gives_what_the_journal_says(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for module, name, value in TINY:
         monkeypatch.setattr(module, name, value)
-    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)
+    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)
     history = History(seed, tmp_path / "view")
     try:
         for _ in range(2500):
@@ -176,43 +180,41 @@ def _rest(scan: mvcc.StoredScan) -> list[bytes]:
 
 
 def test_an_emptied_queue_has_no_rows_of_other_tables(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     jobs = [TABLES[1] + bytes([number]) for number in range(2 * tombstone_skip.DELETED_MIN)]
     view.apply([_event(1, [(key, b"row", int(WriteKind.INSERT)) for key in (KEYS[0], *jobs)])])
     view.apply([_event(2, [(key, b"", int(WriteKind.DELETE)) for key in jobs])])
     for _ in range(3):
         assert _rest(view.store.scan(TABLES[1], keys.successor(TABLES[1]), 20)) == []
-        view.settle(21)
-    assert view.store.fronts.starts
+        view.archive(21)
+    assert view.store.first_live_keys.starts
     view.close()
 
 
 def test_a_long_scan_does_not_see_a_loaded_row_that_was_deleted_before_it_began(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)
-    view = View(tmp_path / "view")
+    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)
+    view = StorageView(tmp_path / "view")
     view.stage(1, [(key, b"row", int(WriteKind.INSERT)) for key in KEYS[:3]])
     view.publish(_event(1, [], part=1))
     view.apply([_event(2, [(KEYS[1], b"", int(WriteKind.DELETE))])])
     scan = view.store.scan(TABLES[0], keys.successor(TABLES[0]), 20)
     while view.move():
         pass
-    assert view.settle(21)
+    assert view.archive(21)
     assert _rest(scan) == [KEYS[0], KEYS[2]]
     del scan
     view.close()
 
 
-def test_a_layer_that_has_all_further_rows_does_not_show_those_that_it_deletes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)
-    view = View(tmp_path / "view")
+def test_scan_of_only_staged_writes_hides_their_deleted_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)
+    view = StorageView(tmp_path / "view")
     rows = [TABLES[0] + bytes([number]) for number in range(5)]
     view.stage(1, [(key, b"", WriteKind.DELETE) if key == rows[3] else (key, b"row", WriteKind.INSERT) for key in rows])
     view.publish(_event(1, [], part=1))
-    scan = view.store.scan_apart(TABLES[0], keys.successor(TABLES[0]), 10)
+    scan = view.store.dedicated_scan(TABLES[0], keys.successor(TABLES[0]), 10)
     assert [key for key, _ in scan.fetch(1)] + _rest(scan) == [*rows[:3], rows[4]]
     del scan
     view.close()

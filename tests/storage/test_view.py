@@ -1,8 +1,9 @@
-"""The view against a model: a dictionary of versions.
+"""Tests of the storage view against a model, a dictionary of versions.
 
-Method: hypothesis writes random histories of events over few keys; at random snapshots every read path (get, forward and
-reverse scan, scan in small chunks) must give what the model gives. Then garbage collection up to a horizon must change
-nothing that a snapshot at or after the horizon can see, replay must give an equal view, and reopening must keep the frontier.
+Method: Hypothesis generates random histories of events over a few keys. At random snapshots, every read path (get,
+forward and reverse scan, scan in small chunks) must agree with the model. Garbage collection up to a horizon must then
+change nothing that is visible at or after the horizon, a replay must produce an equal storage view, and reopening must
+preserve the frontier.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Index, KeyPart,
 from storage.encoding import keys
 from storage.encoding.versions import inverted
 from storage.mvcc.store import VersionedStore
-from storage.view import CATALOG_PREFIX, META_KEY, View, compare, replay
+from storage.view import CATALOG_PREFIX, META_KEY, StorageView, compare, replay
 
 PREFIX = keys.prefix(1000, 0)
 KEYS = [PREFIX + bytes([number]) for number in range(6)]
@@ -44,7 +45,7 @@ def event(position: int, writes: list[tuple[bytes, bytes, int]], *, part: int = 
 
 
 def events_of(history: list[dict[int, bytes]]) -> list[Event]:
-    """The history as events with the kinds that a gateway would give them."""
+    """Return the history as events, with the write kinds that a gateway would assign."""
     present: set[int] = set()
     events = []
     for position, changes in enumerate(history, 1):
@@ -92,7 +93,7 @@ def test_reads_garbage_and_replay(
     settled: int,
 ) -> None:
     directory = tmp_path_factory.mktemp("view")
-    view = View(directory / "view")
+    view = StorageView(directory / "view")
     events = events_of(history)
     for item in events:
         view.apply([item])
@@ -114,7 +115,7 @@ def test_reads_garbage_and_replay(
     check(snapshot)
     check(view.snapshot)
     assert view.row_count(1000).rows == len(model(history, view.snapshot))
-    while view.settle(min(settled, view.snapshot), keys_max=2):
+    while view.archive(min(settled, view.snapshot), keys_max=2):
         pass
     check(snapshot)
     check(view.snapshot)
@@ -124,14 +125,14 @@ def test_reads_garbage_and_replay(
         pass
     assert view.horizon < max(horizon, 1)
     kept = view.horizon
-    # The horizon is exact enough: whatever is at or after it reads right, also where `collect` was allowed to go further.
+    # Every snapshot at or after the reported horizon reads correctly, even if `collect` was allowed to go further.
     readable = [at for at in range(0, 421, 5) if at >= kept]
     for at in (*readable, max(horizon, snapshot), view.snapshot):
         check(at)
     assert compare(view, replayed) == []
     view.close()
     replayed.close()
-    view = View(directory / "view")
+    view = StorageView(directory / "view")
     assert view.frontier.position == len(history)
     assert view.horizon == kept
     assert view.row_count(1000).rows == len(model(history, view.snapshot))
@@ -141,7 +142,7 @@ def test_reads_garbage_and_replay(
 
 
 def test_many_versions_of_one_key_are_jumped_over(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     history = [{0: b"%d" % number, 1: b"x"} for number in range(200)]
     view.apply(events_of(history))
     for snapshot in (10, 500, 1990, 2000):
@@ -150,11 +151,11 @@ def test_many_versions_of_one_key_are_jumped_over(tmp_path: Path) -> None:
     view.close()
 
 
-def test_events_reach_rocksdb_together(tmp_path: Path) -> None:
-    """When many wait, a little later; when there are too many, or somebody asks for the database, at once."""
+def test_events_are_written_to_rocksdb_in_batches(tmp_path: Path) -> None:
+    """Check that writes are deferred, unless too many are pending or a caller requests the database."""
     due: list[Callable[[], None]] = []
-    view = View(tmp_path / "view", later=due.append)
-    held = view._database  # what is there without asking for it
+    view = StorageView(tmp_path / "view", later=due.append)
+    held = view._database  # direct access, which does not write the pending events
     for position in range(1, 101):
         view.apply([event(position, [(KEYS[position % 6], b"%d" % position, 1)])])
     assert len(due) == 1
@@ -174,7 +175,7 @@ def test_events_reach_rocksdb_together(tmp_path: Path) -> None:
 
 
 def test_large_event_shows_only_when_complete(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([event(1, [(KEYS[0], b"a", 0)])])
     view.apply([event(2, [(KEYS[1], b"b", 0)], more=True)])
     assert view.frontier.position == 1
@@ -184,16 +185,16 @@ def test_large_event_shows_only_when_complete(tmp_path: Path) -> None:
     view.close()
 
 
-def test_killed_within_a_large_event_a_view_is_healthy(tmp_path: Path) -> None:
-    """The rows of its first parts may be on disk: nobody sees them, `compare` neither. What does differ is still found."""
+def test_view_is_consistent_after_a_kill_within_a_large_event(tmp_path: Path) -> None:
+    """Check that rows of an incomplete event are invisible, even to `compare`, which finds real differences."""
     events = [event(1, [(KEYS[0], b"a", 0), (KEYS[3], b"d", 0)])]
     replayed = replay(events, tmp_path / "replay")
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply(events)
     view.apply([event(2, [(KEYS[0], b"A", 1), (KEYS[1], b"b", 0), (KEYS[3], b"", 2)], more=True)])
     view.flush()
     view.close()
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     assert view.frontier.position == 1
     assert compare(view, replayed) == compare(replayed, view) == []
     ahead = replay([*events, event(2, [(KEYS[0], b"A", 1)])], tmp_path / "ahead")
@@ -206,7 +207,7 @@ def test_killed_within_a_large_event_a_view_is_healthy(tmp_path: Path) -> None:
 
 
 def test_feed_may_overlap_but_not_skip(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     first, second, third = (event(number, [(KEYS[number], b"v", 0)]) for number in (1, 2, 3))
     view.apply([first, second])
     view.apply([first, second])
@@ -218,21 +219,21 @@ def test_feed_may_overlap_but_not_skip(tmp_path: Path) -> None:
 
 
 def test_unflushed_events_are_gone_after_a_crash_and_the_frontier_with_them(tmp_path: Path) -> None:
-    """Without its WAL a view that was never flushed comes back empty, at frontier 0: never rows without their frontier."""
+    """Check that a storage view, which has no WAL, reopens with the rows and frontier of its last flush."""
     script = (
         "import os, sys; from pathlib import Path; from tests.storage.test_view import *\n"
         "view = View(Path(sys.argv[1])); view.apply([event(1, [(KEYS[0], b'a', 0)])]); view.flush()\n"
         "view.apply([event(2, [(KEYS[1], b'b', 0)])]); os._exit(9)"
     )
     subprocess.run([sys.executable, "-c", script, str(tmp_path / "view")], check=False, cwd=Path(__file__).parents[2])
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     assert view.frontier.position == 1
     assert scanned(view.store, 2**62) == [(KEYS[0], b"a")]
     view.close()
 
 
 def test_flipped_bit_in_a_table_file_is_found(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply(events_of([dict.fromkeys(range(6), b"value" * 50)]))
     view.close()
     table = next((tmp_path / "view").glob("*.sst"))
@@ -241,7 +242,7 @@ def test_flipped_bit_in_a_table_file_is_found(tmp_path: Path) -> None:
     table.write_bytes(bytes(data))
 
     def read_everything() -> None:
-        damaged = View(tmp_path / "view")
+        damaged = StorageView(tmp_path / "view")
         scanned(damaged.store, damaged.snapshot)
 
     with pytest.raises(Exception, match="(?i)corrupt|checksum"):
@@ -249,12 +250,12 @@ def test_flipped_bit_in_a_table_file_is_found(tmp_path: Path) -> None:
 
 
 def test_another_format_is_refused(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([event(1, [])])
     view.written_database().put(keys.prefix(0, 0), b"\x93\x01\x02\xa5other")
     view.close()
     with pytest.raises(CorruptData, match="other"):
-        View(tmp_path / "view")
+        StorageView(tmp_path / "view")
 
 
 def table_record(version: int = 0, storage: int = 1000) -> Table:
@@ -276,7 +277,7 @@ def catalog_event(position: int, table: Table | None) -> Event:
 
 
 def test_catalog_follows_events_and_restarts(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     assert view.catalogs.first.relation(PUBLIC_OID, "t") is None
     view.apply([catalog_event(1, table_record())])
     assert view.catalogs.first.table(20000) == table_record(version=10)
@@ -286,13 +287,13 @@ def test_catalog_follows_events_and_restarts(tmp_path: Path) -> None:
     assert before.relation(PUBLIC_OID, "t") is not None
     assert view.load_catalogs(10).first.table(20000) == table_record(version=10)
     view.close()
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     assert view.catalogs.first.relation(PUBLIC_OID, "t") is None
     view.close()
 
 
-def test_catalog_changes_in_parts_hold_when_the_event_is_complete(tmp_path: Path) -> None:
-    """Only the first part says that the catalog changes, and parts arrive one by one."""
+def test_multi_part_catalog_changes_take_effect_when_the_event_is_complete(tmp_path: Path) -> None:
+    """Check parts that arrive one by one, of which only the first lists the catalog changes."""
 
     def named(oid: int) -> tuple[bytes, bytes, int]:
         table = msgspec.structs.replace(table_record(), oid=oid, name=f"t{oid}")
@@ -304,12 +305,12 @@ def test_catalog_changes_in_parts_hold_when_the_event_is_complete(tmp_path: Path
     first = event(2, [named(20001)], more=True)
     first.catalog_changes = [20001, 20002, 20003]
     rest = [event(2, [named(20002)], part=1, more=True), event(2, [named(20003)], part=2)]
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([catalog_event(1, table_record()), first])
     assert oids(view.catalogs.first) == [20000]
     view.apply(rest[:1])
     assert oids(view.catalogs.first) == [20000]
-    view.apply([first])  # begun again, by another sender
+    view.apply([first])  # restarted by another sender
     view.apply(rest[:1])
     view.apply(rest[1:])
     assert oids(view.catalogs.first) == [20000, 20001, 20002, 20003]
@@ -321,7 +322,7 @@ def test_catalog_changes_in_parts_hold_when_the_event_is_complete(tmp_path: Path
 
 
 def test_storage_of_a_truncated_table_is_collected(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([catalog_event(1, table_record())])
     view.apply([event(2, [(key, b"row", 0) for key in KEYS])])
     view.apply([catalog_event(3, table_record(storage=1001))])
@@ -339,7 +340,7 @@ def test_entries_of_a_dropped_index_are_collected(tmp_path: Path) -> None:
     index = Index(oid=20001, name="i", schema=PUBLIC_OID, table=20000, index_id=3, key=(KeyPart(number=1),))
     entry = (keys.prefix(1000, 3) + b"entry", b"suffix", 0)
     record = CATALOG_PREFIX + index.oid.to_bytes(4, "big")
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([catalog_event(1, table_record()), event(2, [(KEYS[0], b"row", 0), entry])])
     for position, stored in ((3, encode_object(index)), (4, b"")):
         change = event(position, [(record, stored, 0)])

@@ -1,4 +1,4 @@
-"""What the audit log is told of a session: its login, what it changes of definitions and rights, and what it may not do."""
+"""Audit log entries for a session: logins, DDL and privilege changes, and permission errors."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ INSUFFICIENT_PRIVILEGE = "42501"
 
 
 def note_login(startup: Startup, refusal: SqlError | None = None) -> None:
-    """Somebody who has proved who he is comes in, or does not."""
+    """Log the login of an authenticated client, or its rejection if `refusal` is given."""
     note(
         "login" if refusal is None else "login refused",
         refused=refusal is not None,
@@ -33,8 +33,8 @@ def note_login(startup: Startup, refusal: SqlError | None = None) -> None:
     )
 
 
-def note_definition(client: Client, node: syntax.Statement, text: str) -> None:
-    """A statement has run that has no plan."""
+def note_ddl(client: Client, node: syntax.Statement, text: str) -> None:
+    """Log a completed utility statement if it is DO, or DDL other than VACUUM."""
     if (
         logger.isEnabledFor(logging.INFO)
         and isinstance(node, (*DDL_STATEMENTS, syntax_commands.Do))
@@ -44,6 +44,6 @@ def note_definition(client: Client, node: syntax.Statement, text: str) -> None:
 
 
 def note_error(client: Client, error: SqlError) -> None:
-    """A statement has failed."""
+    """Log a failed statement if the error is insufficient_privilege (42501)."""
     if error.sqlstate == INSUFFICIENT_PRIVILEGE and logger.isEnabledFor(logging.WARNING):
         client.context.audit("refused", reason=error.message, statement=shown(client.current_sql))

@@ -1,4 +1,7 @@
-"""An unprepared statement with thousands of rows in VALUES: neither a syntax tree nor a plan for each of them, and no copy of the node."""
+"""Fast path for unprepared statements with thousands of rows in VALUES.
+
+It builds no syntax tree or plan per row, and needs no forked worker to parse the text.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from frontend.gateway.bulk_values import find_values, literal_rows
 from frontend.gateway.node_state import PARSED_TEXT_MAX
-from frontend.offload.offloadable import carried
+from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import Signal
 from frontend.session.commands.results import stream
 
@@ -17,11 +20,11 @@ if TYPE_CHECKING:
     from frontend.sql.parser.bulk_values import LongValues
 
 TEXT_HERE_MAX = 16 << 20
-"""Longer texts are read by a copy of the node."""
+"""Longer statements are parsed in a forked worker."""
 
 
 def run(client: Client, sql: str) -> Generator[Signal, None, bool]:
-    """Run a Query message, if it is one statement with a long list of rows; whether it was."""
+    """Run a Query message if it is a single statement with a long VALUES list. Return whether it was run."""
     block = client.block
     if not PARSED_TEXT_MAX < len(sql) <= TEXT_HERE_MAX or block.status == "E":
         return False
@@ -32,11 +35,11 @@ def run(client: Client, sql: str) -> Generator[Signal, None, bool]:
     client.limits.begin_statement()
     began = block.transaction is None
     block.current()
-    work = partial(client.turns.settle, lambda: carried(client, _stream_rows(client, values)))
-    reply = yield from work() if block.in_block else client.turns.until_committed(work)
+    work = partial(client.retry.run_statement, lambda: run_offloadable(client, _stream_rows(client, values)))
+    reply = yield from work() if block.in_block else client.retry.until_committed(work)
     if reply is None:
         if began:
-            block.transaction = None  # nothing was done in it
+            block.transaction = None  # the transaction was not used
         return False
     client.connection.send(reply)
     client.limits.idle()
@@ -44,7 +47,7 @@ def run(client: Client, sql: str) -> Generator[Signal, None, bool]:
 
 
 def _stream_rows(client: Client, values: LongValues) -> Generator[Signal, None, bytes | None]:
-    """Plan and run the statement, as `stream`; None, with nothing done, where it has to be read as any other."""
+    """Plan and run the statement like `stream`. Return None, with nothing done, if it needs a full parse."""
     planned = client.gateway.plan_long_values(client.context, values, [column.type_oid for column in values.columns])
     rows = None if planned is None else literal_rows(client.context, values, planned)
     if planned is None or rows is None:

@@ -1,9 +1,9 @@
-"""CREATE INDEX CONCURRENTLY and REINDEX CONCURRENTLY: a session has an index built beside writers, and waits for it.
+"""CREATE INDEX CONCURRENTLY and REINDEX CONCURRENTLY: start an index build that allows writes, and wait for it.
 
-    definition ──COMMIT──▶ job ──▶ wait until it is over ──▶ CommandComplete, or why it has failed
-                            └ cancel, statement_timeout ──▶ the job ends, too; the index is there, and not valid
+    DDL ──COMMIT──▶ job ──▶ wait until it ends ──▶ CommandComplete, or the job's error
+                     └ cancel, statement_timeout ──▶ the job is canceled too; the index remains, marked invalid
 
-The work is the node's (`frontend.gateway.index_builds`): it goes on when the client has gone, and after a crash.
+The node runs the build (`frontend.gateway.index_builds`), so it continues after a disconnect or a crash.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from frontend.sql.ddl.index_jobs import defer
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import waiting
 from frontend.sql.parser import syntax_commands, syntax_upkeep
-from frontend.transaction.locks import UPDATE, KeyIsBusy
+from frontend.transaction.locks import UPDATE, LockConflict
 from storage.catalog.objects import Index, Table
 
 if TYPE_CHECKING:
@@ -27,36 +27,36 @@ if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from storage.mvcc.index_jobs import Job
 
-IN_LINE_SECONDS = 0.05
-"""For so long writers stand behind a definition that waits for others."""
+QUEUED_SECONDS = 0.05
+"""How long the DDL stays queued for the table lock per attempt. New writers wait behind it for this long."""
 
 PAUSE_SECONDS_MAX = 1.0
-LOOK_SECONDS_MIN = 0.002
-LOOK_SECONDS_MAX = 0.1
+POLL_SECONDS_MIN = 0.002
+POLL_SECONDS_MAX = 0.1
 
 Concurrent = syntax_commands.CreateIndex | syntax_upkeep.Reindex
 
 
 def is_concurrent(node: object) -> bool:
-    """Whether the statement is several transactions."""
+    """Check whether the statement is CREATE INDEX or REINDEX with CONCURRENTLY (several transactions)."""
     return isinstance(node, Concurrent) and node.concurrently
 
 
 def run(client: Client, node: Concurrent, text: str, arguments: Arguments) -> Generator[Signal, None, str]:
-    """Run the statement; returns its command tag.
+    """Commit the DDL, wait for the index build, and return the command tag.
 
     Raises:
-        SqlError: what the definition raises; why the index could not be built; 57014.
+        SqlError: Any error of the DDL or of the build; 25001 inside a transaction block or pipeline; 57014 if canceled.
     """
     block = client.block
     what = "CREATE INDEX CONCURRENTLY" if isinstance(node, syntax_commands.CreateIndex) else "REINDEX CONCURRENTLY"
     require_alone(client, what)
     if block.transaction is not None and block.transaction.must_propose:
         raise SqlError("25001", f"{what} cannot be executed within a pipeline")
-    # Whatever the session's isolation: the definition waits for others, and fails for nobody.
-    block.serializable, block.movable, block.is_used = False, True, True
+    # Use READ COMMITTED regardless of the session's level, so that the DDL waits instead of failing on a conflict.
+    block.serializable, block.read_committed, block.is_used = False, True, True
     environment = SessionEnvironment(client, arguments)
-    tag = yield from client.turns.until_committed(lambda: _define(client, node, text, environment))
+    tag = yield from client.retry.until_committed(lambda: _define(client, node, text, environment))
     for job in environment.submitted:
         yield from _until_over(client, job)
     return str(tag)
@@ -68,13 +68,16 @@ def must_defer(client: Client, node: syntax_commands.CreateIndex) -> bool:
     if block.has_several or block.read_only or (block.transaction is not None and block.transaction.must_propose):
         return False
     table = client.gateway.resolve_relation(client.context, node.relation)
-    return bool(client.gateway.claims.blockers(table.oid, block.current(), UPDATE))
+    return bool(client.gateway.row_locks.blockers(table.oid, block.current(), UPDATE))
 
 
 def run_deferred(
     client: Client, node: syntax_commands.CreateIndex, text: str, arguments: Arguments
 ) -> Generator[Signal, None, list[Job]]:
-    """Commit a CREATE INDEX ASYNC without waiting for the table's writers. Returns its job; none if it was skipped."""
+    """Commit a CREATE INDEX ASYNC without waiting for the table's writers.
+
+    Return a list with its job, or an empty list if the statement was skipped.
+    """
     environment = SessionEnvironment(client, arguments)
 
     def define() -> Generator[Signal, None, None]:
@@ -83,7 +86,7 @@ def run_deferred(
         for job in environment.submitted:
             defer(environment, job, client.gateway.node_id)
 
-    yield from client.turns.until_committed(lambda: client.turns.settle(define))
+    yield from client.retry.until_committed(lambda: client.retry.run_statement(define))
     return environment.submitted
 
 
@@ -94,41 +97,44 @@ def _define(
     if transaction.read_only:
         kind = "CREATE INDEX" if isinstance(node, syntax_commands.CreateIndex) else "REINDEX"
         raise SqlError("25006", f"cannot execute {kind} in a read-only transaction")
-    yield from _when_writers_pause(client, node)
+    yield from _lock_table_with_backoff(client, node)
 
     def define() -> Generator[Signal, None, str]:
         environment.submitted.clear()
         return (yield from execute_ddl(client, node, text, environment))
 
-    return str((yield from client.turns.settle(define)))
+    return str((yield from client.retry.run_statement(define)))
 
 
-def _when_writers_pause(client: Client, node: Concurrent) -> Generator[Signal, None, None]:
-    """Have the table's definition when nobody writes by it. An open transaction may go on for long; others would stand behind this one, so it stands in line for a
-    moment only, again and again."""
+def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Signal, None, None]:
+    """Acquire the exclusive lock on the table's definition without stalling writers for long.
+
+    An open transaction can hold the table for a long time, and new writers would queue behind this request. The request
+    therefore stays queued only briefly, and is repeated with exponential backoff.
+    """
     if node.relation is None:
         return
     relation = client.gateway.resolve_relation(client.context, node.relation)
     if isinstance(node, syntax_upkeep.Reindex) and (not isinstance(relation, Index) or relation.valid):
-        return  # there is nothing to be done
+        return  # no index has to be built
     oid = relation.table if isinstance(relation, Index) else relation.oid
     if not isinstance(client.context.catalog.objects.get(oid), Table):
-        return  # which the definition says
-    claims, transaction, lock_wait = client.gateway.claims, client.block.current(), client.lock_wait
-    pause = IN_LINE_SECONDS
+        return  # the DDL statement reports the error
+    claims, transaction, lock_wait = client.gateway.row_locks, client.block.current(), client.lock_wait
+    pause = QUEUED_SECONDS
     if not claims.blockers(oid, transaction, UPDATE):
         return
     lock_wait.begin("relation")
     is_granted = False
     try:
         while not is_granted:
-            waiter = claims.wait(KeyIsBusy(oid, UPDATE), transaction, _nothing)
+            waiter = claims.wait(LockConflict(oid, UPDATE), transaction, _nothing)
             try:
-                yield Sleep(min(lock_wait.pause(), IN_LINE_SECONDS))
+                yield Sleep(min(lock_wait.pause(), QUEUED_SECONDS))
             finally:
                 is_granted = waiter.is_granted
                 if not is_granted:
-                    claims.leave(waiter)
+                    claims.cancel_wait(waiter)
             if not is_granted:
                 yield Sleep(min(lock_wait.pause(), pause))
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)
@@ -137,7 +143,7 @@ def _when_writers_pause(client: Client, node: Concurrent) -> Generator[Signal, N
 
 
 def _nothing() -> None:
-    """Whoever has the table has ended; the session looks for itself in a moment."""
+    """Ignore the wake-up for a granted lock; the session polls for it shortly afterward."""
 
 
 def _until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
@@ -150,15 +156,15 @@ def _until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
 
 
 def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float, None, None]:
-    """Yields how many seconds to wait before it looks again, until a job is over.
+    """Wait until the job that `find` returns has ended, yielding the seconds to sleep between polls.
 
     Raises:
-        SqlError: why the job has failed; 57014, somebody has cancelled it; 42704, there is no such job.
+        SqlError: The job's error if it failed; 57014 if it was canceled; 42704 if the job does not exist.
     """
-    builds, pause = client.gateway.index_builds, LOOK_SECONDS_MIN
+    builds, pause = client.gateway.index_builds, POLL_SECONDS_MIN
     job = find()
     while job is not None:
-        builds.look()
+        builds.poll()
         found = builds.find(job.index)
         if found is None or found.job.job_id != job.job_id:
             break
@@ -166,7 +172,7 @@ def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float,
             _raise_failure(client, found.job)
             return
         yield pause
-        pause = min(1.5 * pause, LOOK_SECONDS_MAX)
+        pause = min(1.5 * pause, POLL_SECONDS_MAX)
     raise SqlError("42704", "there is no such job, or it ended a while ago")
 
 

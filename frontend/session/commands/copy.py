@@ -1,13 +1,14 @@
-"""COPY in and out, between the wire's codecs and the engine.
+"""COPY FROM STDIN and COPY TO STDOUT: the link between the wire codecs and the SQL engine.
 
     FROM STDIN   CopyData ──decoder──▶ fields ──type input──▶ values ──INSERT plan──▶ write buffer
     TO STDOUT    plan ──▶ rows ──type output──▶ fields ──encoder──▶ CopyData
 
-COPY FROM binds `INSERT INTO table (columns) VALUES ($1, …)`. Where every column is a field or a constant and there are no
-foreign keys, rows go to the table's RowWriter in batches, which knows when duplicate reads can be left out; otherwise the
-INSERT's compiled plan runs for every row. Constraints, indexes and defaults are the same code as for INSERT either way. Work is
-bounded a batch, and the task gives way between slices. An error says where: `COPY t, line 3, column a: "x"`. Server-side files
-and programs are refused: a node's files are not the clients'.
+COPY FROM binds `INSERT INTO table (columns) VALUES ($1, …)`. If every column is a field or a constant and any foreign
+keys can be checked in bulk, rows are passed in batches to the table's RowWriter, which knows when it can skip the reads
+for duplicate keys. Otherwise the compiled INSERT plan runs once per row. Either way, constraints, indexes and defaults
+use the same code as INSERT. The work per batch is bounded, and the task yields between time slices. Errors report their
+location: `COPY t, line 3, column a: "x"`. Server-side files and programs are rejected, because clients must not access
+a node's files.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from typing import TYPE_CHECKING, Any
 from frontend.access.privileges import object_kind
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import VALUE_BYTES_MAX
-from frontend.evaluation.safepoints import FOR_LATER
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.gateway.plan_cache import NO_ARGUMENTS
-from frontend.offload.offloadable import carried
+from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import COPY_WAIT, TICK, Signal
 from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
@@ -46,12 +47,19 @@ from frontend.sql.plan.logical import (
     Update,
     Values,
 )
-from frontend.transaction.locks import KeyIsBusy
-from frontend.transaction.write_only_buffer import UnreadWrites
+from frontend.transaction.locks import LockConflict
+from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from frontend.types import oids
 from frontend.types.casts import typmod_cast
-from frontend.types.column_codecs import ALWAYS_PLAIN, AS_THEY_ARE, ColumnReader, column_reader, column_writer, each
-from frontend.types.encodings import Recoder, TextInPieces, binary_recoder, find_encoding, recoder_for
+from frontend.types.column_codecs import (
+    ALWAYS_PLAIN,
+    TEXT_VALUED_TYPES,
+    ColumnReader,
+    column_reader,
+    column_writer,
+    each,
+)
+from frontend.types.encodings import IncrementalRecoder, Recoder, binary_recoder, find_encoding, recoder_for
 from frontend.types.registry import binary_decoder, binary_encoder, type_by_oid
 from frontend.wire.client_encoding import copy_data_to_client
 from frontend.wire.codec import messages
@@ -72,11 +80,11 @@ if TYPE_CHECKING:
     from frontend.sql.executor.state import ExecutionState
 
 ROWS_PER_YIELD = 500
-ROWS_AT_ONCE = 256  # of COPY TO
+COPY_TO_BATCH_ROWS = 256  # batch size of COPY TO
 
 
 def run(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, bytes]:
-    """COPY; returns the CommandComplete message."""
+    """Run COPY and return the CommandComplete message. Raise 0A000 for a server-side file or program."""
     if node.filename is not None:
         what = "a program" if node.program else "a file"
         raise unsupported(
@@ -95,9 +103,9 @@ def run(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, b
 def _options(
     node: syntax_commands.Copy, columns: Sequence[str], target: Table | None, client_encoding: str | None
 ) -> tuple[CopyOptions, Recoder | None]:
-    """The WITH list as the codecs want it, and what changes the data's character set; 42601 for unknown or repeated options.
+    """Parse the WITH list into codec options and a recoder for the data's encoding (None if not needed).
 
-    `target`: None copies a query.
+    `target` is None when a query is copied. Unknown or repeated options raise 42601.
     """
     values: dict[str, Any] = {}
     for option in node.options:
@@ -180,7 +188,7 @@ def _target(client: Client, node: syntax_commands.Copy) -> tuple[Table, list[Tab
 
 
 def _chosen_columns(relation: Table, names: Sequence[str]) -> list[TableColumn]:
-    """The columns of these names, all without names. Generated ones cannot be copied."""
+    """Return the named columns, or all columns if `names` is empty. Generated columns cannot be copied."""
     live = {column.name: column for column in relation.columns if not column.dropped}
     if not names:
         return [column for column in live.values() if not column.generated]
@@ -202,7 +210,10 @@ def _chosen_columns(relation: Table, names: Sequence[str]) -> list[TableColumn]:
 def _prepared(
     client: Client, node: syntax_commands.Copy
 ) -> Generator[Signal, None, tuple[CopyOptions, Recoder | None, Decoder[Row], _Inserter]]:
-    """All that COPY FROM needs of the table's definition, which nobody changes from now on."""
+    """Build the options, recoder, decoder and inserter for COPY FROM.
+
+    The transaction depends on the table's definition from here on, which protects it against concurrent DDL.
+    """
     table, columns = _target(client, node)
     if client.block.current().read_only and not is_temporary(table.oid):
         raise SqlError("25006", "cannot execute COPY FROM in a read-only transaction")
@@ -218,11 +229,11 @@ def _copy_in(client: Client, node: syntax_commands.Copy) -> Generator[Signal, No
     if node.where is not None:
         raise unsupported("COPY FROM … WHERE")
     transaction = client.block.current()
-    options, recoder, decoder, inserter = yield from client.turns.settle(lambda: _prepared(client, node))
+    options, recoder, decoder, inserter = yield from client.retry.run_statement(lambda: _prepared(client, node))
     if client.block.is_alone and inserter.writes_columns and not is_temporary(inserter.table.oid):
-        transaction.unread = UnreadWrites() if ENABLED.write_only_buffers else None
+        transaction.write_only = WriteOnlyBuffer() if ENABLED.write_only_buffers else None
     code = 1 if options.format == "binary" else 0
-    recoded = None if recoder is None or code else TextInPieces(recoder.encoding)
+    recoded = None if recoder is None or code else IncrementalRecoder(recoder.encoding)
     copy_input = client.copy_input = CopyInput()
     client.connection.send(messages.copy_in_response(code, [code] * len(inserter.columns)))
     client.connection.begin_copy_in()
@@ -261,15 +272,15 @@ def _copy_in(client: Client, node: syntax_commands.Copy) -> Generator[Signal, No
             raise recoded.failure
     client.copy_input = None
     yield from inserter.finish()
-    transaction.told = True  # the data is gone: it cannot run again
+    transaction.results_sent = True  # the input has been consumed, so the statement cannot be retried
     return count
 
 
 class _Inserter:
-    """Fields to rows to the table, through INSERT's plan.
+    """Converts decoded COPY fields to rows and inserts them using an INSERT plan.
 
     Attributes:
-        writes_columns: whole batches are stored without the plan, which might read what it has written.
+        writes_columns: Whole batches are written directly, bypassing the plan, which might read its own writes.
     """
 
     def __init__(
@@ -287,7 +298,7 @@ class _Inserter:
         self.table = table
         self.columns = columns
         self._convert = [_field_input(client, column, binary, recoder) for column in columns]
-        # One by one, a value that does not fit its column is the field's fault, and not the row's.
+        # Typmods are applied per field, so that an error names the column and not just the row.
         self._fit = [typmod_cast(column.type, column.typmod, explicit=False) for column in columns]
         planned = self._planned(columns)
         self._plain = self._row_inserter(planned)
@@ -306,11 +317,12 @@ class _Inserter:
             else:
                 self._references = gatherer()
         self.writes_columns = self._writer is not None
-        self._partial: dict[tuple[int, ...], Callable[[Sequence[Any]], None]] = {}  # by the fields given
+        # keyed by the indexes of the non-DEFAULT fields
+        self._partial: dict[tuple[int, ...], Callable[[Sequence[Any]], None]] = {}
         self._may_have_markers = options.default is not None
 
     def _planned(self, columns: Sequence[TableColumn]) -> PlannedStatement:
-        """The INSERT of one row of values for these columns."""
+        """Plan a single-row INSERT with one parameter for each of `columns`."""
         client = self._client
         values: list[syntax.Expression] = [syntax.Parameter(number=number) for number in range(1, len(columns) + 1)]
         insert = syntax.Insert(
@@ -320,7 +332,7 @@ class _Inserter:
             overriding="system" if any(column.identity for column in columns) else None,
         )
         planned = client.gateway.plan_node(client.context, insert, [column.type for column in columns])
-        planned.check_rights()
+        planned.check_privileges()
         if isinstance(planned.bound.plan, Insert) and planned.bound.plan.target.policies:
             raise SqlError(
                 "0A000", "COPY FROM not supported with row-level security", hint="Use INSERT statements instead."
@@ -329,7 +341,7 @@ class _Inserter:
         return planned
 
     def _row_inserter(self, planned: PlannedStatement) -> Callable[[Sequence[Any]], None]:
-        """A function that inserts one row of values through the plan."""
+        """Return a function that inserts one row of values by running the plan."""
         state = self._client.runner.execution(())
         run_inline = planned.compiled.run_inline
 
@@ -340,28 +352,28 @@ class _Inserter:
         return insert_row
 
     def insert(self, rows: Sequence[Row], decoder: Decoder[Row], start: int) -> Generator[Signal, None, None]:
-        """Insert decoded rows; an error names line and column."""
-        if self._writer is not None and (yield from self._patiently(partial(self._insert_batch, rows))):
+        """Insert decoded rows. Errors report the input line and column."""
+        if self._writer is not None and (yield from self._with_lock_wait(partial(self._insert_batch, rows))):
             return
         for number, fields in enumerate(rows, start):
             row = self._read(fields, decoder, number)
-            yield from self._patiently(partial(self._store, fields, row, decoder, number))
+            yield from self._with_lock_wait(partial(self._store, fields, row, decoder, number))
 
-    def _patiently(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
-        """Insert a part of the data; where another transaction has one of the keys, as soon as that one has decided."""
+    def _with_lock_wait(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
+        """Call `insert`. On a lock conflict, wait for the other transaction to end, then retry."""
         client = self._client
         while True:
             client.block.begin_statement()
             try:
                 return insert()
-            except (KeyIsBusy, SqlError) as end:
-                busy = client.turns.in_the_way(end)
+            except (LockConflict, SqlError) as end:
+                busy = client.retry.blocking_lock(end)
                 if busy is None:
                     raise
-                yield from client.turns.after(busy)
+                yield from client.retry.undo_and_wait(busy)
 
     def _read(self, fields: Row, decoder: Decoder[Row], number: int) -> Row:
-        """The values of the fields that are given."""
+        """Convert a row's fields to values, skipping DEFAULT markers."""
         row: list[Any] = []
         place = 0
         try:
@@ -376,17 +388,17 @@ class _Inserter:
             raise
 
     def _store(self, fields: Row, row: Row, decoder: Decoder[Row], number: int) -> None:
-        """Insert the row that was read from these fields."""
+        """Insert `row`, the converted form of `fields`."""
         insert_row = self._plain if COPY_DEFAULT not in fields else self._with_defaults(fields)
         try:
             insert_row(row)
         except SqlError as error:
-            # PostgreSQL fills indexes later, when it no longer has the row's text.
+            # PostgreSQL updates indexes after it has discarded the line, so a unique violation does not quote it.
             error.context = decoder.error_context(self.table.name, number, quoted=error.sqlstate != "23505")
             raise
 
     def _with_defaults(self, fields: Row) -> Callable[[Sequence[Any]], None]:
-        """A plan for a row in which DEFAULT markers stand for some columns."""
+        """Return the insert function for a row that has DEFAULT markers in some columns."""
         given = tuple(place for place, field in enumerate(fields) if field is not COPY_DEFAULT)
         insert_row = self._partial.get(given)
         if insert_row is None:
@@ -395,26 +407,29 @@ class _Inserter:
         return insert_row
 
     def is_large(self, fields: Row) -> bool:
-        """Whether reading one of the fields would keep others waiting."""
+        """Check whether a field is so large that parsing it would block other sessions."""
         return any(
-            len(field) > VALUE_BYTES_MAX and column.type not in AS_THEY_ARE
+            len(field) > VALUE_BYTES_MAX and column.type not in TEXT_VALUED_TYPES
             for field, column in zip(fields, self.columns, strict=False)
             if field is not None and field is not COPY_DEFAULT
         )
 
     def insert_large(self, fields: Row, decoder: Decoder[Row], number: int) -> Generator[Signal, None, None]:
-        """Insert a row whose fields a copy of the node reads, since no call into C can be interrupted."""
+        """Insert a row whose fields are parsed in a forked worker, because C calls cannot be preempted."""
 
         def read() -> Generator[Signal, None, Row]:
             yield TICK
             return self._read(fields, decoder, number)
 
-        row = yield from carried(self._client, read(), at_once=True)
-        yield from self._patiently(partial(self._store, fields, row, decoder, number))
+        row = yield from run_offloadable(self._client, read(), immediately=True)
+        yield from self._with_lock_wait(partial(self._store, fields, row, decoder, number))
 
     def _insert_batch(self, rows: Sequence[Row]) -> bool:
-        """The whole batch at once. False, with nothing done, where a row has an error or a marker: then they go one by one,
-        which finds the place."""
+        """Insert a whole batch of rows.
+
+        Return False, with nothing written, if a row has an error or a DEFAULT marker. The caller then inserts the rows
+        one by one, which locates the error.
+        """
         if self._may_have_markers and any(COPY_DEFAULT in fields for fields in rows):
             return False
         assemble, writer = self._assemble, self._writer
@@ -434,18 +449,18 @@ class _Inserter:
         return True
 
     def finish(self) -> Generator[Signal, None, None]:
-        """After the last row: its foreign keys, and those of all before it."""
+        """Check the foreign keys of all rows inserted in bulk. Call this after the last row."""
         client, references = self._client, self._references
         while references is not None:
             client.block.begin_statement()
             try:
                 for _ in references.finish(client.runner.execution(())):
                     yield TICK
-            except (KeyIsBusy, SqlError) as end:
-                busy = client.turns.in_the_way(end)
+            except (LockConflict, SqlError) as end:
+                busy = client.retry.blocking_lock(end)
                 if busy is None:
                     raise
-                yield from client.turns.after(busy)
+                yield from client.retry.undo_and_wait(busy)
             else:
                 return
 
@@ -456,13 +471,13 @@ Assembler = Callable[[Sequence[Row]], list[Any]]
 def assembler(
     plan: Plan, columns: Sequence[TableColumn], convert: Sequence[Callable[[Any], Any]] | None, context: Context
 ) -> Assembler | None:
-    """From decoded fields to rows by attribute number, column by column.
+    """Build a function that converts decoded fields, column by column, to rows in attribute order.
 
-    Only for an INSERT … VALUES ($1, …) that stores its parameters and constants as they are; None where there is more to
-    compute. HOT: about 1.5 µs a row of ten columns.
+    Return None unless the plan is an INSERT … VALUES ($1, …) that stores its parameters and constants without further
+    computation. Hot path: about 1.5 µs per row of ten columns.
 
     Args:
-        convert: reads a field each, of binary data; None: they are texts.
+        convert: One input function per field, as needed for binary data; None to use the bulk text readers.
     """
     if not isinstance(plan, Insert) or plan.on_conflict is not None or plan.returning:
         return None
@@ -477,7 +492,7 @@ def assembler(
             for column, value in zip(plan.source.columns, plan.source.rows[0], strict=True)
             if isinstance(value, ParameterRef)
         }
-    readers: list[tuple[int, ColumnReader]] = []  # of the field at a place; -1: there is none
+    readers: list[tuple[int, ColumnReader]] = []  # (field index, reader); the index is -1 for a constant
     for value in plan.values:
         fit = None
         if isinstance(value, ApplyTypmod):
@@ -510,14 +525,17 @@ def _repeated(constant: Any, fields: Sequence[Any]) -> Sequence[Any]:
 
 
 def _field_input(client: Client, column: TableColumn, binary: bool, recoder: Recoder | None) -> Callable[[Any], Any]:
-    """From a field to a value of the column's type; typmod is the INSERT plan's to apply, as an assignment, unless it says how to read."""
+    """Return the function that converts a field to a value of the column's type.
+
+    The typmod is applied later, as an assignment cast, unless it affects parsing (interval).
+    """
     context = client.context
     if binary:
         decode = binary_decoder(column.type, -1, context)
         recode = None if recoder is None else binary_recoder(column.type, recoder.to_server)
         return decode if recode is None else lambda field: decode(recode(field))
     parse = type_by_oid(column.type).input
-    typmod = column.typmod if column.type == oids.INTERVAL else -1  # 5 is five days in an interval day
+    typmod = column.typmod if column.type == oids.INTERVAL else -1  # "5" is five days for `interval day`
     return lambda field: parse(field, typmod, context)
 
 
@@ -551,12 +569,12 @@ def _copy_out(client: Client, node: syntax_commands.Copy) -> Generator[Signal, N
         yield from as_of.begin(client.context, query.as_of)
         query = query.query
     client.block.current()
-    count: int = yield from client.turns.settle(lambda: carried(client, _copy_rows(client, node, query)))
+    count: int = yield from client.retry.run_statement(lambda: run_offloadable(client, _copy_rows(client, node, query)))
     return count
 
 
 def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Statement) -> Generator[Signal, None, int]:
-    """Plan the query of COPY … TO, and send its rows; returns their number."""
+    """Plan the query of COPY … TO, send its rows, and return the row count."""
     planned = client.gateway.plan_inner(client.context, query, NO_ARGUMENTS)
     if isinstance(planned.bound.plan, Merge):
         raise SqlError("0A000", "MERGE not supported in COPY")
@@ -572,12 +590,12 @@ def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Stateme
         client.context.get_setting("client_encoding"),
     )
     state = client.runner.start(planned, ())
-    planned.check_rights()
+    planned.check_privileges()
     as_stored = _stored_columns(planned) if options.format != "binary" else None
     batches: Iterable[Any] = planned.steps(state) if as_stored is None else _stored_rows(state, as_stored[0])
-    if planned.writes:  # it may have to run again
+    if planned.writes:  # buffer the rows, because the statement may be retried
         batches = yield from _gathered(batches)
-        state.transaction.told = True
+        state.transaction.results_sent = True
     connection = client.connection
     code = 1 if options.format == "binary" else 0
     connection.send(messages.copy_out_response(code, [code] * len(columns)))
@@ -606,11 +624,11 @@ def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Stateme
 
 
 StoredColumns = tuple[Table, tuple[int, ...]]
-"""A table, and the numbers of some of its attributes."""
+"""A table and a selection of its attribute numbers."""
 
 
 def _stored_columns(planned: PlannedStatement) -> StoredColumns | None:
-    """What a plan reads that gives a table's rows as they are stored; None where it does more than that."""
+    """Return the table and attributes if the plan is a plain full scan of stored columns, else None."""
     plan = planned.compiled.statement.plan
     if isinstance(plan, Project) and isinstance(plan.input, Scan):
         scan, expressions = plan.input, plan.expressions
@@ -625,11 +643,11 @@ def _stored_columns(planned: PlannedStatement) -> StoredColumns | None:
 
 
 def _stored_rows(state: ExecutionState, table: Table) -> Iterator[list[Any]]:
-    """All rows of a table as bytes."""
+    """Yield all rows of a table in batches, in their stored encoding."""
     start = prefix(table.storage, 0)
     scan = state.transaction.scan(start, successor(start))
     while not scan.done:
-        yield scan.fetch_rows(ROWS_AT_ONCE, bytes)  # type: ignore[arg-type]
+        yield scan.fetch_rows(COPY_TO_BATCH_ROWS, bytes)  # type: ignore[arg-type]
 
 
 def _encoder_of(
@@ -640,10 +658,10 @@ def _encoder_of(
     copy_format: str,
     as_stored: StoredColumns | None,
 ) -> Callable[[Iterator[Any], int], bytes]:
-    """From rows to CopyData messages, as `Replies.send_rows` wants it.
+    """Return a function that encodes rows as CopyData messages, for `Replies.send_rows`.
 
     Args:
-        as_stored: the rows are bytes, as this table has them.
+        as_stored: If given, the rows are bytes in the stored encoding of this table.
     """
     context = client.context
     if copy_format == "binary":
@@ -664,7 +682,7 @@ def _encoder_of(
 
     def encode(rows: Iterator[Any], bytes_max: int) -> bytes:
         pieces: list[bytes] = []
-        while bytes_max > 0 and (some := list(islice(rows, ROWS_AT_ONCE))):
+        while bytes_max > 0 and (some := list(islice(rows, COPY_TO_BATCH_ROWS))):
             turned = zip(*some, strict=True) if decode is None else decode(some)
             texts = [write(values) for write, values in zip(writers, turned, strict=True)]
             if copy_format == "text" and texts:
@@ -679,11 +697,11 @@ def _encoder_of(
 
 
 def _gathered(steps: Iterable[Any]) -> Generator[Signal, None, list[Any]]:
-    """All batches of rows."""
+    """Run a plan to completion and return all its row batches."""
     batches: list[Any] = []
     for batch in steps:
         if isinstance(batch, list):
-            batches.append(batch[:])  # the plan may use it again
+            batches.append(batch[:])  # the plan may reuse the list
             yield TICK
         else:
             yield batch
@@ -696,4 +714,4 @@ def _field_output(client: Client, column: Column, recoder: Recoder | None) -> Ca
     return encode if recode is None else lambda value: recode(encode(value))
 
 
-FOR_LATER.add(_copy_in)
+SUSPENDABLE.add(_copy_in)

@@ -1,10 +1,12 @@
-"""DECLARE, FETCH, MOVE, CLOSE: portals that SQL names.
+"""SQL cursors (DECLARE, FETCH, MOVE, CLOSE), implemented as named portals.
 
-A cursor sees its transaction as it was at DECLARE, whatever the transaction writes later. A forward-only cursor is the plan's
-generator, stopped where the last FETCH left it. A SCROLL cursor keeps the rows it has produced; a cursor WITH HOLD runs to
-its end at DECLARE (its transaction's snapshot is what it shows) and outlives COMMIT.
-Without SCROLL or NO SCROLL, PostgreSQL allows backward fetches where the plan makes them cheap; here a backward fetch then
-runs on the rows kept, which are kept from the start for cursors not declared NO SCROLL. A cursor that locks its rows only goes forward.
+A cursor sees the data as of DECLARE, regardless of later writes by its transaction. A forward-only cursor is the plan's
+generator, suspended after the last FETCH. A SCROLL cursor keeps the rows that it has produced. A WITH HOLD cursor runs
+to completion at DECLARE, on its transaction's snapshot, and survives COMMIT.
+
+If neither SCROLL nor NO SCROLL is given, PostgreSQL allows backward fetches when the plan makes them cheap. Boreal
+serves them from the kept rows, so it keeps rows for every cursor not declared NO SCROLL. A cursor that locks rows is
+forward-only.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def find(client: Client, name: str) -> Portal:
-    """34000 where there is no such cursor."""
+    """Return the cursor with this name. Raise 34000 if it does not exist."""
     portal = client.portals.by_name.get(name)
     if portal is None:
         raise SqlError("34000", f'cursor "{name}" does not exist')
@@ -34,7 +36,11 @@ def find(client: Client, name: str) -> Portal:
 
 
 def declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Arguments) -> Generator[Signal, None, None]:
-    """DECLARE name CURSOR FOR query."""
+    """Run DECLARE name CURSOR FOR query.
+
+    Raises:
+        SqlError: 25P01 outside a transaction block without WITH HOLD; 42P03 if the name is in use.
+    """
     if not node.hold and not client.block.has_several and client.block.transaction is None:
         raise SqlError("25P01", "DECLARE CURSOR can only be used in transaction blocks")
     if node.name in client.portals.by_name:
@@ -44,14 +50,14 @@ def declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Argu
         yield from as_of.begin(client.context, query.as_of)
         query = query.query
     client.block.current()
-    portal = yield from client.turns.settle(lambda: _opened(client, node, query, arguments))
+    portal = yield from client.retry.run_statement(lambda: _opened(client, node, query, arguments))
     client.portals.by_name[node.name] = portal
 
 
 def _opened(
     client: Client, node: syntax_commands.DeclareCursor, query: syntax.Statement, arguments: Arguments
 ) -> Generator[Signal, None, Portal]:
-    """A new cursor. It gets its name when it is certain that this need not run again."""
+    """Plan and open a cursor. The caller registers its name once no more retries can occur."""
     planned = client.gateway.plan_inner(client.context, query, arguments)
     if planned.writes:
         _check_locking(node, query)
@@ -64,7 +70,7 @@ def _opened(
     if planned.writes:
         yield from client.portals.gather(portal)
     else:
-        client.portals.start(portal, in_pieces=True)
+        client.portals.start(portal, incremental=True)
     if portal.scroll or node.hold:
         portal.kept = SpilledRows(client.limits.files)
     if node.hold:
@@ -74,7 +80,7 @@ def _opened(
 
 
 def _check_locking(node: syntax_commands.DeclareCursor, query: syntax.Statement) -> None:
-    """Refuse what PostgreSQL refuses of a cursor that locks its rows."""
+    """Reject the options that PostgreSQL does not allow on a cursor that locks rows."""
     locking = query.locking if isinstance(query, syntax.Select) else []
     clause = f"FOR {locking[0].strength.upper()}" if locking else "FOR UPDATE"
     if node.hold:
@@ -98,7 +104,7 @@ def _check_locking(node: syntax_commands.DeclareCursor, query: syntax.Statement)
 
 
 def _keep(portal: Portal, wanted: int) -> Generator[Signal, None, None]:
-    """Produce rows until `wanted` are kept (0: all)."""
+    """Produce rows until the cursor has kept `wanted` of them, or all rows if `wanted` is 0."""
     assert portal.kept is not None
     while portal.has_rows or not portal.exhausted:
         missing = wanted - portal.kept.total
@@ -111,7 +117,11 @@ def _keep(portal: Portal, wanted: int) -> Generator[Signal, None, None]:
 
 
 def fetch(client: Client, node: syntax_commands.Fetch) -> Generator[Signal, None, tuple[Portal, Rows, int]]:
-    """FETCH or MOVE: (cursor, rows, number of rows moved over)."""
+    """Run FETCH or MOVE, and return (cursor, rows, row count).
+
+    Raises:
+        SqlError: 34000 if the cursor does not exist; 55000 if it has failed or cannot scan backward.
+    """
     portal = find(client, node.cursor)
     if portal.failed:
         raise SqlError("55000", f'portal "{portal.name}" cannot be run')
@@ -134,7 +144,7 @@ def _forward_only() -> SqlError:
 
 
 def _jump_forward(portal: Portal, direction: str, count: int | None) -> Generator[Signal, None, Rows]:
-    """Absolute and relative fetches with NO SCROLL: as long as they lead forward from the cursor's position."""
+    """Run an ABSOLUTE or RELATIVE fetch on a NO SCROLL cursor. Raise 55000 unless it moves forward."""
     steps = count or 0
     if direction == "absolute" and steps > 0 and not portal.at_end:
         steps -= portal.place
@@ -149,7 +159,7 @@ def _jump_forward(portal: Portal, direction: str, count: int | None) -> Generato
 
 
 def _forward(portal: Portal, count: int | None) -> Generator[Signal, None, Rows]:
-    """The next `count` rows (None: all); 0 re-fetches the current row."""
+    """Fetch the next `count` rows. None fetches all remaining rows, and 0 re-fetches the current row."""
     kept = portal.kept
     if kept is None or not portal.scroll:
         if count == 0:
@@ -176,8 +186,11 @@ def _forward(portal: Portal, count: int | None) -> Generator[Signal, None, Rows]
 
 
 def _scroll(portal: Portal, direction: str, count: int | None) -> Generator[Signal, None, Rows]:
-    """Backward, absolute and relative fetches over kept rows. `place` is the 1-based row the cursor is on: 0 before the
-    first, len + 1 after the last."""
+    """Run a BACKWARD, ABSOLUTE or RELATIVE fetch on the kept rows.
+
+    `portal.place` is the 1-based number of the current row: 0 before the first row, and the row count + 1 after the
+    last.
+    """
     kept = portal.kept
     assert kept is not None
     if direction == "forward":
@@ -205,6 +218,6 @@ def _scroll(portal: Portal, direction: str, count: int | None) -> Generator[Sign
 
 
 def close(client: Client, name: str) -> None:
-    """CLOSE name."""
+    """Close the cursor with this name. Raise 34000 if it does not exist."""
     find(client, name)
     client.portals.close(name)

@@ -1,8 +1,8 @@
-"""Which module runs which statement, and the session's face to all of them.
+"""Dispatch of DDL statements to the modules in `frontend.sql.ddl`, and the session interface that they use.
 
-    session ──execute_ddl(client, statement, text, environment)──▶ one module a family of statements ──▶ CatalogDraft, Transaction
+    session ──execute_ddl()──▶ one module per statement family ──▶ CatalogDraft, Transaction
 
-`execute_ddl` gives a generator: it yields a tick whenever it has worked for a while and returns the command tag.
+`execute_ddl` is a generator that yields periodically while it works and returns the command tag.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import unsupported
-from frontend.evaluation.safepoints import FOR_LATER
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_alone
 from frontend.sql.ddl import (
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 
 
 class SessionEnvironment:
-    """A session as the DDL modules see it; see `DdlEnvironment`."""
+    """The session's implementation of `DdlEnvironment`."""
 
     __slots__ = ("_arguments", "_client", "submitted")
 
@@ -80,7 +80,7 @@ class SessionEnvironment:
 
     @property
     def catalogs(self) -> Catalogs:
-        """See `DdlEnvironment`."""
+        """Return the catalogs of all databases at the transaction's snapshot."""
         return self._client.view.catalogs_at(self._client.block.current().snapshot)
 
     @property
@@ -88,11 +88,11 @@ class SessionEnvironment:
         return self._client.block.has_several
 
     def waits_for_commit(self, table: int) -> bool:
-        """See `DdlEnvironment`."""
+        """Check whether the table with this OID has constraint checks deferred until COMMIT."""
         return any(check.table.oid == table for check in self._client.block.deferred)
 
     def run_query(self, query: syntax.Statement, *, stored: bool = False) -> QueryRun:
-        """Plan and start a query (CREATE TABLE AS)."""
+        """Plan and start a query, as for CREATE TABLE AS."""
         client = self._client
         if not isinstance(query, syntax.Select):
             raise unsupported("CREATE TABLE AS EXECUTE")
@@ -101,7 +101,7 @@ class SessionEnvironment:
             planned = client.gateway.plan_stored(client.context, query)
         else:
             planned = client.gateway.plan_inner(client.context, query, self._arguments)
-        planned.check_rights()
+        planned.check_privileges()
         state = client.runner.start(planned, () if stored else self._arguments.values)
         batches: Iterator[Batch] = iter(planned.compiled.run(state))
         return QueryRun(planned.bound.plan.columns, batches)
@@ -163,7 +163,7 @@ _HANDLERS: dict[type[syntax.Statement], Callable[[DdlEnvironment, Any], Steps]] 
 }
 
 DDL_STATEMENTS: tuple[type[syntax.Statement], ...] = tuple(_HANDLERS)
-"""The statements that `execute_ddl` takes; everything else is the session's."""
+"""The statement types that `execute_ddl` accepts. The session handles all others itself."""
 
 
 def run_statement(environment: DdlEnvironment, statement: syntax.Statement) -> Steps:
@@ -172,7 +172,10 @@ def run_statement(environment: DdlEnvironment, statement: syntax.Statement) -> S
 
 
 def _require_alone(client: Client, statement: syntax.Statement) -> None:
-    """25001 for what PostgreSQL does in several transactions: programs shall not come to rely on more."""
+    """Raise 25001 for a statement that PostgreSQL does not allow in a transaction block.
+
+    PostgreSQL runs these in several transactions. Applications should not come to rely on more than it allows.
+    """
     match statement:
         case syntax_commands.Vacuum(analyze_only=False):
             name = "VACUUM"
@@ -198,7 +201,7 @@ def _require_alone(client: Client, statement: syntax.Statement) -> None:
 def execute_ddl(
     client: Client, statement: syntax.Statement, text: str, environment: SessionEnvironment
 ) -> Generator[Signal, None, str]:
-    """Run a DDL statement of a session; `text` is the statement's source, for error positions and event provenance."""
+    """Run a DDL statement in a session and return its command tag. `text` is the statement's source."""
     _require_alone(client, statement)
     steps = run_statement(environment, statement)
     try:
@@ -210,4 +213,4 @@ def execute_ddl(
         return tag
 
 
-FOR_LATER.add(execute_ddl)  # until COMMIT it changes nothing but the session's own draft of the catalogue
+SUSPENDABLE.add(execute_ddl)  # until COMMIT, it changes only the session's own catalog draft

@@ -1,8 +1,8 @@
-"""Statements that are no queries: SET, SHOW, PREPARE, cursors, EXPLAIN, DDL … each a function in one table.
+"""Dispatch of utility statements (SET, SHOW, PREPARE, cursors, EXPLAIN, DDL, …) through a table of handlers.
 
-    run(client, node, text, arguments) ──▶ CommandResult(tag, columns and rows where it returns any)
+    run(client, node, text, arguments) ──▶ CommandResult(tag, and columns and rows if the command returns any)
 
-What is neither here nor a query is refused with 0A000 by name.
+A statement that is neither a query nor handled here is rejected with 0A000, naming the statement.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.gateway.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands import concurrent_index, copy, cursors, do_block, lock_table, transactions
-from frontend.session.commands.audit import note_definition
+from frontend.session.commands.audit import note_ddl
 from frontend.session.commands.ddl import DDL_STATEMENTS, SessionEnvironment, execute_ddl
 from frontend.session.commands.explain import explain_columns, explain_statement
 from frontend.session.state import as_of, identity
@@ -30,7 +30,7 @@ from frontend.sql.executor.values import waiting
 from frontend.sql.parser import syntax, syntax_commands, syntax_upkeep
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
-from frontend.transaction.write_only_buffer import UnreadWrites
+from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from frontend.types import oids
 from storage.catalog.objects import CHECKPOINT_ROLE_OID, Table, View, is_temporary
 from storage.optimizations import ENABLED
@@ -44,8 +44,12 @@ Steps = Generator[Signal, None, "CommandResult"]
 
 @dataclass(frozen=True, slots=True)
 class CommandResult:
-    """What a command tells the client; `columns` None: nothing but the tag. `formats`: those of a simple query's rows where
-    they are not text (FETCH from a BINARY cursor)."""
+    """The result of a utility statement.
+
+    Attributes:
+        columns: The result columns, or None if the command returns only its tag.
+        formats: Format codes for a simple query whose rows are not text (FETCH from a BINARY cursor).
+    """
 
     tag: str
     columns: Sequence[Column] | None = None
@@ -54,16 +58,16 @@ class CommandResult:
 
 
 def text_column(name: str) -> Column:
-    """A result column of type text."""
+    """Return a result column of type text."""
     return Column(id=0, name=name, type=oids.TEXT)
 
 
 _JOB_COLUMNS = (text_column("job_id"),)
-"""Of CREATE INDEX ASYNC."""
+"""Result columns of CREATE INDEX ASYNC."""
 
 
 def run(client: Client, node: syntax.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
-    """Run a command; gives way while it works."""
+    """Run a utility statement, yielding while it works. Raise 0A000 if it is not supported."""
     handler = HANDLERS.get(type(node))
     if handler is not None:
         return (yield from handler(client, node, arguments))
@@ -74,8 +78,11 @@ def run(client: Client, node: syntax.Statement, text: str, arguments: Arguments 
     raise unsupported(_spelled(type(node).__name__))
 
 
-def run_settled(client: Client, node: syntax.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
-    """The same; a command that changes data or definitions waits for others, and may run again (`frontend.session.state.retry`)."""
+def run_with_retry(client: Client, node: syntax.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
+    """Run a utility statement with lock waits and retries, and write it to the audit log.
+
+    Only statements that can change data or the schema wait and are retried (see `frontend.session.state.retry`).
+    """
     result: CommandResult
     if isinstance(node, concurrent_index.Concurrent) and node.concurrently:
         result = CommandResult((yield from concurrent_index.run(client, node, text, arguments)))
@@ -86,23 +93,23 @@ def run_settled(client: Client, node: syntax.Statement, text: str, arguments: Ar
     ):
         jobs = yield from concurrent_index.run_deferred(client, node, text, arguments)
         result = CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
-    elif isinstance(node, _SETTLED) or (isinstance(node, syntax_commands.SetConstraints) and client.block.deferred):
-        result = yield from client.turns.settle(lambda: run(client, node, text, arguments))
+    elif isinstance(node, _RETRYABLE) or (isinstance(node, syntax_commands.SetConstraints) and client.block.deferred):
+        result = yield from client.retry.run_statement(lambda: run(client, node, text, arguments))
     else:
         result = yield from run(client, node, text, arguments)
-    note_definition(client, node, text)
+    note_ddl(client, node, text)
     return result
 
 
 def _run_in_do(client: Client, node: syntax.Statement, text: str) -> Steps:
-    """Each command gets its own line in the audit log, because the text of a DO can hide what it runs."""
+    """Run a command inside DO and audit it separately, because the text of a DO can hide what it runs."""
     result: CommandResult = yield from run(client, node, text)
-    note_definition(client, node, text)
+    note_ddl(client, node, text)
     return result
 
 
 def command_name(node: syntax.Statement) -> str:
-    """What PostgreSQL calls a statement that changes the schema."""
+    """Return PostgreSQL's name for a DDL statement, such as "ALTER TABLE"."""
     if isinstance(node, syntax_commands.Drop):
         return f"DROP {node.kind.upper()}"
     if isinstance(node, syntax_commands.AlterTable | syntax_commands.SetSchema | syntax_commands.SetOwner):
@@ -119,12 +126,12 @@ def command_name(node: syntax.Statement) -> str:
 
 
 def _spelled(name: str) -> str:
-    """CreateTable → CREATE TABLE."""
+    """Convert a class name to SQL keywords: CreateTable → CREATE TABLE."""
     return "".join(" " + letter if letter.isupper() else letter for letter in name).strip().upper()
 
 
 def columns_of(client: Client, node: syntax.Statement | None) -> Sequence[Column]:
-    """What Describe says of a command: its result columns, without running it."""
+    """Return the result columns of a utility statement for Describe, without running it."""
     if isinstance(node, syntax_commands.Show):
         if node.name is None:
             return _SHOW_ALL_COLUMNS
@@ -134,7 +141,7 @@ def columns_of(client: Client, node: syntax.Statement | None) -> Sequence[Column
     if isinstance(node, syntax_commands.Execute):
         prepared = client.statements.by_name.get(node.name)
         if prepared is None:
-            return ()  # its execution says so
+            return ()  # the error is raised at execution
         planned = client.statements.plan(prepared)
         return planned.columns if planned is not None else columns_of(client, prepared.node)
     if isinstance(node, syntax_commands.CreateIndex) and node.asynchronous:
@@ -151,7 +158,7 @@ def columns_of(client: Client, node: syntax.Statement | None) -> Sequence[Column
 def _plain(
     step: Callable[[Client, Any, Arguments], CommandResult],
 ) -> Callable[[Client, Any, Arguments], Steps]:
-    """A command that is done at once, as a task."""
+    """Wrap a handler that completes without yielding, so that it can run as a task."""
 
     def steps(client: Client, node: Any, arguments: Arguments) -> Steps:
         return step(client, node, arguments)
@@ -168,7 +175,7 @@ def _set(client: Client, node: syntax_commands.Set, arguments: Arguments) -> Com
 
 
 def _import_snapshot(client: Client, name: str) -> Steps:
-    """SET TRANSACTION SNAPSHOT: the transaction reads where CREATE_REPLICATION_SLOT or pg_export_snapshot() did."""
+    """Run SET TRANSACTION SNAPSHOT with a name from CREATE_REPLICATION_SLOT or pg_export_snapshot()."""
     transactions.warn_outside_block(client, "SET TRANSACTION")
     if client.settings.get("transaction_isolation") not in ("repeatable read", "serializable"):
         raise SqlError(
@@ -192,7 +199,7 @@ def _set_transaction(client: Client, node: syntax_commands.SetTransaction, argum
             "0A000", "AS OF is not possible in SET SESSION CHARACTERISTICS", position=modes.as_of.position or None
         )
     if client.block.has_several:
-        yield from transactions.read_in_past(client, modes)
+        yield from transactions.apply_as_of(client, modes)
     return CommandResult("SET")
 
 
@@ -229,7 +236,7 @@ def _discard(client: Client, node: syntax_commands.Discard, arguments: Arguments
         identity.set_session_role(client.context, None, local=False)
         client.settings.reset_all()
         client.inbox.change("", listens=False)
-        yield from waiting(client.locks.give_all_back())
+        yield from waiting(client.locks.unlock_all())
         client.statements.by_name.clear()
         client.context.sequences.discard()
         _drop_temporary(client)
@@ -241,7 +248,7 @@ def _discard(client: Client, node: syntax_commands.Discard, arguments: Arguments
 
 
 def _drop_temporary(client: Client) -> None:
-    """Everything that is temporary, but for the schema."""
+    """Drop all of the session's temporary objects except the temporary schema itself."""
     block = client.block
     schema = block.catalog.temporary_schema
     if schema is not None:
@@ -265,7 +272,7 @@ def _prepare(client: Client, node: syntax_commands.Prepare, arguments: Arguments
 def _execute(client: Client, node: syntax_commands.Execute, arguments: Arguments) -> Steps:
     prepared = client.statements.find(node.name)
     if isinstance(prepared.node, syntax.AsOfQuery):
-        past, values = yield from _enter_past(client, prepared, prepared.node, node)
+        past, values = yield from _begin_as_of(client, prepared, prepared.node, node)
         return (yield from _run_prepared(client, past, values))
     planned = client.statements.plan(prepared)
     _check_arguments(node, len(prepared.parameters))
@@ -280,7 +287,7 @@ def _execute(client: Client, node: syntax_commands.Execute, arguments: Arguments
 
 
 def _value(client: Client, argument: syntax.Expression, state: ExecutionState, type_oid: int) -> Any:
-    """An argument of EXECUTE, cast to the parameter's type."""
+    """Evaluate an argument of EXECUTE, cast to the parameter's type."""
     return client.gateway.plan_cast(client.context, argument, type_oid).compiled.run_inline(state)[0][0]
 
 
@@ -293,13 +300,17 @@ def _check_arguments(node: syntax_commands.Execute, count: int) -> None:
         )
 
 
-def _enter_past(
+def _begin_as_of(
     client: Client, prepared: PreparedStatement, query: syntax.AsOfQuery, node: syntax_commands.Execute
 ) -> Generator[Signal, None, tuple[PlannedStatement, list[Any]]]:
-    """The plan and the parameters of a query AS OF, whose arguments say where in the past they have a meaning."""
+    """Start the transaction for EXECUTE of an AS OF query, and return the plan and parameter values.
+
+    The arguments used in the AS OF clause are evaluated first, because they select the schema that the query is planned
+    against.
+    """
     types = as_of.parameter_types(client.context, query.as_of, prepared.parameters or prepared.declared)
     given = {
-        number: _value(client, node.arguments[number - 1], as_of.reading_now(client.context, ()), oid)
+        number: _value(client, node.arguments[number - 1], as_of.standalone_execution(client.context, ()), oid)
         for number, oid in types.items()
         if number <= len(node.arguments)
     }
@@ -310,7 +321,7 @@ def _enter_past(
     assert planned is not None
     _check_arguments(node, len(planned.parameters))
     values = [
-        _value(client, argument, as_of.reading_now(client.context, ()), oid)
+        _value(client, argument, as_of.standalone_execution(client.context, ()), oid)
         for argument, oid in zip(node.arguments, planned.parameters, strict=True)
     ]
     return planned, values
@@ -372,7 +383,7 @@ def _explain(client: Client, node: syntax_commands.Explain, arguments: Arguments
 
 
 def _writes_last(node: syntax.Statement) -> bool:
-    """Whether a definition writes rows and entries after it has read everything."""
+    """Check whether a DDL statement finishes all its reads before it writes rows and index entries."""
     if isinstance(node, syntax_commands.AlterTable):
         return [action.kind for action in node.actions] == ["add constraint"]
     return isinstance(node, syntax_commands.CreateIndex) or (
@@ -390,7 +401,7 @@ def _run_ddl(client: Client, node: syntax.Statement, text: str, arguments: Argum
     if concurrent_index.is_concurrent(node):
         raise SqlError("25001", f"{command_name(node)} CONCURRENTLY cannot be executed from a function")
     if client.block.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
-        transaction.unread = UnreadWrites()
+        transaction.write_only = WriteOnlyBuffer()
     environment = SessionEnvironment(client, arguments)
     tag = yield from execute_ddl(client, node, text, environment)
     if isinstance(node, syntax_commands.CreateIndex) and node.asynchronous:
@@ -412,15 +423,19 @@ def _lock(client: Client, node: syntax_commands.Lock, arguments: Arguments) -> S
 
 
 def _require_lock(client: Client, mode: str, relation: Relation, role: int | None = None) -> None:
-    """42501 without a privilege that PostgreSQL asks of LOCK TABLE: the stronger ones allow the weaker modes, too. `role`: None: the one who asks."""
+    """Raise 42501 unless the role has a privilege that PostgreSQL requires for this LOCK TABLE mode.
+
+    A privilege that permits a stronger mode also permits the weaker ones. If `role` is None, the current role is
+    checked.
+    """
     asking = client.context.principal
     principal = asking if role is None else Principal(asking.catalog, role)
-    letters = "wdD"
+    privilege_codes = "wdD"
     if mode == "access share":
-        letters += "r"
+        privilege_codes += "r"
     if mode in ("access share", "row share", "row exclusive"):
-        letters += "a"
-    if isinstance(relation, Table | View) and principal.relation_rights(relation).isdisjoint(letters):
+        privilege_codes += "a"
+    if isinstance(relation, Table | View) and principal.relation_privileges(relation).isdisjoint(privilege_codes):
         raise denied(object_kind(relation), relation.name)
 
 
@@ -432,7 +447,7 @@ def _refuse(feature: str) -> Callable[[Client, Any, Arguments], Steps]:
 
 
 def _call(client: Client, node: syntax_commands.Call, arguments: Arguments) -> Steps:
-    """CALL sys.wait_for_job(…), which is a procedure in Aurora DSQL."""
+    """Run CALL sys.wait_for_job(…), which is a procedure in Aurora DSQL. Any other CALL raises 0A000."""
     if node.call.names != ["sys", "wait_for_job"]:
         raise unsupported("CALL")
     query = syntax.Select(targets=[syntax.Target(expression=node.call)])
@@ -462,14 +477,14 @@ def _notify(client: Client, node: syntax_commands.Notify, arguments: Arguments) 
 
 
 def _checkpoint(client: Client, node: syntax_commands.Checkpoint, arguments: Arguments) -> CommandResult:
-    if not client.context.principal.has_rights_of(CHECKPOINT_ROLE_OID):
+    if not client.context.principal.has_privileges_of(CHECKPOINT_ROLE_OID):
         detail = 'Only roles with privileges of the "pg_checkpoint" role may execute this command.'
         raise SqlError("42501", "permission denied to execute CHECKPOINT command", detail=detail)
     client.gateway.view.flush()
     return CommandResult("CHECKPOINT")
 
 
-_SETTLED: tuple[type[syntax.Statement], ...] = (
+_RETRYABLE: tuple[type[syntax.Statement], ...] = (
     syntax_commands.Explain,
     syntax_commands.Execute,
     *DDL_STATEMENTS,
@@ -501,5 +516,5 @@ HANDLERS: dict[type[syntax.Statement], Callable[[Client, Any, Arguments], Steps]
 
 
 def run_copy(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, bytes]:
-    """COPY in either direction; returns the CommandComplete message."""
+    """Run COPY FROM or COPY TO, and return the CommandComplete message."""
     return (yield from copy.run(client, node))

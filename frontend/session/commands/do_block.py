@@ -1,8 +1,10 @@
-"""DO: runs a body of PL/pgSQL (`frontend/sql/parser/plpgsql.py`) in the session's transaction.
+"""DO: runs a PL/pgSQL body (parsed by `frontend.sql.parser.plpgsql`) in the session's transaction.
 
-outermost savepoint ─▶ statement, statement …       each sees what is committed, and waits for others, as any does (`frontend.session.state.retry`)
-        ▲               └ block with EXCEPTION: savepoint ─▶ error ─▶ back to it ─▶ handler
-        └─ another region has changed what the body has written: all of it again
+    outer savepoint ─▶ statement, statement, …
+          ▲               └ block with EXCEPTION: savepoint ─▶ error ─▶ roll back to it ─▶ handler
+          └─ write conflict with another region: retry the whole body
+
+Like any other statement, each statement in the body sees committed data and waits for locks (`frontend.session.state.retry`).
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.errors import SqlError, unsupported
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANNABLE, PlannedStatement
 from frontend.offload.tasks import TICK, Signal
-from frontend.session.state.retry import AGAIN_SECONDS_MAX, Work
+from frontend.session.state.retry import RETRY_SECONDS_MAX, Work
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.functions.text_output import output_text
 from frontend.sql.parser import plpgsql, syntax, syntax_commands
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
 
 Steps = Generator[Signal, None, None]
 Command = Callable[["Client", "Statement", str], Generator[Signal, None, Any]]
-"""How a statement is run that has no plan (`frontend.session.commands.dispatch.run`)."""
+"""A function that runs a utility statement, like `frontend.session.commands.dispatch.run`."""
 
 _SAVEPOINT = " DO"
 _QUERY_CANCELED = "57014"
@@ -53,10 +55,11 @@ _SEE_VARIABLES = (*PLANNABLE, syntax_commands.CreateTable, syntax_commands.Expla
 
 
 def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
-    """Run the body.
+    """Run the body of a DO statement. Under READ COMMITTED, retry it after a cross-region conflict.
 
     Raises:
-        SqlError: of a statement in it, with CONTEXT; 42704, an unknown language; 0A000, what is not done.
+        SqlError: The error of a statement in the body, with CONTEXT; 42704 for an unknown language; 0A000 for an
+            unsupported feature.
     """
     if node.body is None:
         raise SqlError("42601", "no inline code specified")
@@ -67,19 +70,19 @@ def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
         raise SqlError("42704", f'language "{language}" does not exist')
     body = plpgsql.parse_body(node.body)
     block, notices = client.block, client.context.notices
-    block.look_again()
-    give_up = perf_counter() + AGAIN_SECONDS_MAX
+    block.advance_snapshot()
+    give_up = perf_counter() + RETRY_SECONDS_MAX
     notices_mark, was_alone = notices.mark(), block.is_alone
     block.current()
     block.savepoint(_SAVEPOINT)
     block.in_do = True
-    block.is_alone = False  # the next statement may read what one has written
+    block.is_alone = False  # a later statement in the body may read an earlier one's writes
     try:
         while True:
             try:
                 yield from _Execution(client, command).body(body)
             except SqlError as error:
-                if not _is_lost(client, error) or perf_counter() > give_up:
+                if not _is_region_conflict(client, error) or perf_counter() > give_up:
                     raise
             else:
                 return
@@ -88,38 +91,41 @@ def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
             for _ in block.prepare_rollback_to(_SAVEPOINT):
                 yield TICK
             block.rollback_to(_SAVEPOINT)
-            block.look_again()  # raises where it was an earlier statement of the transaction that has lost
-            notices.begin_again(notices_mark)
+            block.advance_snapshot()  # raises if the conflict is with a statement before the DO
+            notices.begin_retry(notices_mark)
     finally:
         block.in_do, block.is_alone = False, was_alone
-        client.turns.end_statement()
-        if block.savepoints:  # a session that is ended has none any more
+        client.retry.end_statement()
+        if block.savepoints:  # a terminated session has no savepoints left
             block.release(_SAVEPOINT, ends_read_only=False)
 
 
-def _is_lost(client: Client, error: SqlError) -> bool:
-    """Whether a READ COMMITTED transaction has lost to another region. PostgreSQL has no such error, so it is not for handlers."""
-    return error.sqlstate == "40001" and client.block.current().movable
+def _is_region_conflict(client: Client, error: SqlError) -> bool:
+    """Check whether the error is a READ COMMITTED conflict with another region.
+
+    PostgreSQL never raises such an error, so exception handlers must not catch it.
+    """
+    return error.sqlstate == "40001" and client.block.current().is_read_committed
 
 
 class _Execution:
-    """One run of a body."""
+    """One attempt at running a DO body."""
 
     __slots__ = ("_caught", "_client", "_command", "_located", "_restorers", "_variables")
 
     def __init__(self, client: Client, command: Command) -> None:
         self._client = client
         self._command = command
-        self._located: SqlError | None = None  # whose CONTEXT says where it was
+        self._located: SqlError | None = None  # the error whose CONTEXT already has its location
         self._caught: SqlError | None = None  # the error of the innermost running handler
         self._restorers: dict[Hashable, Callable[[], None]] = {}
         self._variables: dict[str, syntax.Expression] = {"found": _boolean(False)}
 
     def body(self, body: plpgsql.Block) -> Steps:
-        """All of it. Afterwards the block's restorers are those of the whole body."""
+        """Run the whole body. Afterward, the transaction block's restorers undo all of its statements."""
         block, prepared = self._client.block, self._client.statements.by_name
         block.restorers.clear()
-        block.remember_settings()  # before the savepoints of handlers, which may go back further than the first SET
+        block.remember_settings()  # first, because a handler's savepoint may predate the first SET
         block.restorers["prepared"] = partial(_put_back, prepared, prepared.copy())
         try:
             yield from self.block(body)
@@ -128,13 +134,13 @@ class _Execution:
             block.restorers.update(self._restorers)
 
     def _keep_restorers(self) -> None:
-        """Before the next statement forgets them. Of each name the first counts."""
+        """Save the restorers before the next statement clears them. The first one of each name wins."""
         for name, restore in self._client.block.restorers.items():
             self._restorers.setdefault(name, restore)
 
-    def _settle(self, work: Callable[[], Work]) -> Work:
+    def _run_with_retry(self, work: Callable[[], Work]) -> Work:
         self._keep_restorers()
-        return self._client.turns.settle(work)
+        return self._client.retry.run_statement(work)
 
     def statements(self, statements: Sequence[plpgsql.Statement]) -> Steps:
         for statement in statements:
@@ -143,12 +149,12 @@ class _Execution:
             except SqlError as error:
                 if error is not self._located:
                     self._located = error
-                    error.position = None  # it would be one in the body
+                    error.position = None  # the position would refer to the body, not the DO statement
                     error.context = "\n".join(filter(None, (error.context, _where(statement))))
                 raise
 
     def block(self, block: plpgsql.Block) -> Steps:
-        """BEGIN … END."""
+        """Run a BEGIN … END block, including its exception handlers."""
         if not block.handlers:
             yield from self.statements(block.statements)
             return
@@ -158,13 +164,13 @@ class _Execution:
             yield from self.statements(block.statements)
         except SqlError as error:
             handler = _handler(block, error)
-            if handler is None or _is_lost(self._client, error):
+            if handler is None or _is_region_conflict(self._client, error):
                 raise
             transaction.rollback_to(_SAVEPOINT)
             caught = error
         else:
             return
-        finally:  # also where the body is going to run again
+        finally:  # also if the body is about to be retried
             if len(transaction.savepoints) > 1:
                 transaction.release(_SAVEPOINT)
         outer, outer_caught = self._variables, self._caught
@@ -202,7 +208,7 @@ class _Execution:
         elif isinstance(statement, plpgsql.Raise):
             yield from self._raise(statement)
         elif isinstance(statement, plpgsql.Reraise):
-            self._located = self._caught  # it keeps the CONTEXT of the statement that failed
+            self._located = self._caught  # keep the CONTEXT of the statement that failed
             raise self._caught or SqlError(
                 "0Z002", "RAISE without parameters cannot be used outside an exception handler"
             )
@@ -214,14 +220,14 @@ class _Execution:
         if isinstance(node, _REFUSED):
             raise unsupported(f"{parsed.source.split(maxsplit=1)[0].upper()} in DO")
         try:
-            if isinstance(node, syntax_commands.Lock):  # it takes its turns itself
+            if isinstance(node, syntax_commands.Lock):  # LOCK TABLE does its own waits and retries
                 self._keep_restorers()
                 yield from self._command(client, node, parsed.source)
                 return
             if not isinstance(node, PLANNABLE):
-                yield from self._settle(partial(self._command, client, node, parsed.source))
+                yield from self._run_with_retry(partial(self._command, client, node, parsed.source))
                 return
-            planned, _, found = yield from self._settle(partial(self._first_row, node, takes_rows=discards))
+            planned, _, found = yield from self._run_with_retry(partial(self._first_row, node, takes_rows=discards))
             if not dynamic:
                 self._variables["found"] = _boolean(found)
             if discards or not planned.columns:
@@ -237,9 +243,9 @@ class _Execution:
     def _first_row(
         self, node: Statement, *, takes_rows: bool
     ) -> Generator[Signal, None, tuple[PlannedStatement, Any, bool]]:
-        """Plan a statement and run it to its end; one with a result is run only if the caller `takes_rows`.
+        """Plan a statement and run it to completion. A statement with a result runs only if `takes_rows`.
 
-        Returns the plan, the first row or None, and whether any row was returned or written.
+        Return the plan, the first row or None, and whether any row was returned or written.
         """
         client = self._client
         planned = client.gateway.plan_inner(client.context, node, NO_ARGUMENTS)
@@ -256,9 +262,9 @@ class _Execution:
         return planned, first, first is not None or state.processed > 0
 
     def _value(self, query: Parsed) -> Generator[Signal, None, tuple[Any, int]]:
-        """The value that an expression has, and its type."""
+        """Evaluate an expression, and return its value and type OID."""
         node = self._with_variables(query.statement)
-        planned, row, _ = yield from self._settle(partial(self._first_row, node, takes_rows=True))
+        planned, row, _ = yield from self._run_with_retry(partial(self._first_row, node, takes_rows=True))
         if len(planned.columns) != 1:
             raise SqlError("42601", f"query returned {len(planned.columns)} columns")
         return (None if row is None else row[0]), planned.columns[0].type
@@ -309,7 +315,7 @@ def _put_back(prepared: dict[str, PreparedStatement], before: dict[str, Prepared
 
 
 def _handler(block: plpgsql.Block, error: SqlError) -> plpgsql.Handler | None:
-    """The first that names the error, its class (…000), or OTHERS."""
+    """Return the first handler that matches the SQLSTATE, its class (…000) or OTHERS, or else None."""
     code = error.sqlstate
     if code.startswith(_NEVER_CAUGHT):
         return None

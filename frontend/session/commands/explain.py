@@ -1,9 +1,11 @@
-"""EXPLAIN: the physical plan in PostgreSQL's words.
+"""EXPLAIN: shows the physical plan in PostgreSQL's terminology.
 
-    EXPLAIN (ANALYZE, VERBOSE, COSTS, TIMING, SUMMARY, BUFFERS, SETTINGS, WAL, GENERIC_PLAN, FORMAT TEXT | JSON | YAML | XML)
+    EXPLAIN (ANALYZE, VERBOSE, COSTS, TIMING, SUMMARY, BUFFERS, SETTINGS, WAL, GENERIC_PLAN,
+             FORMAT TEXT | JSON | YAML | XML)
 
-With ANALYZE the statement runs (and what it writes is written), compiled so that every node counts its rows and takes its time
-(`frontend.sql.executor.instrumentation`). `explain_plans` makes the tree, `explain_formats` writes it.
+With ANALYZE, the statement is executed, including its writes. It is compiled with instrumentation that records row
+counts and times for each node (`frontend.sql.executor.instrumentation`). `frontend.sql.explain.plans` builds the tree,
+and `frontend.sql.explain.formats` renders it.
 """
 
 from __future__ import annotations
@@ -14,12 +16,12 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import unsupported
 from frontend.gateway.plan_cache import PLANNABLE
-from frontend.offload.offloadable import carried
+from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.state import as_of
 from frontend.settings.settings import definitions
 from frontend.sql.compiler.plan import compile_plan
-from frontend.sql.explain.formats import FORMATS, Options, for_programs, render
+from frontend.sql.explain.formats import FORMATS, Options, render, structured_node
 from frontend.sql.explain.plans import PlanDescriber
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
@@ -32,11 +34,11 @@ if TYPE_CHECKING:
     from frontend.sql.parser import syntax_commands
 
 _SETTINGS = ("hash_mem_multiplier", "search_path", "work_mem")
-"""Those that plans or their runs depend on."""
+"""Settings that affect planning or execution, shown by the SETTINGS option."""
 
 
 def explain_columns(node: syntax_commands.Explain) -> tuple[logical.Column, ...]:
-    """The one column of the result."""
+    """Return the single result column: json for FORMAT JSON, otherwise text."""
     kind = oids.JSON if Options(node).format == "json" else oids.TEXT
     return (logical.Column(id=1, name="QUERY PLAN", type=kind),)
 
@@ -44,7 +46,7 @@ def explain_columns(node: syntax_commands.Explain) -> tuple[logical.Column, ...]
 def explain_statement(
     client: Client, node: syntax_commands.Explain, arguments: Arguments
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
-    """Plan, and with ANALYZE run, the statement; the rows of EXPLAIN."""
+    """Plan the statement, run it if ANALYZE is given, and return the rows of EXPLAIN."""
     options = Options(node)
     statement = node.statement
     if isinstance(statement, syntax.AsOfQuery):
@@ -54,7 +56,7 @@ def explain_statement(
         kind = {"Execute": "EXECUTE", "DeclareCursor": "DECLARE", "CreateTable": "CREATE TABLE AS"}
         raise unsupported(f"EXPLAIN {kind.get(type(statement).__name__, 'of this statement')}")
     client.block.current()
-    rows: list[tuple[Any, ...]] = yield from carried(client, _explain(client, statement, options, arguments))
+    rows: list[tuple[Any, ...]] = yield from run_offloadable(client, _explain(client, statement, options, arguments))
     return rows
 
 
@@ -67,7 +69,7 @@ def _explain(
     else:
         planned = client.gateway.plan_inner(client.context, statement, arguments)
     planning = perf_counter() - started
-    planned.check_rights()
+    planned.check_privileges()
     compiled = planned.compiled
     if planned.choose is not None and not options.generic_plan:
         compiled = planned.choose(client.runner.execution(arguments.values))
@@ -106,5 +108,5 @@ def _explain(
             document["Execution Time"] = round(execution * 1000, 3)
     write = FORMATS.get(options.format)
     if write is not None:
-        return [(write({**document, "Plan": for_programs(described, options)}),)]
+        return [(write({**document, "Plan": structured_node(described, options)}),)]
     return [(line,) for line in render(document, options)]

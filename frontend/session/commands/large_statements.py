@@ -1,6 +1,8 @@
-"""Texts above `TEXT_KEPT_MAX`: a plan takes hundreds of megabytes, and single steps of making it take seconds.
+"""Prepared statements longer than `TEXT_KEPT_MAX`.
 
-So a copy of the node makes it, and tells what Bind and Describe need (`Outline`); each Execute makes it again, in another copy.
+The plan of such a statement takes hundreds of megabytes, and single planning steps take seconds. A forked worker
+therefore plans it and returns only what Bind and Describe need (`Outline`). Each Execute plans it again in a new
+worker.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.gateway.plan_cache import PLANNABLE, PlannedStatement
-from frontend.offload.offloadable import carried
+from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import LONG, PreparedStatement, require_same_columns
@@ -22,19 +24,22 @@ if TYPE_CHECKING:
     from frontend.sql.executor.state import ExecutionState
 
 TEXT_KEPT_MAX = 1 << 20
-"""Characters of SQL whose plan is kept. Drivers that write a list of 65,535 parameters need less."""
+"""Maximum SQL length, in characters, whose plan is kept. A driver's list of 65,535 parameters fits within it."""
 
 Outline = tuple[BoundStatement, str | None]
-"""A planned statement without its plan, and why the role may not run it."""
+"""A bound statement without its plan, and the permission error if the role may not run it."""
 
 
 def prepare(client: Client, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal, None, bool]:
-    """Parse of a long text. False, with nothing done, for a command: its text is all that there is to it."""
+    """Handle Parse for a long statement. Return False, with nothing prepared, for a utility statement.
+
+    A utility statement has no plan, so the caller prepares it normally.
+    """
     client.limits.begin_statement()
     statement = PreparedStatement(name, sql, LONG, parameter_types, 0 if not name else postgres_now(), False)
 
     def make() -> PlannedStatement | None:
-        made = client.statements.prepare(name, sql, parameter_types, in_copy=True)
+        made = client.statements.prepare(name, sql, parameter_types, in_worker=True)
         return made.planned if isinstance(made.node, PLANNABLE) else None
 
     is_query = yield from plan(client, statement, make)
@@ -46,7 +51,7 @@ def prepare(client: Client, name: str, sql: str, parameter_types: Sequence[int])
 def plan(
     client: Client, statement: PreparedStatement, make: Callable[[], PlannedStatement | None]
 ) -> Generator[Signal, None, bool]:
-    """Have a copy of the node plan a statement; False where there is nothing to plan."""
+    """Plan a statement in a forked worker and store its outline. Return False if it has no plan."""
     block, context, gateway = client.block, client.context, client.gateway
     began = block.transaction is None
     block.current()
@@ -61,7 +66,7 @@ def plan(
             else None
         )
 
-    found: Outline | None = yield from carried(client, outline(), at_once=True)
+    found: Outline | None = yield from run_offloadable(client, outline(), immediately=True)
     if began:
         block.transaction = None  # nothing has been read yet
     if found is None:

@@ -1,14 +1,15 @@
-"""LOCK TABLE: who else locks a table, or writes to it, before this transaction has ended.
+"""LOCK TABLE, and its effect on other sessions until the transaction ends.
 
-    mode                         others who lock the table     who writes to it here       who writes to it in another region
-    ACCESS SHARE, ROW SHARE      –                             –                           –
-    ROW EXCLUSIVE                is a writer                   –                           –
-    SHARE UPDATE EXCLUSIVE       wait, in all regions          –                           –
-    SHARE and all above          wait, in all regions          wait                        this transaction gets 40001
+    mode                       other LOCK TABLE         writers on this node    writers in other regions
+    ACCESS SHARE, ROW SHARE    –                        –                       –
+    ROW EXCLUSIVE              as for any writer        –                       –
+    SHARE UPDATE EXCLUSIVE     waits, in all regions    –                       –
+    SHARE and stronger         waits, in all regions    wait                    this transaction gets 40001
 
-Readers never wait, and see what was committed before. Those who lock stand in line as for an advisory lock (`frontend.session.state.advisory_locks`), which is in the
-journal where there are several nodes. Writers of this node are kept off by a claim on the definition, as DDL does it. Nobody can keep other regions
-from writing; so the whole table is among what COMMIT checks.
+Readers never wait, and see previously committed data. LOCK TABLE requests queue like advisory locks
+(`frontend.session.state.advisory_locks`), which go through the journal in a multi-node cluster. Writers on this node are
+blocked by a lock on the table's definition, as with DDL. Writers in other regions cannot be blocked, so COMMIT checks
+the table's whole key range for conflicts.
 """
 
 from __future__ import annotations
@@ -38,14 +39,20 @@ _MODE_NAMES = {
     "exclusive": "ExclusiveLock",
     "access exclusive": "AccessExclusiveLock",
 }
-"""As pg_locks calls those that keep writers off."""
+"""The pg_locks names of the modes that block writers."""
 
 
 def tables_of(catalog: Catalog, relation: Relation, require: Callable[[Relation, int | None], None]) -> list[Table]:
-    """What is locked: a table, or all tables that a view reads. Views may read each other in a circle, as long as nobody asks them.
+    """Return the tables to lock for a relation: the table itself, or all tables that a view reads.
+
+    Cycles among views are tolerated, since they are an error only when queried.
 
     Args:
-        require: told of each relation that a view reads, and whose rights count for that: the view's owner's, or None: those of who asks.
+        require: Called for each relation that a view reads, with the role whose privileges apply: the view's owner, or
+            None for the current role.
+
+    Raises:
+        SqlError: 42809 if the relation is neither a table nor a view.
     """
     if isinstance(relation, View):
         found: dict[int, CatalogObject] = {}
@@ -70,13 +77,13 @@ def tables_of(catalog: Catalog, relation: Relation, require: Callable[[Relation,
 
 
 def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bool) -> Generator[Signal, None, None]:
-    """Lock them for the rest of the transaction.
+    """Lock tables in `mode` until the transaction ends.
 
     Args:
-        waits: False: NOWAIT.
+        waits: False for NOWAIT.
 
     Raises:
-        SqlError: 55P03; 40P01; 40001, another region has changed what this transaction has.
+        SqlError: 55P03 if a lock is not available; 40P01 on deadlock; 40001 on a conflict with another region.
     """
     block = client.block
     is_first = block.transaction is None
@@ -85,24 +92,24 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
     if mode in _NOTHING or not tables:
         return
     if mode == "row exclusive":
-        yield from client.turns.settle(lambda: _write_later(client, tables))
+        yield from client.retry.run_statement(lambda: _write_later(client, tables))
         return
     excludes_writers = mode in _MODE_NAMES
     if excludes_writers:
         if not waits:
             for table in tables:
-                if client.gateway.claims.blockers(table.oid, transaction, UPDATE):
+                if client.gateway.row_locks.blockers(table.oid, transaction, UPDATE):
                     raise _not_available(table)
-        yield from client.turns.settle(lambda: _keep_writers_off(client, tables))
+        yield from client.retry.run_statement(lambda: _keep_writers_off(client, tables))
     for table in tables:
         taking = client.locks.take((CLASS_OID, table.oid, 0), is_shared=False, in_transaction=True, waits=waits)
         if not (yield from waiting(taking)):
             raise _not_available(table)
-    # Whoever had the lock has committed, and this transaction builds on that.
+    # Advance the snapshot, so that this transaction sees what the previous lock holder committed.
     if is_first:
-        block.look_anew()
+        block.reset_snapshot()
     else:
-        block.look_again()
+        block.advance_snapshot()
     if excludes_writers:
         for table in _as_they_are_now(client, tables):
             low = keys.prefix(table.storage, 0)
@@ -119,11 +126,11 @@ def _write_later(client: Client, tables: Sequence[Table]) -> Generator[Signal, N
 def _keep_writers_off(client: Client, tables: Sequence[Table]) -> Generator[Signal, None, None]:
     yield TICK
     for table in tables:
-        client.gateway.claims.require(table.oid, client.block.current(), UPDATE)
+        client.gateway.row_locks.require(table.oid, client.block.current(), UPDATE)
 
 
 def _as_they_are_now(client: Client, tables: Sequence[Table]) -> list[Table]:
-    """Whoever had them may have changed them; 42P01 where one is gone."""
+    """Reload the tables, which a previous lock holder may have altered. Raise 42P01 if one was dropped."""
     found = []
     for table in tables:
         now = client.block.catalog.objects.get(table.oid)

@@ -1,4 +1,4 @@
-"""A plan from its first row to its last, sent as fast as the client reads."""
+"""Execution of a plan to completion, streaming its rows to the client with backpressure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from operator import length_hint
 from typing import TYPE_CHECKING, Any
 
 from frontend.offload.tasks import TICK, WRITABLE, Signal
-from frontend.session.state.replies import PIECE_BYTES, command_complete
+from frontend.session.state.replies import CHUNK_BYTES, command_complete
 
 if TYPE_CHECKING:
     from frontend.gateway.plan_cache import PlannedStatement
@@ -17,19 +17,22 @@ if TYPE_CHECKING:
 
 
 HELD_BYTES_MAX = 16 << 20
-"""So much of an answer waits for the end of a statement that may have to run again. What has more is told as it comes, and runs once."""
+"""Result size that is buffered while a statement may be retried. A larger result is streamed and prevents retries."""
 
 
 def stream(
     client: Client, planned: PlannedStatement, parameters: Sequence[Any], formats: tuple[int, ...], *, describes: bool
 ) -> Generator[Signal, None, bytes]:
-    """Run a plan to its end, sending rows as they come, after their description if it `describes` them; returns what is left to be told: CommandComplete,
-    and before it the rows of a statement that writes or locks."""
+    """Run a plan to completion, sending its rows, and return the messages that remain to be sent.
+
+    These are CommandComplete, preceded by the buffered rows of a READ COMMITTED statement that writes or locks. If
+    `describes` is true, RowDescription precedes the rows.
+    """
     state = client.runner.start(planned, parameters)
     replies = client.replies
     if planned.returns_rows:
         encode = replies.encoder(planned.columns, formats, planned)
-    held = _Held(client, state.transaction) if planned.writes and state.transaction.movable else None
+    held = _Held(client, state.transaction) if planned.writes and state.transaction.is_read_committed else None
     described = not describes
     count = 0
     for batch in planned.steps(state):
@@ -43,7 +46,7 @@ def stream(
             count += len(batch)
             if held is None:
                 if planned.writes:
-                    state.transaction.told = True
+                    state.transaction.results_sent = True
                 yield from replies.send_rows(encode, batch)
             else:
                 yield from held.add(encode, batch)
@@ -52,46 +55,46 @@ def stream(
     if planned.returns_rows and not described:
         _send(client, held, planned.description(formats))
     tag = command_complete(planned.tag, count if planned.tag == "SELECT" else state.processed)
-    return tag if held is None else b"".join(held.pieces) + tag
+    return tag if held is None else b"".join(held.chunks) + tag
 
 
 def _send(client: Client, held: _Held | None, message: bytes) -> None:
     if held is None:
         client.connection.send(message)
     else:
-        held.pieces.append(message)
+        held.chunks.append(message)
 
 
 class _Held:
-    """The answer of a statement that may have to run again, until it is known that it need not."""
+    """Buffers the result of a statement for as long as the statement may be retried."""
 
     def __init__(self, client: Client, transaction: Transaction) -> None:
         self._client = client
         self._transaction = transaction
         self._size = 0
-        self.pieces: list[bytes] = []
+        self.chunks: list[bytes] = []
 
     def add(self, encode: RowEncoder, rows: list[Any]) -> Generator[Signal, None, None]:
-        """Keep the rows; with too many of them, tell all that there is."""
-        if not self._transaction.told:
+        """Buffer the rows. Above `HELD_BYTES_MAX`, send everything and make the statement non-retryable."""
+        if not self._transaction.results_sent:
             waiting = iter(rows)
             while length_hint(waiting):
-                piece = encode(waiting, PIECE_BYTES)
-                self.pieces.append(piece)
+                piece = encode(waiting, CHUNK_BYTES)
+                self.chunks.append(piece)
                 self._size += len(piece)
             rows.clear()
             yield TICK
             if self._size <= HELD_BYTES_MAX:
                 return
-            self._transaction.told = True
-            if self._client.replies.away is not None:
-                self._client.replies.away.ask("told")
+            self._transaction.results_sent = True
+            if self._client.replies.worker_side is not None:
+                self._client.replies.worker_side.ask("told")
             connection = self._client.connection
-            for piece in self.pieces:
+            for piece in self.chunks:
                 connection.send(piece)
                 yield TICK
                 while connection.write_paused:
                     yield WRITABLE
-            self.pieces.clear()
+            self.chunks.clear()
         else:
             yield from self._client.replies.send_rows(encode, rows)

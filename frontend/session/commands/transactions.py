@@ -1,4 +1,7 @@
-"""BEGIN, COMMIT, ROLLBACK and savepoints as statements: when PostgreSQL allows them, what it says. What they do: `state/transaction_block.py`."""
+"""BEGIN, COMMIT, ROLLBACK and savepoint statements, with PostgreSQL's checks and messages.
+
+The state changes themselves are in `frontend.session.state.transaction_block`.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ _ROLLBACK_TAG = messages.command_complete("ROLLBACK")
 
 
 def require_alone(client: Client, what: str) -> None:
-    """25001 for commands that cannot be undone with the rest of a transaction."""
+    """Raise 25001 if the command `what`, which cannot be rolled back, is in a transaction block or DO."""
     if client.block.in_block or client.block.implicit_several:
         raise SqlError("25001", f"{what} cannot run inside a transaction block")
     if client.block.in_do:
@@ -30,14 +33,17 @@ def require_alone(client: Client, what: str) -> None:
 
 
 def warn_outside_block(client: Client, what: str) -> None:
-    """The warning for what has no lasting effect, because the transaction is only this statement."""
+    """Send warning 25P01 if the command `what` has no lasting effect outside a transaction block."""
     if not client.block.has_several:
         client.context.send(SqlError("25P01", f"{what} can only be used in transaction blocks", severity="WARNING"))
 
 
 def run_hot(client: Client, node: syntax_commands.Transaction, prefix: bytes = b"") -> bytes | None:
-    """BEGIN, COMMIT and ROLLBACK as most programs write them, without a task. What is to be sent now: `prefix` and the CommandComplete, or
-    b"", if they follow when the event is durable; None where there is more to it, and nothing is done.
+    """Run a common form of BEGIN, COMMIT or ROLLBACK without a task.
+
+    Returns:
+        The reply to send now (`prefix` and CommandComplete); b"" if it will be sent once the commit is durable; or
+            None, with nothing done, if the statement needs the general path (`run`).
     """
     kind, block = node.kind, client.block
     if kind in ("begin", "start"):
@@ -66,8 +72,12 @@ def run_hot(client: Client, node: syntax_commands.Transaction, prefix: bytes = b
     return b""
 
 
-def read_in_past(client: Client, modes: syntax_commands.TransactionModes | None) -> Generator[Signal, None, None]:
-    """What AS OF in BEGIN and SET TRANSACTION does: the whole block reads at that moment, and READ ONLY."""
+def apply_as_of(client: Client, modes: syntax_commands.TransactionModes | None) -> Generator[Signal, None, None]:
+    """Apply AS OF in BEGIN or SET TRANSACTION: the whole block is read-only and uses that snapshot.
+
+    Raises:
+        SqlError: 0A000 if READ WRITE is also specified.
+    """
     if modes is None or modes.as_of is None:
         return
     if modes.read_only is False:
@@ -76,7 +86,7 @@ def read_in_past(client: Client, modes: syntax_commands.TransactionModes | None)
 
 
 def mode_settings(modes: syntax_commands.TransactionModes | None) -> list[tuple[str, str]]:
-    """(parameter, value) of each mode that a statement names."""
+    """Return a (parameter, value) pair for each transaction mode that a statement specifies."""
     settings: list[tuple[str, str]] = []
     if modes is None:
         return settings
@@ -90,10 +100,10 @@ def mode_settings(modes: syntax_commands.TransactionModes | None) -> list[tuple[
 
 
 def run(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, None, str]:
-    """Any transaction statement; returns the command tag."""
+    """Run any transaction control statement and return its command tag."""
     kind = node.kind
     if kind in ("begin", "start"):
-        return (yield from _begin_again(client, node))
+        return (yield from _begin(client, node))
     if kind == "commit":
         return (yield from _commit(client, node))
     if kind == "rollback":
@@ -114,15 +124,15 @@ def run(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, 
     return "ROLLBACK"
 
 
-def _begin_again(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, None, str]:
+def _begin(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, None, str]:
     tag = "BEGIN" if node.kind == "begin" else "START TRANSACTION"
     if client.block.in_block:
         client.context.send(SqlError("25001", "there is already a transaction in progress", severity="WARNING"))
     else:
-        # After other statements of one Query message they become part of the block.
+        # Earlier statements of the same Query message become part of the block.
         client.block.begin(mode_settings(node.modes))
         try:
-            yield from read_in_past(client, node.modes)
+            yield from apply_as_of(client, node.modes)
         except SqlError:
             client.block.rollback()  # the block has not begun
             raise
@@ -140,8 +150,8 @@ def _commit(client: Client, node: syntax_commands.Transaction) -> Generator[Sign
         if not client.block.in_block:
             client.context.send(SqlError("25P01", "there is no transaction in progress", severity="WARNING"))
         client.block.is_committing = True
-        yield from client.turns.commit()
-        client.block.is_committing = False  # outside of a block, COMMIT keeps the Block for what comes
+        yield from client.retry.commit()
+        client.block.is_committing = False  # a COMMIT outside a block does not reset this flag itself
         tag = "COMMIT"
     client.block.has_ended = True
     if modes is not None:
@@ -181,7 +191,7 @@ def _require_block(client: Client, node: syntax_commands.Transaction) -> None:
 
 
 def set_constraints(client: Client, node: syntax_commands.SetConstraints) -> Generator[Signal, None, None]:
-    """SET CONSTRAINTS: from now on in this transaction; IMMEDIATE checks what was deferred so far."""
+    """Run SET CONSTRAINTS for the rest of the transaction. IMMEDIATE also runs the pending checks."""
     warn_outside_block(client, "SET CONSTRAINTS")
     said: dict[int | None, bool] = {None: node.deferred}
     if node.constraints:
@@ -193,7 +203,7 @@ def set_constraints(client: Client, node: syntax_commands.SetConstraints) -> Gen
 
 
 def _constraint_oids(client: Client, name: syntax.RelationName, deferred: bool) -> list[int]:
-    """The constraints of this name: of several tables, but of one schema, the first in the search path that has one."""
+    """Return the OIDs of all constraints with this name in the first searched schema that has any."""
     catalog = client.block.catalog
     for place in (name.schema,) if name.schema is not None else client.context.search_path:
         schema = catalog.schema(place)

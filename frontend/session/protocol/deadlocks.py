@@ -1,7 +1,8 @@
-"""Sessions that wait for each other, some for rows and some for advisory locks.
+"""Detection of deadlocks that involve both row locks and advisory locks.
 
-Claims on rows (`frontend.transaction.locks`) and advisory locks (`frontend.gateway.advisory_locks`) each find their own circles at once. One that leads
-through both is found here, once a second, which is how long PostgreSQL waits before it looks for any.
+Row locks (`frontend.transaction.locks`) and advisory locks (`frontend.gateway.advisory_locks`) each detect their own
+wait cycles immediately. This module finds cycles that include both kinds. It runs once per second, which matches
+PostgreSQL's default deadlock_timeout.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ if TYPE_CHECKING:
 
 
 def end_deadlocks(gateway: Gateway) -> None:
-    """In each circle the statement of one session that waits for an advisory lock ends with 40P01."""
-    if not gateway.claims.queues:
+    """Break each wait cycle by aborting, with 40P01, one statement that waits for an advisory lock."""
+    if not gateway.row_locks.queues:
         return
     queues = gateway.locks.queues()
     waits_for: dict[int, set[int]] = {}
     for ticket in queues:
-        if before := queues.before(ticket):
+        if before := queues.blockers(ticket):
             waits_for[ticket.process_id] = {other.process_id for other in before}
     if not waits_for:
         return
@@ -32,12 +33,12 @@ def end_deadlocks(gateway: Gateway) -> None:
     for process, client in clients.items():
         transaction = client.block.transaction
         if transaction is not None and transaction.waiter is not None:
-            ahead = gateway.claims.ahead_of(transaction.waiter)
+            ahead = gateway.row_locks.ahead_of(transaction.waiter)
             waits_for[process] = {process_of[id(each)] for each in ahead if id(each) in process_of}
     for process in waiting:
         if _waits_for_itself(process, waits_for):
             del waits_for[process]
-            gateway.claims.deadlocks[clients[process].who.database] += 1
+            gateway.row_locks.deadlocks[clients[process].login.database] += 1
             clients[process].tasks.interrupt(SqlError("40P01", "deadlock detected"))
 
 

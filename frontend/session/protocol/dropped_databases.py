@@ -1,4 +1,4 @@
-"""Sessions whose database is gone, because another node has dropped it while they were there."""
+"""Termination of sessions whose database was dropped on another node."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
 
 
-def end_homeless(gateway: Gateway) -> None:
-    """As DROP DATABASE … WITH (FORCE) ends those of its own node. Whatever they still commit is refused: it names what was dropped."""
+def end_sessions_of_dropped_databases(gateway: Gateway) -> None:
+    """Terminate sessions whose database was dropped, as DROP DATABASE … WITH (FORCE) does locally.
+
+    Any commit that they still submit is rejected, because it depends on the dropped objects.
+    """
     for client in list(clients_of(gateway)):
         if client.block.newest.is_dropped:
             client.connection.terminate(admin_shutdown())

@@ -1,4 +1,4 @@
-"""Execute of a portal that is more than one bounded statement with a plan at hand, as a task: its next rows, or a command."""
+"""The Execute message as a task, for portals that cannot run inline: fetches rows or runs a utility statement."""
 
 from __future__ import annotations
 
@@ -8,26 +8,29 @@ from functools import partial
 from frontend.errors import SqlError
 from frontend.gateway.plan_cache import Arguments, PlannedStatement
 from frontend.offload.interruptible import Work
-from frontend.offload.offloadable import carried
+from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import Signal
 from frontend.session.commands import dispatch
 from frontend.session.commands.results import stream
 from frontend.session.protocol import simple_query
 from frontend.session.state.client import Client
-from frontend.session.state.portals import PIECE_ROWS, Portal
+from frontend.session.state.portals import BATCH_ROWS, Portal
 from frontend.session.state.prepared import LONG, PreparedStatement, in_failed_transaction
 from frontend.session.state.replies import command_complete
 from frontend.sql.executor.spilling import SpilledRows
 from frontend.sql.parser import syntax, syntax_commands
-from frontend.sql.parser.syntax_commands import ends_failure
+from frontend.sql.parser.syntax_commands import is_transaction_exit
 from frontend.wire.codec import messages
 
 
 def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal, None, None]:
-    """Execute, as a task.
+    """Handle an Execute message as a task.
 
     Args:
-        row_count_max: how many rows the client wants now; 0: all.
+        row_count_max: Maximum number of rows to return, or 0 for all.
+
+    Raises:
+        SqlError: 55000 if the portal cannot be run; 25P02 in a failed transaction; any error of the statement.
     """
     connection, replies = client.connection, client.replies
     prepared = portal.prepared
@@ -38,7 +41,7 @@ def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal,
     planned = portal.planned
     if portal.failed or (portal.finished and not (planned.returns_rows if planned is not None else portal.tag)):
         raise SqlError("55000", f'portal "{portal.name}" cannot be run')
-    if node is not None and client.block.status == "E" and not ends_failure(node):
+    if node is not None and client.block.status == "E" and not is_transaction_exit(node):
         raise in_failed_transaction()
     simple_query.begin_statement(client)
     if planned is None:
@@ -52,13 +55,13 @@ def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal,
             yield from _complete(client, partial(_run_whole, client, portal, scope))
             return
         if planned.writes:
-            yield from client.turns.settle(lambda: _gather(client, portal, scope))
+            yield from client.retry.run_statement(lambda: _gather(client, portal, scope))
         else:
             client.block.next_statement()
-            client.portals.start(portal, in_pieces=True)
+            client.portals.start(portal, incremental=True)
     count = 0
     while not portal.finished:
-        wanted = min(row_count_max - count, PIECE_ROWS) if row_count_max else PIECE_ROWS
+        wanted = min(row_count_max - count, BATCH_ROWS) if row_count_max else BATCH_ROWS
         if portal.has_rows or not portal.exhausted:
             rows = yield from portal.take_ready(wanted)
             count += len(rows)
@@ -77,7 +80,7 @@ def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal,
         tag = command_complete(planned.tag, count)
     else:
         tag = command_complete(planned.tag, portal.state.processed)
-    _tell(client, tag)
+    _send_or_hold(client, tag)
 
 
 def _gather(client: Client, portal: Portal, scope: int) -> Generator[Signal, None, None]:
@@ -86,7 +89,7 @@ def _gather(client: Client, portal: Portal, scope: int) -> Generator[Signal, Non
 
 
 def _plan_of(client: Client, portal: Portal, scope: int) -> PlannedStatement:
-    """The plan is of the schema at Bind, unless that has changed since the statement ran first, in this scope."""
+    """Return the plan made at Bind, or a new one if the plan cache scope is no longer `scope`."""
     assert portal.planned is not None
     if portal.prepared is not None and client.context.scope() != scope:
         return client.statements.plan(portal.prepared) or portal.planned
@@ -94,17 +97,17 @@ def _plan_of(client: Client, portal: Portal, scope: int) -> PlannedStatement:
 
 
 def _run_whole(client: Client, portal: Portal, scope: int) -> Generator[Signal, None, bytes]:
-    """From the first row to the last in one Execute, which may go on in a copy of the node."""
+    """Run a portal to completion in a single Execute. The work may be offloaded to a forked worker."""
     portal.exhausted = portal.finished = True
     prepared = portal.prepared
     client.block.current()
 
     def work() -> Work:
         run = stream(client, _plan_of(client, portal, scope), portal.parameters, portal.formats, describes=False)
-        return carried(client, run, at_once=prepared is not None and prepared.node is LONG)
+        return run_offloadable(client, run, immediately=prepared is not None and prepared.node is LONG)
 
     try:
-        reply: bytes = yield from client.turns.settle(work)
+        reply: bytes = yield from client.retry.run_statement(work)
     except Exception:
         portal.failed = True
         raise
@@ -114,51 +117,54 @@ def _run_whole(client: Client, portal: Portal, scope: int) -> Generator[Signal, 
 def _run_command(
     client: Client, portal: Portal, node: syntax.Statement, prepared: PreparedStatement
 ) -> Generator[Signal, None, bool]:
-    """Run a command; whether it has left rows in the portal, to be handed out. If not, all is told."""
+    """Run a utility statement. Return True if it left rows in the portal, False if its reply is complete."""
     if isinstance(node, syntax_commands.Copy):
         tag = yield from dispatch.run_copy(client, node)
         portal.finished = True
-        _tell(client, tag)
+        _send_or_hold(client, tag)
         return False
     arguments = Arguments(portal.parameters, prepared.parameters)
     is_alone = client.block.transaction is None and not client.block.in_block
-    result = yield from dispatch.run_settled(client, node, prepared.sql, arguments)
+    result = yield from dispatch.run_with_retry(client, node, prepared.sql, arguments)
     if result.columns is not None:
         portal.rows = result.rows if isinstance(result.rows, SpilledRows) else list(result.rows)
         portal.exhausted = True
         portal.tag = result.tag
         return True
     portal.finished = True
-    _tell(client, messages.command_complete(result.tag))
-    if is_alone and client.replies.untold:
+    _send_or_hold(client, messages.command_complete(result.tag))
+    if is_alone and client.replies.held_reply:
         client.replies.repeat = partial(_repeat_command, client, node, prepared.sql, arguments)
     return False
 
 
 def _repeat_command(client: Client, node: syntax.Statement, sql: str, arguments: Arguments) -> Work:
-    result = yield from dispatch.run_settled(client, node, sql, arguments)
+    result = yield from dispatch.run_with_retry(client, node, sql, arguments)
     return messages.command_complete(result.tag)
 
 
 def _complete(client: Client, run: Callable[[], Work]) -> Generator[Signal, None, None]:
-    """Run a statement, and tell what is left of its answer. If it was the first one since Sync, it can run again as long as nothing is told."""
+    """Run a statement and send or hold the rest of its reply.
+
+    If it is the first statement since Sync, it remains retryable as long as the client has received none of its reply.
+    """
     is_alone = client.block.transaction is None and not client.block.in_block
-    _tell(client, (yield from run()))
+    _send_or_hold(client, (yield from run()))
     transaction = client.block.transaction
-    if is_alone and client.replies.untold and transaction is not None and not transaction.told:
+    if is_alone and client.replies.held_reply and transaction is not None and not transaction.results_sent:
         client.replies.repeat = run
 
 
-def _tell(client: Client, reply: bytes) -> None:
-    """The end of an extended statement: held back where Sync has yet to commit what it did."""
+def _send_or_hold(client: Client, reply: bytes) -> None:
+    """Send the end of a statement's reply, or hold it back if Sync still has to commit its writes."""
     transaction = client.block.transaction
     if not client.block.in_block and transaction is not None and transaction.must_propose:
-        client.replies.untold = reply
+        client.replies.held_reply = reply
     else:
         client.connection.send(reply)
 
 
 def _counted(tag: str, count: int) -> str:
-    """A command's tag with the number of rows that one Execute has handed out, where the tag has a number."""
+    """Replace the row count in a command tag, if it has one, with the count returned by one Execute."""
     words, _, number = tag.rpartition(" ")
     return f"{words} {count}" if number.isdigit() else tag

@@ -1,14 +1,15 @@
-"""Prepared statements as drivers run them: Bind, [Describe,] Execute and Sync in one packet, answered in one step.
+"""Fast path for prepared statements as drivers run them: Bind, [Describe,] Execute and Sync in one packet.
 
-A `PreparedSegment` is everything that running one statement so takes, gathered once: how its parameters are read from the bytes of
-Bind, its compiled function, the encoder of its rows, its replies. It is found by the *head* of the Bind message (portal and
-statement name, formats and number of parameters), which is the same every time, so that nothing of it is parsed again.
+A `PreparedBatch` caches everything needed to answer such an extended-query batch in one step: the parameter reader, the
+compiled function, the row encoder and the reply messages. The cache key is the *head* of the Bind message (portal name,
+statement name, parameter formats and parameter count). The head is identical for each execution, so it is never parsed
+again.
 
     "\\0" name "\\0"  formats  count   length value …   result formats
     └─────────── head ────────────┘   └─ read() ─┘    └─── tail ───┘
 
-HOT PATH. The reader is generated source, unrolled over the parameters: 0.6 µs for two integers, a third of a loop's cost. Guarded by
-tests/frontend/bench_transactions.py.
+Hot path: the parameter reader is generated code, unrolled over the parameters. It takes 0.6 µs for two integers, a
+third of the cost of a loop. Guarded by tests/frontend/bench_transactions.py.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from storage.catalog.objects import Catalog
 
 PARAMETERS_MAX = 100
-"""A statement with more parameters goes the ordinary way."""
+"""Statements with more parameters do not use the fast path."""
 
 _FORMATS = frozenset((0, 1))
 _BINARY_INTEGERS = {f"integer{packer.size}": packer.unpack for packer in map(Struct, ("!h", "!i", "!q"))}
@@ -40,30 +41,31 @@ _TAGS_MAX = 16
 _FACTORIES_MAX = 1000
 
 BindReader = Callable[[bytes, int], list[Any] | None]
-"""(body of Bind, where the parameters begin) → their values; None where the message is another than the one expected.
+"""A function from (Bind body, offset of the parameters) to the values, or None if the layout is not as expected.
 
-Raises struct.error where it ends too early, and what the types' input functions raise.
+It raises struct.error if the message is truncated, and propagates errors from the types' input functions.
 """
 
 
-class PreparedSegment:
-    """See the module's text.
+class PreparedBatch:
+    """The cached state for running one prepared statement on the fast path.
 
     Attributes:
-        prepared: the statement it belongs to; None of the other is valid for another one of the same name.
-        head_bytes: length of the head.
-        node: BEGIN, COMMIT or ROLLBACK; then nothing else counts.
-        catalog, authority, settings_version: what it holds for (names and types, rights, settings); with anything else it is gathered
-            anew.
-        read: the parameters of a Bind message with the expected result formats.
-        formats: of the result columns, one each.
-        described: BindComplete and RowDescription or NoData.
-        run: the compiled statement.
-        is_brief: it is no bounded statement, and run as one while it turns out to be short; the next attempt is left out after one that was not.
-        encode: rows to DataRow messages; None where there are no rows.
-        tags: CommandComplete of small row counts.
-        counts_rows: whether that counts the rows sent or the rows changed.
-        runs: seconds of the latest runs, where the session has a timer.
+        prepared: The statement. The entry is not valid for a later statement with the same name.
+        head_bytes: Length of the Bind message's head.
+        node: The BEGIN, COMMIT or ROLLBACK statement, in which case the plan attributes are unused; otherwise None.
+        catalog, authority, settings_version: The schema, privileges and settings that the entry is valid for. If one of
+            them changes, the entry is rebuilt.
+        read: Decodes the parameters of a Bind message that has the expected result formats.
+        formats: Result format codes, one per column.
+        described: BindComplete followed by RowDescription or NoData.
+        run: The compiled statement.
+        is_brief: The plan is not inline, but is run optimistically as if it were, as long as it finishes quickly.
+        was_long: The last optimistic run was abandoned, so the next one is skipped.
+        encode: Encodes rows as DataRow messages; None if the statement returns no rows.
+        tags: CommandComplete messages for small row counts.
+        counts_rows: True if the tag counts rows returned, False if it counts rows changed.
+        runs: Durations of recent executions in seconds, if the session has a timer.
     """
 
     __slots__ = (
@@ -101,7 +103,7 @@ class PreparedSegment:
         catalog: Catalog,
         authority: Catalog,
     ) -> None:
-        """Hold what running a planned statement takes."""
+        """Store a plan and precompute the replies needed to run it."""
         self.planned = planned
         self.read = read
         self.formats = formats
@@ -113,36 +115,36 @@ class PreparedSegment:
         self.run = planned.compiled.run_inline
         self.is_brief = not planned.compiled.inline
         self.relations = planned.relations
-        self.lasting = planned.lasting
+        self.lasting = planned.has_side_effects
         self.tags = [messages.command_complete(f"{planned.tag} {count}") for count in range(_TAGS_MAX)]
         self.counts_rows = planned.tag == "SELECT"
 
     def may_run(self, in_block: bool) -> bool:
-        """Whether a brief statement is run as a bounded one."""
+        """Check whether to try running a non-inline statement optimistically on the fast path."""
         if self.was_long:
-            self.was_long = False  # this is the same message again
+            self.was_long = False  # this is the same message, delivered again
             return False
         return (in_block or not self.lasting) and (self.planned.tries > 0 or self.planned.may_retry())
 
     def complete(self, count: int) -> bytes:
-        """CommandComplete, for more rows than there are `tags`."""
+        """Return CommandComplete for a row count too large for `tags`."""
         return messages.command_complete(f"{self.planned.tag} {count}")
 
 
-def gather(client: Client, segments: BoundedCache[bytes, PreparedSegment], body: bytes) -> PreparedSegment | None:
-    """What the hot path needs for such a Bind message, kept for the next; None where it is not for the hot path."""
+def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], body: bytes) -> PreparedBatch | None:
+    """Build and cache the fast path entry for a Bind message. Return None if the fast path does not apply."""
     head = messages.bind_head(body)
-    if head is None or client.replies.untold or client.block.must_plan_again or not ENABLED.extended_fast_path:
+    if head is None or client.replies.held_reply or client.block.must_plan_again or not ENABLED.extended_fast_path:
         return None
-    if client.block.is_past:  # other privileges apply there
+    if client.block.is_historical:  # historical reads need different privileges
         return None
     bind = messages.parse_bind(body)
     prepared = client.statements.by_name.get(bind.statement)
     if prepared is None or isinstance(prepared.node, syntax.AsOfQuery):
         return None
-    segment = PreparedSegment(prepared, len(head))
+    batch = PreparedBatch(prepared, len(head))
     if client.timer is not None:
-        segment.runs = client.timer.runs_of(prepared.sql)
+        batch.runs = client.timer.runs_of(prepared.sql)
     planned = prepared.planned
     node = prepared.node
     if planned is None:
@@ -152,7 +154,7 @@ def gather(client: Client, segments: BoundedCache[bytes, PreparedSegment], body:
             or bind.result_formats not in ((), (0,))
         ):
             return None
-        segment.node = node
+        batch.node = node
     else:
         count = len(prepared.parameters)
         tail = body[-2 - 2 * len(bind.result_formats) :]
@@ -167,7 +169,7 @@ def gather(client: Client, segments: BoundedCache[bytes, PreparedSegment], body:
         formats = planned.text_formats
         if planned.columns:
             formats = expand_formats(bind.result_formats, len(planned.columns), "result")
-        segment.take_plan(
+        batch.take_plan(
             planned,
             bind_reader(client.statements.decoders(prepared, bind.parameter_formats), tail),
             formats,
@@ -176,18 +178,18 @@ def gather(client: Client, segments: BoundedCache[bytes, PreparedSegment], body:
             client.block.catalog,
             client.block.authority,
         )
-        if segment.is_brief:
-            segment.run = partial(client.runner.briefly, planned)
-    segments.put(head, segment)
-    return segment
+        if batch.is_brief:
+            batch.run = partial(client.runner.run_short, planned)
+    batches.put(head, batch)
+    return batch
 
 
 def bind_reader(decoders: list[Callable[[bytes], Any]], tail: bytes) -> BindReader:
-    """The reader of parameters.
+    """Return a generated function that decodes the parameters of a Bind message.
 
     Args:
-        decoders: one a parameter, for the format that it is sent in.
-        tail: what follows them in the message, result formats as they were sent.
+        decoders: One decoder per parameter, for the format in which it is sent.
+        tail: The bytes expected after the parameters (the result format codes).
     """
     kinds = [(SURE_DIGITS.get(decode, 0), SURE_BYTES.get(decode, 0)) for decode in decoders]
     return _factory(tuple(kinds))(*decoders, tail)
@@ -195,11 +197,11 @@ def bind_reader(decoders: list[Callable[[bytes], Any]], tail: bytes) -> BindRead
 
 @lru_cache(_FACTORIES_MAX)
 def _factory(kinds: tuple[tuple[int, int], ...]) -> Callable[..., BindReader]:
-    """Of one reader for each kind of parameters.
+    """Generate a factory of Bind readers for one combination of parameter kinds.
 
     Args:
-        kinds: of each parameter, how many plain digits it may have for `int` to be all that it takes, and with how many bytes it is a binary
-            integer; 0: never.
+        kinds: For each parameter, the maximum number of digits that plain `int` can decode, and the size in bytes of
+            its binary integer form. 0 disables that shortcut.
     """
     count = len(kinds)
     names = ", ".join([f"d{place}" for place in range(count)])

@@ -1,17 +1,20 @@
-"""What each message of the protocol does to a session.
+"""The session's handlers for PostgreSQL protocol messages.
 
-    query ──▶ a bounded statement whose plan is at hand: at once ──▶ rows, CommandComplete
-          └─▶ everything else: a task (`simple_query`, `frontend.offload.tasks`) that gives way while it works
+    query ──▶ an inline statement with a cached plan: run in the handler ──▶ rows, CommandComplete
+          └─▶ everything else: a task that yields periodically (`simple_query`, `frontend.offload.tasks`)
 
-    parse, bind, execute, sync ──▶ the same two ways, through prepared statements and portals
-    run_segment ─────────────────▶ Bind, Describe, Execute and Sync of a bounded statement in one call (`segment`)
+    parse, bind, execute, sync ──▶ the same two paths, through prepared statements and portals
+    Bind + Describe + Execute + Sync of an inline statement ──▶ a single call (`frontend.session.protocol.fast_path`)
 
-Outside of a block every Query message, and every Sync-delimited segment of extended messages, is one implicit transaction. The
-CommandComplete of a data modification in it is held back until Sync has committed it: a client is never told «done» before it is.
+An inline statement is one whose work is bounded, so that it can run in the message handler without yielding.
 
-HOT PATH. `query`, `execute` and `run_segment` for bounded statements: one dict look-up for the plan, the compiled function, one row
-encoder and one send. `run_segment` does what `Runner.at_once` does without its calls. Guarded by tests/frontend/bench_statements.py,
-tests/frontend/bench_transactions.py and loadtest/compare.py.
+Outside a transaction block, each Query message and each extended-query batch (the messages up to a Sync) is one
+implicit transaction. The CommandComplete of a DML statement in a batch is held back until Sync has committed it, so the
+client does not see success before the commit.
+
+Hot path: `query`, `execute` and `run_extended_batch` for inline statements cost one dict lookup for the plan, the
+compiled function, one row encoder and one send. `run_extended_batch` duplicates `Runner.run_inline` to avoid its calls.
+Guarded by tests/frontend/bench_statements.py, tests/frontend/bench_transactions.py and loadtest/compare.py.
 """
 
 from __future__ import annotations
@@ -23,17 +26,17 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import Heavy, giving_up
-from frontend.evaluation.safepoints import ANSWERING, BOUNDED, FOR_LATER
+from frontend.evaluation.large_values import ValueTooLarge, raising_if_too_large
+from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS, SUSPENDABLE
 from frontend.gateway.plan_cache import PLANNABLE, BoundedCache, LiftedPlan, PlannedStatement, describe
 from frontend.gateway.statement_statistics import LATEST_MAX
-from frontend.offload.interruptible import copy_left_to
+from frontend.offload.interruptible import offloaded_to
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import Signal
 from frontend.session.commands import dispatch, large_statements, transactions
 from frontend.session.commands.audit import note_error
 from frontend.session.protocol import extended_query, simple_query
-from frontend.session.protocol.fast_path import PreparedSegment, gather
+from frontend.session.protocol.fast_path import PreparedBatch, build_batch
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
 from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT, StatementTimer, timer_for
 from frontend.session.state import as_of, identity, initial_settings
@@ -50,39 +53,42 @@ from frontend.session.state.prepared import (
     wrong_count,
 )
 from frontend.session.state.replies import command_complete
-from frontend.session.state.runner import Overlong
+from frontend.session.state.runner import TimeSliceExceeded
 from frontend.session.system.information import SessionInformation
 from frontend.settings.settings import IDENTITY, OF_CONNECTION, TRACK_STATEMENTS, definitions
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.parser.fingerprint import fingerprint
-from frontend.sql.parser.syntax_commands import ends_failure
+from frontend.sql.parser.syntax_commands import is_transaction_exit
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
     from frontend.gateway.node_state import Gateway
-    from frontend.offload.interruptible import Followed
+    from frontend.offload.interruptible import WorkerHandle
     from frontend.wire.session_contract import Connection, TransactionStatus
 
-SEGMENTS_MAX = 1000
+BATCHES_MAX = 1000
 
-Bounded = tuple[PlannedStatement, tuple[int, ...], bool, bytes, PreparedStatement | None]
-"""A bounded statement, so that it can run again: its plan, the result formats, whether its rows are described (simple queries), what goes before them, and
-the prepared statement that it comes from. Its parameters are those of `Runner.state`."""
+InlineStatement = tuple[PlannedStatement, tuple[int, ...], bool, bytes, PreparedStatement | None]
+"""The data needed to retry an inline statement. Its parameters are in `Runner.state`.
+
+The fields are the plan, the result formats, whether to send RowDescription (simple queries), the messages that precede
+the rows, and the prepared statement, if any.
+"""
 
 Repeat = Callable[[], Generator[Signal, None, bytes]]
-"""Runs a statement; gives all that answers it."""
+"""A function that runs a statement and returns its complete reply."""
 
 
 class Session(Client):
-    """See `frontend.wire.session_contract.Session` for when each method is called and how it may end."""
+    """A SQL session. See `frontend.wire.session_contract.Session` for the contract of each method."""
 
     timer: StatementTimer | None
 
     def __init__(self, connection: Connection, gateway: Gateway, who: LoggedIn) -> None:
         super().__init__(connection, gateway, who)
         self.reads = gateway.reads
-        self._segments: BoundedCache[bytes, PreparedSegment] = BoundedCache(SEGMENTS_MAX)
+        self._batches: BoundedCache[bytes, PreparedBatch] = BoundedCache(BATCHES_MAX)
         self._prepared = self.statements.by_name
         settings = self.settings
         settings.live.update(gateway.facts)
@@ -109,7 +115,7 @@ class Session(Client):
 
     @property
     def transaction_status(self) -> TransactionStatus:
-        """What ReadyForQuery reports."""
+        """Return the transaction status that ReadyForQuery reports."""
         return self.block.status
 
     # ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -124,17 +130,17 @@ class Session(Client):
             self._set_timer()
         if lowered in OF_CONNECTION:
             self.connection.tune(lowered, self.settings.amount(lowered))
-        if lowered == "client_encoding" and self.replies.away is None:
+        if lowered == "client_encoding" and self.replies.worker_side is None:
             self.connection.translate(self.settings.get(lowered) or "UTF8")
         if lowered.startswith("default_transaction_"):
             self.block.set_default_modes()
 
     def _set_timer(self) -> None:
         self.timer = self.replies.timer = timer_for(self)
-        self._segments.entries.clear()  # they know where their runs are counted
+        self._batches.entries.clear()  # cached batches refer to the old timer's lists of durations
 
     def report(self) -> None:
-        """ParameterStatus of what differs from what the client knows, and notifications."""
+        """Send ParameterStatus for each changed setting, then any pending notifications."""
         if self.timer is not None:
             self.timer.end()
         known, version = self._reported, self.settings.version
@@ -143,20 +149,21 @@ class Session(Client):
                 known[name] = value
                 self.connection.send(messages.parameter_status(name, value))
         self._reported_version = version
-        self.inbox.tell()
+        self.inbox.deliver()
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
-        """See session_contract.Session."""
+        """Check whether a read barrier must run before this message is handled."""
         return wants_snapshot(self, kind, body)
 
-    # ── bounded statements, at once ────────────────────────────────────────────────────────────────────────────────
+    # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def _answer(
         self, planned: PlannedStatement, rows: Any, formats: tuple[int, ...], *, described: bool, before: bytes = b""
     ) -> bytes:
-        """The messages that answer a bounded statement, behind those `before`; `described`: with RowDescription (simple queries).
+        """Return `before` followed by the reply to an inline statement.
 
-        It does not return in a copy of the node, which ends with the answer.
+        RowDescription is included if `described` is true (simple queries). In a forked worker, this sends the reply to
+        the node and does not return.
         """
         replies = self.replies
         reply = before
@@ -168,13 +175,15 @@ class Session(Client):
             if rows:
                 reply += replies.encoder(planned.columns, formats, planned)(rows)
             tag = command_complete(planned.tag, len(rows) if planned.tag == "SELECT" else self.runner.state.processed)
-        if replies.away is not None:
-            replies.away.answer(reply, tag, is_final=not planned.writes)
+        if replies.worker_side is not None:
+            replies.worker_side.answer(reply, tag, is_final=not planned.writes)
         return reply + tag
 
-    def _end_statement(self, reply: bytes, bounded: Bounded) -> bytes:
-        """A statement outside of a block has run; its transaction ends with it. What is to be sent now: the reply, or b"", if it follows when
-        the journal has decided. HOT."""
+    def _end_statement(self, reply: bytes, bounded: InlineStatement) -> bytes:
+        """Commit the implicit transaction of a statement that ran outside a transaction block.
+
+        Return the reply to send now, or b"" if it will be sent when the verdict arrives. Hot path.
+        """
         block = self.block
         if block.transaction is not None or self.settings.touched:
             replies = self.replies
@@ -186,84 +195,89 @@ class Session(Client):
             if not block.commit(self.connection.suspend, self._decided):
                 return b""
         else:
-            block.counts.committed += 1  # it has only read, and there was nothing to end
+            block.counts.committed += 1  # the statement was read-only, so there is no transaction to end
             if self.limits.idle_ms:
                 self.limits.watch()
         return reply
 
     def _decided(self, error: SqlError | None) -> None:
-        """The COMMIT of an implicit transaction is decided. If it was one statement, and another region was faster, the statement runs again. HOT."""
+        """Handle the outcome of an implicit transaction's COMMIT.
+
+        A single-statement transaction that conflicted with another region is retried. Hot path.
+        """
         replies = self.replies
         repeat, replies.repeat = replies.repeat, None
-        if error is None or repeat is None or not self.block.may_begin_again:
+        if error is None or repeat is None or not self.block.may_retry:
             replies.decided(error)
         else:
-            self.connection.report()  # the answer comes from another place
+            self.connection.report()  # the reply will be sent by the retry task instead
             self.limits.begin_statement()
-            self.tasks.start_suspended(self._run_again(repeat))
+            self.tasks.start_suspended(self._retry_statement(repeat))
 
     def _commit_in_task(self, reply: bytes) -> Generator[Signal, None, None]:
-        """The same where COMMIT may have to wait for others before it can be proposed."""
+        """Commit an implicit transaction as a task, for deferred checks that may have to wait for locks."""
         repeat, self.replies.repeat = self.replies.repeat, None
-        self.block.may_begin_again = False
+        self.block.may_retry = False
         try:
-            yield from self.turns.commit()
+            yield from self.retry.commit()
         except SqlError:
-            if repeat is None or not self.block.may_begin_again:
+            if repeat is None or not self.block.may_retry:
                 raise
-            yield from self._run_again(repeat)
+            yield from self._retry_statement(repeat)
         else:
             self.connection.send(reply)
 
-    def _run_again(self, repeat: Bounded | Repeat) -> Generator[Signal, None, None]:
-        run = partial(self._run_in_turn, repeat) if isinstance(repeat, tuple) else repeat
-        reply = yield from self.turns.until_committed(run, has_lost=True)
+    def _retry_statement(self, repeat: InlineStatement | Repeat) -> Generator[Signal, None, None]:
+        run = partial(self._run_with_waits, repeat) if isinstance(repeat, tuple) else repeat
+        reply = yield from self.retry.until_committed(run, is_retry=True)
         self.connection.send(reply)
 
-    def _wait(self, bounded: Bounded, *, commits: bool, copy: Followed | None = None) -> None:
-        """Have a bounded statement go on as a task: `Runner.at_once` gave it up, since it may have to wait, or it has turned out heavy.
+    def _continue_as_task(self, bounded: InlineStatement, *, commits: bool, worker: WorkerHandle | None = None) -> None:
+        """Continue an inline statement as a task, because it may have to wait or has been offloaded.
 
         Args:
-            commits: outside of a block the statement is a transaction of its own; otherwise Sync will end it.
-            copy: of the node, in which it goes on.
+            commits: Outside a transaction block, commit after the statement. If false, Sync commits.
+            worker: The forked worker in which the statement is running, if any.
         """
         self.limits.begin_statement()
-        run = partial(self._run_in_turn, bounded, [copy] if copy is not None else [])
-        self.tasks.start(self._tell(run, commits))
+        run = partial(self._run_with_waits, bounded, [worker] if worker is not None else [])
+        self.tasks.start(self._run_and_reply(run, commits))
 
-    def _run_in_turn(self, bounded: Bounded, copies: list[Followed] | None = None) -> Generator[Signal, None, bytes]:
-        """All that answers the statement, as soon as it is its turn.
+    def _run_with_waits(
+        self, bounded: InlineStatement, workers: list[WorkerHandle] | None = None
+    ) -> Generator[Signal, None, bytes]:
+        """Run an inline statement with lock waits and retries, and return its complete reply.
 
         Args:
-            copies: of the node, in which it is under way; forgotten once followed.
+            workers: The forked worker already running the statement, if any. It is removed from the list when consumed.
         """
         planned, formats, described, before, prepared = bounded
-        runner, turns, began = self.runner, self.turns, perf_counter()
+        runner, turns, began = self.runner, self.retry, perf_counter()
         again = partial(self._plan_again, prepared)
         while True:
             try:
-                if copies:
-                    reply: bytes = yield from copies.pop().follow()
-                    self.replies.prefix = b""  # it came with the reply
+                if workers:
+                    reply: bytes = yield from workers.pop().follow()
+                    self.replies.prefix = b""  # the worker's reply includes the prefix
                 else:
-                    planned, rows = yield from runner.in_turn(planned, again)
+                    planned, rows = yield from runner.run_with_waits(planned, again)
                     reply = self._answer(planned, rows, formats, described=described, before=before)
                     self.replies.prefix = b""
                     return reply
             except BaseException as end:
-                busy = turns.in_the_way(end) if self.replies.away is None else None
+                busy = turns.blocking_lock(end) if self.replies.worker_side is None else None
                 if busy is not None:
                     runner.wait_for(busy)
                 else:
-                    copies = [self._copy_or_raise(end)]
+                    workers = [self._worker_or_raise(end)]
                 continue
-            if not (yield from turns.is_overtaken(began)):
+            if not (yield from turns.undo_if_conflicting(began)):
                 return reply
             planned, parameters = again()
             runner.prepare(self.block.current(), parameters)
 
     def _plan_again(self, prepared: PreparedStatement | None) -> tuple[PlannedStatement, Sequence[Any]]:
-        """The plan of the running statement for the schema of now, and its parameters."""
+        """Return the current statement's plan for the current schema, and its parameters."""
         if prepared is not None:
             planned = self.statements.plan(prepared)
             assert planned is not None
@@ -271,42 +285,45 @@ class Session(Client):
         sql = self.current_sql
         return self.gateway.plan_text(self.context, self.gateway.parse(sql)[0], sql)
 
-    def _follow(self, end: BaseException, bounded: Bounded, *, commits: bool) -> None:
-        """A bounded statement has ended with an exception. If that is because it has turned out heavy, and goes on in a copy of the node,
-        wait for what the copy says; otherwise it is raised again."""
-        copy = self._copy_or_raise(end)
+    def _handle_offload(self, end: BaseException, bounded: InlineStatement, *, commits: bool) -> None:
+        """Handle an exception from an inline statement.
+
+        If the exception means that the statement was offloaded, start a task that waits for the forked worker.
+        Otherwise re-raise it.
+        """
+        worker = self._worker_or_raise(end)
         self.state_changed_us = postgres_now()
-        self._wait(bounded, commits=commits, copy=copy)
+        self._continue_as_task(bounded, commits=commits, worker=worker)
 
-    def _copy_or_raise(self, end: BaseException) -> Followed:
-        if self.replies.away is not None:
-            self.replies.away.finish(end)
-        copy = copy_left_to(end)
-        if copy is None:
+    def _worker_or_raise(self, end: BaseException) -> WorkerHandle:
+        if self.replies.worker_side is not None:
+            self.replies.worker_side.finish(end)
+        worker = offloaded_to(end)
+        if worker is None:
             raise end
-        return copy
+        return worker
 
-    def _tell(self, run: Repeat, commits: bool) -> Generator[Signal, None, None]:
-        """Run a statement in a task, and send its reply as soon as what it says is true."""
+    def _run_and_reply(self, run: Repeat, commits: bool) -> Generator[Signal, None, None]:
+        """Run a statement in a task, and send its reply once any commit that it implies has succeeded."""
         if self.block.in_block:
             self.connection.send((yield from run()))
             self.limits.idle()
         elif commits:
-            self.connection.send((yield from self.turns.until_committed(run)))
+            self.connection.send((yield from self.retry.until_committed(run)))
         else:
-            self.replies.untold = yield from run()
+            self.replies.held_reply = yield from run()
 
     # ── simple queries ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def query(self, sql: str) -> None:
-        """Simple query."""
+        """Handle a Query message (simple query protocol)."""
         if self.timer is not None:
             self.timer.begin()
         self._prepared.pop("", None)
         if self.portals.by_name:
             self.portals.close("")
         self.current_sql = sql
-        if len(sql) > TEXT_HERE_MAX and self.copies.enabled:
+        if len(sql) > TEXT_HERE_MAX and self.workers.enabled:
             self.state_changed_us = postgres_now()
             self.tasks.start(simple_query.run_large(self, sql))
             return
@@ -325,10 +342,10 @@ class Session(Client):
                     and not self.block.must_plan_again
                 ):
                     try:
-                        self._query_at_once(lifted, literals, sql)
+                        self._query_inline(lifted, literals, sql)
                     except BaseException as end:
                         planned = lifted.planned
-                        self._follow(end, (planned, planned.text_formats, True, b"", None), commits=True)
+                        self._handle_offload(end, (planned, planned.text_formats, True, b"", None), commits=True)
                     return
         nodes = gateway.parsed.get(sql)
         if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, syntax_commands.Transaction):
@@ -340,16 +357,16 @@ class Session(Client):
         self.state_changed_us = postgres_now()
         self.tasks.start(simple_query.run(self, sql))
 
-    def _query_at_once(self, lifted: LiftedPlan, literals: Sequence[Any], sql: str) -> None:
+    def _query_inline(self, lifted: LiftedPlan, literals: Sequence[Any], sql: str) -> None:
         planned = lifted.planned
         in_block = self.block.status != "I"
         self.context.begin_statement(in_block)
         if lifted.converters is not None:
             literals = self.gateway.literal_values(self.context, lifted, sql, literals)
         formats = planned.text_formats
-        rows = self.runner.at_once(planned, literals)
+        rows = self.runner.run_inline(planned, literals)
         if rows is None:
-            self._wait((planned, formats, True, b"", None), commits=not in_block)
+            self._continue_as_task((planned, formats, True, b"", None), commits=not in_block)
             return
         reply = self._answer(planned, rows, formats, described=True)
         if in_block:
@@ -364,7 +381,7 @@ class Session(Client):
     # ── prepared statements ────────────────────────────────────────────────────────────────────────────────────────
 
     def parse(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:
-        """Parse: prepare a statement."""
+        """Handle a Parse message by creating a prepared statement."""
         self.replies.release()
         self._begin_message()
         self.current_sql = sql
@@ -372,7 +389,7 @@ class Session(Client):
             self._prepared.pop("", None)
         elif name in self._prepared:
             raise SqlError("42P05", f'prepared statement "{name}" already exists')
-        if len(sql) > large_statements.TEXT_KEPT_MAX and self.copies.enabled:
+        if len(sql) > large_statements.TEXT_KEPT_MAX and self.workers.enabled:
             self.tasks.start(self._parse_long(name, sql, parameter_types))
         elif self.gateway.is_planned(sql, parameter_types, self.context.scope()):
             self._parse(name, sql, parameter_types)
@@ -380,7 +397,7 @@ class Session(Client):
             self.tasks.start(self._parse_in_slices(name, sql, parameter_types))
 
     def _begin_message(self) -> None:
-        """A literal or parameter 'now' is the time of this message, or of the transaction that it belongs to."""
+        """Reset the timestamps, so that a 'now' literal or parameter uses this message's or transaction's time."""
         self.context.begin_statement(self.block.in_block or self.block.transaction is not None)
 
     def _parse(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:
@@ -389,12 +406,12 @@ class Session(Client):
 
     def _parse_in_slices(self, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal, None, None]:
         def parse() -> None:
-            with giving_up():  # here, and not around the slices: others run between them
+            with raising_if_too_large():  # not around the whole task, because other sessions run between its slices
                 self._parse(name, sql, parameter_types)
 
         try:
             yield from self._in_slices(parse)
-        except Heavy:
+        except ValueTooLarge:
             yield from self._parse_long(name, sql, parameter_types)
 
     def _parse_long(self, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal, None, None]:
@@ -406,14 +423,14 @@ class Session(Client):
     def _in_slices(
         self, work: Callable[[], None], statement: PreparedStatement | None = None
     ) -> Generator[Signal, None, None]:
-        """What a message asks for, as a task: wherever it reads or plans a statement, the watchdog lets others run."""
+        """Run a message's work as a task, so that the watchdog can preempt it during parsing and planning."""
         self.limits.begin_statement()
         if statement is not None and statement.node is LONG and not self.statements.has_plan(statement):
             yield from large_statements.plan(self, statement, partial(self.statements.plan, statement))
         work()
 
     def describe_statement(self, name: str) -> None:
-        """Describe a prepared statement."""
+        """Handle a Describe message for a prepared statement."""
         self.replies.release()
         statement = self.statements.find(name)
         if self.statements.has_plan(statement):
@@ -425,8 +442,8 @@ class Session(Client):
         if isinstance(statement.node, syntax.AsOfQuery):
             planned = self.statements.plan(statement)
             assert planned is not None
-            statement.told = [(column.type, column.name) for column in planned.columns]
-        # Parameters never change: PostgreSQL tells them even when the plan turns out to be stale.
+            statement.described_columns = [(column.type, column.name) for column in planned.columns]
+        # Parameter types never change, so PostgreSQL sends them even if the plan turns out to be stale.
         self.connection.send(messages.parameter_description(statement.parameters))
         planned = self.statements.plan(statement)
         columns = planned.columns if planned is not None else dispatch.columns_of(self, statement.node)
@@ -438,7 +455,7 @@ class Session(Client):
             self.connection.send(describe(columns, (0,) * len(columns)))
 
     def close_statement(self, name: str) -> None:
-        """Close a prepared statement."""
+        """Handle a Close message for a prepared statement."""
         self.replies.release()
         self._prepared.pop(name, None)
         self.connection.send(messages.CLOSE_COMPLETE)
@@ -453,20 +470,20 @@ class Session(Client):
         parameters: list[bytes | None],
         result_formats: Sequence[int],
     ) -> None:
-        """Bind: make a portal of a prepared statement and parameter values."""
+        """Handle a Bind message by creating a portal from a prepared statement and parameter values."""
         self.replies.release()
         self._begin_message()
         prepared = self.statements.find(statement)
-        if self.block.status == "E" and (prepared.node is None or not ends_failure(prepared.node)):
+        if self.block.status == "E" and (prepared.node is None or not is_transaction_exit(prepared.node)):
             raise in_failed_transaction()
         if portal and portal in self.portals.by_name:
             raise SqlError("42P03", f'cursor "{portal}" already exists')
         if self.block.must_plan_again and isinstance(prepared.node, PLANNABLE):
-            self.block.look_again()
+            self.block.advance_snapshot()
         if isinstance(prepared.node, syntax.AsOfQuery):
             self.context.begin_statement(self.block.in_block or self.block.transaction is not None)
             self.tasks.start(
-                self._bind_past(prepared, prepared.node, portal, parameter_formats, parameters, result_formats)
+                self._bind_as_of(prepared, prepared.node, portal, parameter_formats, parameters, result_formats)
             )
         elif self.statements.has_plan(prepared) and sum(map(len, filter(None, parameters))) <= TEXT_HERE_MAX:
             self._open_portal(prepared, portal, parameter_formats, parameters, result_formats)
@@ -478,7 +495,7 @@ class Session(Client):
                 )
             )
 
-    def _bind_past(
+    def _bind_as_of(
         self,
         prepared: PreparedStatement,
         node: syntax.AsOfQuery,
@@ -487,7 +504,7 @@ class Session(Client):
         raw: list[bytes | None],
         result_formats: Sequence[int],
     ) -> Generator[Signal, None, None]:
-        """Bind of a query AS OF: it may have to wait, and what its parameters are depends on the schema of that time."""
+        """Bind an AS OF query. This may wait, and the parameter types depend on the schema at its snapshot."""
         types = as_of.parameter_types(self.context, node.as_of, prepared.parameters or prepared.declared)
         if types and len(raw) < max(types):
             raise wrong_count(prepared, len(raw), max(types))
@@ -525,7 +542,7 @@ class Session(Client):
         self.connection.send(messages.BIND_COMPLETE)
 
     def describe_portal(self, name: str) -> None:
-        """Describe a portal."""
+        """Handle a Describe message for a portal."""
         portal = self.portals.find(name)
         if portal.columns and self.block.status == "E":
             raise in_failed_transaction()
@@ -535,19 +552,19 @@ class Session(Client):
             self.connection.send(describe(portal.columns, portal.formats))
 
     def close_portal(self, name: str) -> None:
-        """Close a portal."""
+        """Handle a Close message for a portal."""
         self.replies.release()
         self.portals.close(name)
         self.connection.send(messages.CLOSE_COMPLETE)
 
     def flush(self) -> None:
-        """See session_contract.Session."""
+        """Handle a Flush message by sending any reply that was held back for Sync."""
         if self.timer is not None:
             self.timer.end()
         self.replies.release()
 
     def execute(self, portal: str, row_count_max: int) -> None:
-        """Execute a portal."""
+        """Handle an Execute message. A `row_count_max` of 0 means all rows."""
         if self.timer is not None:
             self.timer.begin()
         self.replies.release()
@@ -561,9 +578,9 @@ class Session(Client):
             bounded = (planned, found.formats, False, b"", prepared)
             self.replies.repeat = bounded if self.block.transaction is None and planned.writes else None
             try:
-                self._execute_at_once(found, planned, bounded)
+                self._execute_inline(found, planned, bounded)
             except BaseException as end:
-                self._follow(end, bounded, commits=False)
+                self._handle_offload(end, bounded, commits=False)
             return
         node = prepared.node if prepared is not None else None
         self.current_sql = prepared.sql if prepared is not None else found.sql
@@ -576,23 +593,23 @@ class Session(Client):
         self.state_changed_us = postgres_now()
         self.tasks.start(extended_query.run(self, found, row_count_max))
 
-    def _execute_at_once(self, portal: Portal, planned: PlannedStatement, bounded: Bounded) -> None:
+    def _execute_inline(self, portal: Portal, planned: PlannedStatement, bounded: InlineStatement) -> None:
         in_block = self.block.status != "I"
         self.context.begin_statement(in_block or self.block.transaction is not None)
         portal.exhausted = portal.finished = True
         portal.state = self.runner.state
-        rows = self.runner.at_once(planned, portal.parameters)
+        rows = self.runner.run_inline(planned, portal.parameters)
         if rows is None:
-            self._wait(bounded, commits=False)
+            self._continue_as_task(bounded, commits=False)
             return
         reply = self._answer(planned, rows, portal.formats, described=False)
         if in_block or not planned.writes:
             self.connection.send(reply)
         else:
-            self.replies.untold = reply
+            self.replies.held_reply = reply
 
     def sync(self) -> None:
-        """Sync: the implicit transaction of the segment ends."""
+        """Handle a Sync message by committing the implicit transaction of the extended-query batch."""
         block, replies = self.block, self.replies
         if block.in_block:
             replies.release()
@@ -607,7 +624,7 @@ class Session(Client):
                 self.portals.transaction_ended(True)
             self.limits.idle()
             return
-        replies.reply, replies.untold = replies.untold, b""
+        replies.reply, replies.held_reply = replies.held_reply, b""
         if block.deferred:
             self.tasks.start(self._commit_in_task(replies.reply))
             return
@@ -616,19 +633,21 @@ class Session(Client):
                 self.connection.send(replies.reply)
             self.limits.idle()
 
-    # ── a whole segment at once ────────────────────────────────────────────────────────────────────────────────────
+    # ── extended-query fast path ──────────────────────────────────────────────────────────────────────────────────────
 
-    def run_segment(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
-        """Bind, [Describe,] Execute and Sync in one: the hot path of prepared statements. See `session_contract.Session`."""
+    def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
+        """Handle Bind, [Describe,] Execute and Sync in one call. Hot path of prepared statements.
+
+        Return the reply, b"" if it will be sent later, or None if the messages must be handled one by one. See
+        `frontend.wire.session_contract.Session`.
+        """
         timer = self.timer
         began = perf_counter() if timer is not None else 0.0
         if len(body) > TEXT_HERE_MAX:
-            return None  # reading the parameters may take long
+            return None  # decoding the parameters may be slow
         end = body.find(0, 1)
         try:
-            segment = self._segments.get(
-                body[: end + 5 + 2 * body[end + 2]]
-            )  # HOT: `messages.bind_head` without its call
+            segment = self._batches.get(body[: end + 5 + 2 * body[end + 2]])  # Hot path: `messages.bind_head`, inlined
         except IndexError:
             return None
         block, replies = self.block, self.replies
@@ -638,13 +657,13 @@ class Session(Client):
             segment is None
             or segment.settings_version != self.settings.version
             or segment.catalog is not (newest if transaction is None else block.snapshot_catalog)
-            or (transaction is not None and (segment.authority is not newest or block.is_past))
+            or (transaction is not None and (segment.authority is not newest or block.is_historical))
             or self._prepared.get(segment.prepared.name) is not segment.prepared
             or block.draft is not None
-            or replies.untold
+            or replies.held_reply
         ):
-            if segment is None or segment.node is None or replies.untold:
-                segment = gather(self, self._segments, body)
+            if segment is None or segment.node is None or replies.held_reply:
+                segment = build_batch(self, self._batches, body)
             if segment is None:
                 return None
             if segment.node is not None:
@@ -659,7 +678,7 @@ class Session(Client):
         if segment.is_brief and not segment.may_run(in_block):
             return None
         context = self.context
-        context.statement_us = 0  # HOT: `begin_statement` without its call
+        context.statement_us = 0  # Hot path: `begin_statement`, inlined
         if not in_block:
             context.transaction_us = 0
         try:
@@ -669,12 +688,12 @@ class Session(Client):
         except SqlError as error:
             raise self.statements.bind_error(error, segment.prepared, body) from None
         if values is None:
-            self._segments.entries.pop(body[: segment.head_bytes])  # other result formats
+            self._batches.entries.pop(body[: segment.head_bytes])  # the result formats have changed
             return None
         self.current_sql = segment.prepared.sql
         if self.portals.by_name:
             self.portals.close("")
-        # Everything goes out in one piece; `failed` sends the prefix where an error takes the reply's place.
+        # The reply is sent in one write. If an error replaces it, the prefix is sent first (`take_prefix`).
         prefix = replies.prefix = segment.described if described else messages.BIND_COMPLETE
         try:
             runner = self.runner
@@ -686,17 +705,17 @@ class Session(Client):
                 state.parameters = values
                 state.processed = 0
             if segment.lasting:
-                rows = (runner.try_briefly if segment.is_brief else runner.try_at_once)(segment.planned, state)
+                rows = (runner.try_short if segment.is_brief else runner.try_inline)(segment.planned, state)
                 if rows is None:
                     if segment.is_brief:
-                        raise Overlong
+                        raise TimeSliceExceeded
                     bounded = (segment.planned, segment.formats, False, prefix, segment.prepared)
-                    self._wait(bounded, commits=not in_block)
+                    self._continue_as_task(bounded, commits=not in_block)
                     if timer is not None:
-                        timer.segment_goes_on(began)
+                        timer.continue_batch(began)
                     return b""
             else:
-                if in_block and not transaction.movable:
+                if in_block and not transaction.is_read_committed:
                     transaction.depend(segment.relations)
                 rows = segment.run(state)
             replies.prefix = b""
@@ -705,24 +724,24 @@ class Session(Client):
             count = len(rows) if segment.counts_rows else state.processed
             tags = segment.tags
             tag = tags[count] if count < len(tags) else segment.complete(count)
-            if replies.away is not None:
-                replies.away.answer(prefix, tag, is_final=not segment.planned.writes)
+            if replies.worker_side is not None:
+                replies.worker_side.answer(prefix, tag, is_final=not segment.planned.writes)
             reply = prefix + tag
-        except Overlong:
+        except TimeSliceExceeded:
             segment.was_long = True
             replies.prefix = b""
             return None
         except BaseException as end:
             prefix = segment.described if described else messages.BIND_COMPLETE
-            self._follow(end, (segment.planned, segment.formats, False, prefix, segment.prepared), commits=True)
+            self._handle_offload(end, (segment.planned, segment.formats, False, prefix, segment.prepared), commits=True)
             if timer is not None:
-                timer.segment_goes_on(began)
+                timer.continue_batch(began)
             return b""
         if in_block:
             if self.limits.idle_in_block_ms:
                 self.limits.watch()
         elif block.transaction is None and not self.settings.undo:
-            block.counts.committed += 1  # HOT: `_end_statement` without its call
+            block.counts.committed += 1  # Hot path: `_end_statement`, inlined
             if self.limits.idle_ms:
                 self.limits.watch()
         else:
@@ -732,11 +751,11 @@ class Session(Client):
             if reply and len(segment.runs) < LATEST_MAX and (seconds := perf_counter() - began) < timer.seconds_min:
                 segment.runs.append(seconds)
             else:
-                timer.segment_has_run(segment, reply, began)
+                timer.record_batch(segment, reply, began)
         return reply
 
-    def _run_control(self, segment: PreparedSegment, described: bool, began: float) -> bytes | None:
-        """The same for BEGIN, COMMIT and ROLLBACK, which need neither plan nor snapshot."""
+    def _run_control(self, segment: PreparedBatch, described: bool, began: float) -> bytes | None:
+        """Run the fast path for BEGIN, COMMIT or ROLLBACK, which need neither a plan nor a snapshot."""
         prepared = segment.prepared
         node = segment.node
         if node is None or self._prepared.get(prepared.name) is not prepared or self.block.status == "E":
@@ -746,57 +765,57 @@ class Session(Client):
         if reply is not None:
             self.current_sql = prepared.sql
             if self.timer is not None:
-                self.timer.segment_has_run(segment, reply, began)
+                self.timer.record_batch(segment, reply, began)
         return reply
 
     # ── COPY, errors, the connection ───────────────────────────────────────────────────────────────────────────────
 
     def copy_data(self, data: bytes) -> None:
-        """CopyData."""
+        """Handle a CopyData message."""
         if self.copy_input is not None and self.copy_input.add(data):
             self.tasks.proceed()
 
     def copy_done(self) -> None:
-        """CopyDone."""
+        """Handle a CopyDone message."""
         if self.copy_input is not None:
             self.copy_input.ended = True
             self.tasks.proceed()
 
     def copy_fail(self, message: str) -> None:
-        """CopyFail."""
+        """Handle a CopyFail message by raising 57014."""
         raise SqlError("57014", f"COPY from stdin failed: {message}")
 
     def failed(self, error: SqlError) -> None:
-        """An error was reported: the transaction fails, an implicit one is rolled back."""
+        """Clean up after an error: mark a transaction block as failed, or roll back an implicit transaction."""
         if self.timer is not None:
             self.timer.forget()
         note_error(self, error)
         self.tasks.abandon()
         self.copy_input = None
-        self.replies.untold = b""
+        self.replies.held_reply = b""
         self.slots.end_temporary()
         if self.block.fail():
             self.portals.transaction_failed()
             self.limits.idle()
 
     def take_prefix(self) -> bytes:
-        """What the client must be told before an error; see session_contract.Session."""
-        return self.replies.instead_of_error()
+        """Return and clear the messages that must be sent before an ErrorResponse."""
+        return self.replies.take_prefix()
 
     def cancel(self) -> None:
-        """CancelRequest."""
+        """Handle a CancelRequest by interrupting the current statement with 57014."""
         self.tasks.interrupt(SqlError("57014", "canceling statement due to user request"))
 
     def pause_writing(self) -> None:
-        """The client does not read; `connection.write_paused` tells the producing task."""
+        """Do nothing; the task that produces rows checks `connection.write_paused` for backpressure."""
 
     def resume_writing(self) -> None:
-        """The client reads again."""
+        """Resume sending rows and notifications now that the client is reading again."""
         self.tasks.writable()
-        self.inbox.tell()
+        self.inbox.deliver()
 
     def connection_lost(self) -> None:
-        """Roll back and release everything. A proposal that is under way is decided without us."""
+        """Roll back and release all resources. The journal still decides a proposal that is pending."""
         self.tasks.abandon()
         self.limits.close()
         self.slots.end_temporary()
@@ -808,6 +827,8 @@ class Session(Client):
         self.gateway.sessions.discard(self)
 
 
-ANSWERING.add(Session._answer)
-BOUNDED.add(Session.run_segment, Session._query_at_once, Session._execute_at_once, Session._run_in_turn)
-FOR_LATER.add(Session._in_slices)
+INLINE_EXECUTORS.add(Session._answer)
+INLINE_ENTRY_POINTS.add(
+    Session.run_extended_batch, Session._query_inline, Session._execute_inline, Session._run_with_waits
+)
+SUSPENDABLE.add(Session._in_slices)

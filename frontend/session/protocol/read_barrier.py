@@ -1,4 +1,8 @@
-"""Which messages read what other transactions write: before them a strong read makes sure that this node has the newest."""
+"""Selection of the protocol messages that need a read barrier.
+
+Before a message that reads other transactions' writes, the barrier ensures that this node has the latest commits (a
+strong read).
+"""
 
 from __future__ import annotations
 
@@ -29,16 +33,16 @@ _WITHOUT_SNAPSHOT = (
     syntax_commands.Unlisten,
     syntax_commands.EmptyStatement,
 )
-"""Statements that read nothing which other transactions write."""
+"""Statements that read no data written by other transactions."""
 
 
 def snapshot_shown(block: TransactionBlock) -> str:
-    """The commit timestamp that the running transaction reads at, for AS OF SYSTEM TIME; empty before it has one."""
+    """Return the transaction's snapshot as a value for AS OF SYSTEM TIME, or "" if it has none yet."""
     return str(block.transaction.snapshot) if block.transaction is not None else ""
 
 
 def _unwrapped(node: syntax.Statement) -> syntax.Statement:
-    """The query that EXPLAIN, COPY, PREPARE or DECLARE CURSOR is about; any other statement as it is."""
+    """Return the query inside EXPLAIN, COPY, PREPARE or DECLARE CURSOR, or else the statement itself."""
     while True:
         inner: syntax.Statement | None = None
         if isinstance(node, syntax_commands.Explain | syntax_commands.Prepare):
@@ -51,7 +55,10 @@ def _unwrapped(node: syntax.Statement) -> syntax.Statement:
 
 
 def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
-    """See `session_contract.Session`. What is wrong with the message is for its handler to say."""
+    """Check whether a read barrier must run before the message of type `kind` is handled.
+
+    Return False for an invalid message, whose handler reports the error.
+    """
     if client.block.transaction is not None or client.block.status == "E":
         return False
     try:
@@ -77,7 +84,7 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
 
 
 def _reads_now(client: Client, node: syntax.Statement) -> bool:
-    """Not a command about the session only, nor a query AS OF, for which nobody else is asked."""
+    """Check whether a statement reads current data, unlike session-only commands and AS OF queries."""
     if isinstance(node, syntax_commands.Execute) and (prepared := client.statements.by_name.get(node.name)) is not None:
         node = prepared.node or node
     return not isinstance(_unwrapped(node), (*_WITHOUT_SNAPSHOT, syntax.AsOfQuery))

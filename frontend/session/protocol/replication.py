@@ -1,10 +1,10 @@
-"""Replication connections: what a client gets that connects with `replication=database`.
+"""Sessions of replication connections (`replication=database`).
 
-    CREATE_REPLICATION_SLOT, IDENTIFY_SYSTEM …  ──▶ a row        (`frontend.stream.replication_commands`, `frontend.stream.slots`)
-    START_REPLICATION ──▶ CopyBoth: `Sender` streams what is committed, and hears how far the client is
-    anything else is SQL, by simple query
+    CREATE_REPLICATION_SLOT, IDENTIFY_SYSTEM, … ──▶ one row (`frontend.stream.replication_commands`, `frontend.stream.slots`)
+    START_REPLICATION ──▶ CopyBoth: `Sender` streams committed changes and receives the client's progress
+    anything else ──▶ SQL, using the simple query protocol
 
-Such a connection begins with the role's attribute REPLICATION. What it follows the role must be able to SELECT, too.
+The role needs the REPLICATION attribute to connect, and the SELECT privilege on the tables that it streams.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _QUERY = ord("Q")
 
 
 def require_replication(role: Role, catalog_role_is_superuser: bool) -> None:
-    """FATAL 42501 for roles that may not."""
+    """Raise FATAL 42501 unless the role has the REPLICATION attribute or is a superuser."""
     if not (role.replication or catalog_role_is_superuser):
         raise SqlError(
             "42501",
@@ -51,18 +51,18 @@ def require_replication(role: Role, catalog_role_is_superuser: bool) -> None:
 
 
 class ReplicationSession(Session):
-    """See the module's text, and `frontend.wire.session_contract.Session`."""
+    """A session that also accepts replication commands. See `frontend.wire.session_contract.Session`."""
 
     def __init__(self, connection: Connection, gateway: Gateway, who: LoggedIn) -> None:
         record = gateway.view.catalogs.first.objects[who.role]
-        assert isinstance(record, Role)  # it has logged in
+        assert isinstance(record, Role)  # the role has just logged in
         require_replication(record, is_superuser(gateway.view.catalogs.first, who.role))
         if gateway.stream is None:
-            raise SqlError("0A000", "nothing can be followed at this node", severity="FATAL")
+            raise SqlError("0A000", "change streaming is not available on this node", severity="FATAL")
         super().__init__(connection, gateway, who)
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
-        """Commands of replication read slots, and positions."""
+        """Check whether a read barrier is needed. Replication commands need one to read slots and positions."""
         if kind == _QUERY and replication_commands.is_command(body[:-1].decode(errors="replace")):
             return self.block.transaction is None
         return super().wants_snapshot(kind, body)
@@ -70,7 +70,7 @@ class ReplicationSession(Session):
     # ── commands ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def query(self, sql: str) -> None:
-        """A command of replication, or SQL."""
+        """Handle a Query message that contains either a replication command or SQL."""
         if not replication_commands.is_command(sql):
             if self.connection.startup.replication != "database" and not self._only_shows(sql):
                 raise SqlError("0A000", "cannot execute SQL commands in WAL sender for physical replication")
@@ -80,7 +80,7 @@ class ReplicationSession(Session):
             self.timer.begin()
         self.current_sql = sql
         self.state_changed_us = postgres_now()
-        self.tasks.deadline = 0.0  # statement_timeout is for SQL
+        self.tasks.deadline = 0.0  # statement_timeout applies only to SQL
         self.tasks.start(waiting(self._run(sql)))
 
     def _only_shows(self, sql: str) -> bool:
@@ -132,14 +132,14 @@ class ReplicationSession(Session):
             raise SqlError("XX000", f"CREATE_REPLICATION_SLOT ... (SNAPSHOT '{command.snapshot}') must {refusal}")
         point = yield from self.slots.create(command.name, command.plugin, temporary=command.temporary)
         if command.snapshot == "use":
-            as_of.enter(self.context, point.snapshot, is_past=False)
+            as_of.enter(self.context, point.snapshot, is_historical=False)
         exported = snapshot_name(point.position) if command.snapshot == "export" else None
         names = ("slot_name", "consistent_point", "snapshot_name", "output_plugin")
         row = (command.name, format_lsn(point.lsn), exported, PLUGIN)
         self._answer_row(names, (oids.TEXT,) * 4, row, "CREATE_REPLICATION_SLOT")
 
     def _snapshot_refusal(self, use: replication_commands.SnapshotUse) -> str:
-        """Why the slot's snapshot cannot be exported, or used in the running transaction."""
+        """Return why the slot's snapshot cannot be exported or used in this transaction, or "" if it can."""
         block, settings = self.block, self.settings
         if use == "export":
             return "not be called inside a transaction" if block.in_block else ""
@@ -172,14 +172,14 @@ class ReplicationSession(Session):
         self.sender = Sender(self.slots, self.settings, slot, max(start_lsn, slot.confirmed_lsn), output)
 
     def copy_data(self, data: bytes) -> None:
-        """What the client says while it is sent to."""
+        """Handle a CopyData message, which carries the client's status while streaming."""
         if self.sender is not None:
-            self.sender.hear(data)
+            self.sender.receive(data)
         else:
             super().copy_data(data)
 
     def copy_done(self) -> None:
-        """The client has enough: the slot stays, and the connection takes commands again."""
+        """Handle CopyDone: stop streaming, release the slot without dropping it, and accept commands again."""
         sender, self.sender = self.sender, None
         if sender is None:
             super().copy_done()
@@ -195,31 +195,31 @@ class ReplicationSession(Session):
         sender.release(released)
 
     def copy_fail(self, message: str) -> None:
-        """To who streams the same as CopyDone, as in PostgreSQL."""
+        """Handle CopyFail. While streaming, it is equivalent to CopyDone, as in PostgreSQL."""
         if self.sender is None:
             super().copy_fail(message)
         else:
             self.copy_done()
 
     def failed(self, error: SqlError) -> None:
-        """Streaming ends with an error, too."""
+        """Stop streaming, then clean up after the error as any session does."""
         self._end_sender()
         super().failed(error)
 
     def pause_writing(self) -> None:
-        """The client does not read."""
+        """Pause streaming because the client is not reading."""
         if self.sender is not None:
             self.sender.pause()
         super().pause_writing()
 
     def resume_writing(self) -> None:
-        """The client reads again."""
+        """Resume streaming now that the client is reading again."""
         if self.sender is not None:
-            self.sender.go_on()
+            self.sender.resume()
         super().resume_writing()
 
     def connection_lost(self) -> None:
-        """The client has gone: somebody else may stream from its slot at once."""
+        """Close the session, releasing its slot immediately so that another connection can use it."""
         self._end_sender()
         super().connection_lost()
 
@@ -229,16 +229,16 @@ class ReplicationSession(Session):
             sender.stop()
             sender.release(lambda result: None)
 
-    # ── what there is not ──────────────────────────────────────────────────────────────────────────────────────────
+    # ── unsupported messages ──────────────────────────────────────────────────────────────────────────────────────────
 
     def parse(self, name: str, sql: str, parameter_types: object) -> NoReturn:
-        """Refused, as in PostgreSQL."""
+        """Reject Parse with 08P01, as PostgreSQL does."""
         raise SqlError("08P01", "extended query protocol not supported in a replication connection")
 
     def bind(self, *arguments: object) -> NoReturn:
-        """Refused, as in PostgreSQL."""
+        """Reject Bind with 08P01, as PostgreSQL does."""
         raise SqlError("08P01", "extended query protocol not supported in a replication connection")
 
-    def run_segment(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
-        """Refused, as in PostgreSQL."""
+    def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
+        """Reject an extended-query batch with 08P01, as PostgreSQL does."""
         raise SqlError("08P01", "extended query protocol not supported in a replication connection")

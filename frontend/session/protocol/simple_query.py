@@ -1,6 +1,7 @@
-"""Simple queries that are more than one bounded statement with a plan at hand: all statements of one Query message, as a task.
+"""The Query message as a task, for anything other than a single inline statement with a cached plan.
 
-Several statements are one implicit transaction. A text that takes long to read is read by a copy of the node.
+Several statements in one message form one implicit transaction. Text that is slow to parse is parsed in a forked
+worker.
 """
 
 from __future__ import annotations
@@ -11,17 +12,17 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.gateway.plan_cache import PLANNABLE, describe
-from frontend.offload.offloadable import TEXT_HERE_MAX, carried
+from frontend.offload.offloadable import TEXT_HERE_MAX, run_offloadable
 from frontend.offload.tasks import Signal
 from frontend.session.commands import bulk_values, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.state import as_of
-from frontend.session.state.portals import PIECE_ROWS
+from frontend.session.state.portals import BATCH_ROWS
 from frontend.session.state.prepared import in_failed_transaction
 from frontend.sql.executor.spilling import SpilledRows
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.parser.statements import Parsed
-from frontend.sql.parser.syntax_commands import ends_failure
+from frontend.sql.parser.syntax_commands import is_transaction_exit
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def run(client: Client, sql: str) -> Generator[Signal, None, None]:
-    """All statements of a Query message."""
+    """Run all statements of a Query message."""
     if (yield from bulk_values.run(client, sql)):
         return
     parsed = client.gateway.parse(sql)
@@ -37,33 +38,42 @@ def run(client: Client, sql: str) -> Generator[Signal, None, None]:
 
 
 def begin_statement(client: Client) -> None:
-    """A statement begins, as part of a task."""
+    """Reset the timestamps, timeout and restorers at the start of a statement that runs in a task."""
     client.context.begin_statement(client.block.in_block or client.block.transaction is not None)
     client.limits.begin_statement()
     client.block.restorers.clear()
 
 
 def run_large(client: Client, sql: str) -> Generator[Signal, None, None]:
-    """A text that takes long to read. A copy of the node reads it, and if it is one query or modification runs it, too."""
+    """Run a Query message that is slow to parse.
+
+    A forked worker parses it, and also runs it if it is a single query or DML statement.
+    """
     if (yield from bulk_values.run(client, sql)):
         return
     begin_statement(client)
     block = client.block
     began = block.transaction is None
     block.current()
-    run = partial(client.turns.settle, lambda: carried(client, _read_large(client, sql), at_once=True))
-    result = yield from run() if block.in_block else client.turns.until_committed(run)
+    run = partial(
+        client.retry.run_statement, lambda: run_offloadable(client, _read_large(client, sql), immediately=True)
+    )
+    result = yield from run() if block.in_block else client.retry.until_committed(run)
     if isinstance(result, bytes):
         client.connection.send(result)
         client.limits.idle()
         return
     if began:
-        block.transaction = None  # only reading was done in it, and the first statement may say what it is to be
+        block.transaction = None  # it was used only for parsing, and the first statement may set its modes
     yield from _run_all(client, _read_again(client, result), len(result), None)
 
 
 def _read_large(client: Client, sql: str) -> Generator[Signal, None, bytes | list[tuple[str, int, bool]]]:
-    """In a copy: CommandComplete of the only statement, or for each its text, its position, and whether it is to run in a copy."""
+    """Parse a large Query message in a forked worker.
+
+    If it is a single query or DML statement, run it and return its CommandComplete. Otherwise return (text, position,
+    must run in a worker) for each statement.
+    """
     parsed = client.gateway.parse(sql)
     if len(parsed) == 1 and isinstance(parsed[0].statement, PLANNABLE) and client.block.status != "E":
         return (yield from _plan_and_stream(client, parsed[0], sql))
@@ -74,14 +84,14 @@ def _read_large(client: Client, sql: str) -> Generator[Signal, None, bytes | lis
 
 
 def _read_again(client: Client, pieces: list[tuple[str, int, bool]]) -> Iterator[Parsed]:
-    """The statements of a large text one by one. Those that run in a copy are read there."""
+    """Yield the statements of a large message. Large ones get a placeholder and are parsed in a worker."""
     for source, position, is_large in pieces:
         statement = syntax.Select() if is_large else client.gateway.parse(source)[0].statement
         yield Parsed(statement, source, position)
 
 
 def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | None) -> Generator[Signal, None, None]:
-    """The statements of one Query message, whose text is `whole` (None: it was too large)."""
+    """Run the statements of a Query message. `whole` is its text, or None if it was too large."""
     connection, block = client.connection, client.block
     if not count:
         connection.send(messages.EMPTY_QUERY_RESPONSE)
@@ -90,20 +100,20 @@ def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | 
     block.has_ended = False
     for place, statement in enumerate(parsed):
         last = place == count - 1
-        if block.status == "E" and not ends_failure(statement.statement):
+        if block.status == "E" and not is_transaction_exit(statement.statement):
             raise in_failed_transaction()
         begin_statement(client)
         block.implicit_several = several and not block.in_block
         run = partial(_run_statement, client, statement, None if several else whole)
         is_alone = not (several or block.in_block or isinstance(statement.statement, syntax_commands.Transaction))
         try:
-            reply = yield from client.turns.until_committed(run) if is_alone else run()
+            reply = yield from client.retry.until_committed(run) if is_alone else run()
         except SqlError as error:
             if whole is None and error.position and not isinstance(statement.statement, PLANNABLE):
-                error.position += statement.position - 1  # it was read alone
+                error.position += statement.position - 1  # the statement was parsed separately
             raise
         if not (is_alone or block.in_block) and (last or block.has_ended):
-            yield from client.turns.commit()
+            yield from client.retry.commit()
         block.has_ended = False
         connection.send(reply)
     block.implicit_several = False
@@ -111,9 +121,11 @@ def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | 
 
 
 def _run_statement(client: Client, parsed: Parsed, whole: str | None) -> Generator[Signal, None, bytes]:
-    """Run one statement, sending its rows; returns its CommandComplete, and before it what must not be told before its COMMIT.
+    """Run one statement and send its rows. Return CommandComplete, preceded by any rows held until commit.
 
-    `whole` is the message's text where it holds nothing else: what `Session.query` looks plans up by."""
+    `whole` is the text of the message if it contains only this statement. `Session.query` uses it to look up cached
+    plans.
+    """
     node, text = parsed.statement, parsed.source
     if isinstance(node, syntax.AsOfQuery):
         yield from as_of.begin(client.context, node.as_of)
@@ -122,29 +134,29 @@ def _run_statement(client: Client, parsed: Parsed, whole: str | None) -> Generat
     if isinstance(node, PLANNABLE):
         is_large = len(text) > TEXT_HERE_MAX
         client.block.current()
-        reply: bytes = yield from client.turns.settle(
-            lambda: carried(client, _plan_and_stream(client, parsed, whole), at_once=is_large)
+        reply: bytes = yield from client.retry.run_statement(
+            lambda: run_offloadable(client, _plan_and_stream(client, parsed, whole), immediately=is_large)
         )
         return reply
     if isinstance(node, syntax_commands.Copy):
         return (yield from dispatch.run_copy(client, node))
-    result = yield from dispatch.run_settled(client, node, text)
+    result = yield from dispatch.run_with_retry(client, node, text)
     if result.columns is not None:
         if client.block.transaction is not None:
-            client.block.transaction.told = True
+            client.block.transaction.results_sent = True
         formats = result.formats or (0,) * len(result.columns)
         client.connection.send(describe(result.columns, formats))
         encode = client.replies.encoder(result.columns, formats, (client.context.catalog.version, *result.columns))
         rows = result.rows
         if isinstance(rows, SpilledRows):
             while rows.total:
-                yield from client.replies.send_rows(encode, rows.take_first(PIECE_ROWS))
+                yield from client.replies.send_rows(encode, rows.take_first(BATCH_ROWS))
         else:
             yield from client.replies.send_rows(encode, list(rows))
     return messages.command_complete(result.tag)
 
 
 def _plan_and_stream(client: Client, parsed: Parsed, whole: str | None) -> Generator[Signal, None, bytes]:
-    """Plan a statement, and run it to its end (`stream`)."""
+    """Plan a statement and run it to completion (see `stream`)."""
     planned, parameters = client.gateway.plan_text(client.context, parsed, whole)
     return (yield from stream(client, planned, parameters, planned.text_formats, describes=True))

@@ -1,4 +1,4 @@
-"""From an authenticated connection to its session."""
+"""Creation of the session for an authenticated connection."""
 
 from __future__ import annotations
 
@@ -18,10 +18,14 @@ if TYPE_CHECKING:
 
 
 def open_session(gateway: Gateway, connection: Connection) -> session_contract.Session:
-    """The session of a connection that has authenticated; FATAL SqlError for an unknown role or database."""
+    """Check and audit the login, and return the session for an authenticated connection.
+
+    Raises:
+        SqlError: FATAL, if `identity.require_login` rejects the role or database; 57P03 if the node is shutting down.
+    """
     startup = connection.startup
     try:
-        who = identity.require_login(gateway.view.catalogs, startup, [client.who for client in clients_of(gateway)])
+        who = identity.require_login(gateway.view.catalogs, startup, [client.login for client in clients_of(gateway)])
     except SqlError as error:
         note_login(startup, error)
         raise

@@ -1,11 +1,11 @@
-"""How long statements take: slow ones are logged (`log_min_duration_statement`), and all are counted (`pg_stat_statements.track`).
+"""Statement timing for the slow query log (`log_min_duration_statement`) and `pg_stat_statements.track`.
 
-A session has a timer only where one of the settings asks for it. A statement lasts from its message to its answer, with its COMMIT where it is a transaction of its own.
-What fails is neither logged nor counted, as in PostgreSQL.
+A session has a timer only if one of these settings requires it. A statement is timed from its message to its reply,
+including the commit of an autocommit statement. As in PostgreSQL, failed statements are neither logged nor counted.
 
-HOT PATH. `Session.run_segment` looks at the clock itself, twice, and puts down how long the statement took in a list that its segment knows. It comes here only where
-the statement was slow, the list is full, or the answer follows later. A session without a timer pays two comparisons. Guarded by
-tests/frontend/bench_transactions.py --timed.
+Hot path: `Session.run_extended_batch` reads the clock twice itself and appends the duration to a list cached in its
+`PreparedBatch`. It calls this module only if the statement was slow, the list is full, or the reply is sent later. A
+session without a timer pays two comparisons. Guarded by tests/frontend/bench_transactions.py --timed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from frontend.settings.settings import TRACK_STATEMENTS
 from frontend.sql.parser.redaction import shown
 
 if TYPE_CHECKING:
-    from frontend.session.protocol.fast_path import PreparedSegment
+    from frontend.session.protocol.fast_path import PreparedBatch
     from frontend.session.state.client import Client
 
 logger = logging.getLogger(__name__)
@@ -29,10 +29,10 @@ LOG_MIN_DURATION_STATEMENT = "log_min_duration_statement"
 
 
 class StatementTimer:
-    """Of one session.
+    """The statement timer of one session.
 
     Attributes:
-        seconds_min: what takes as long is logged.
+        seconds_min: Statements that take at least this long are logged.
     """
 
     __slots__ = ("_began", "_client", "_statistics", "_uncounted", "_who", "seconds_min")
@@ -41,55 +41,59 @@ class StatementTimer:
         self._client = client
         self.seconds_min = milliseconds_min / 1000 if milliseconds_min >= 0 else math.inf
         self._statistics = client.gateway.statement_statistics if is_counted else None
-        self._uncounted: list[float] = []  # takes the place of a statement's runs where only the log wants to know
-        self._who = client.who
-        self._began = 0.0  # of the statement that runs; 0: none does
+        self._uncounted: list[float] = []  # dummy list of durations, used if only logging is enabled
+        self._who = client.login
+        self._began = 0.0  # start of the current statement; 0 if there is none
 
-    # ── a message after the other ──────────────────────────────────────────────────────────────────────────────────
+    # ── individual messages ───────────────────────────────────────────────────────────────────────────────────────────
 
     def begin(self) -> None:
-        """A statement begins. `end` is called when it has been answered, also where several come before one Sync."""
+        """Start timing a statement. `end` is called once it is answered, even if several precede one Sync."""
         self.end()
         self._began = perf_counter()
         self._client.connection.report()
 
     def end(self) -> None:
-        """The statement that is under way, if one is, has been answered."""
+        """Record the duration of the current statement, if there is one."""
         if self._began:
             seconds, self._began = perf_counter() - self._began, 0.0
             self._note(seconds)
 
     def forget(self) -> None:
-        """It has failed."""
+        """Discard the timing of a statement that has failed."""
         self._began = 0.0
 
-    # ── segments ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── extended-query fast path ──────────────────────────────────────────────────────────────────────────────────────
 
     def runs_of(self, sql: str) -> list[float]:
-        """Where a segment puts down how long its runs take, in seconds, while there are fewer than `LATEST_MAX`."""
+        """Return the list to which the fast path appends durations in seconds, up to `LATEST_MAX` entries."""
         return self._uncounted if self._statistics is None else self._statistics.times(*self._who, sql).latest
 
-    def segment_has_run(self, segment: PreparedSegment, reply: bytes, began: float) -> None:
-        """Put down how long a segment took; b"": it goes on."""
+    def record_batch(self, batch: PreparedBatch, reply: bytes, began: float) -> None:
+        """Record the duration of a fast path execution. An empty `reply` means that it is still running."""
         if not reply:
-            self.segment_goes_on(began)
+            self.continue_batch(began)
             return
         seconds = perf_counter() - began
-        if seconds < self.seconds_min and len(segment.runs) < LATEST_MAX:
-            segment.runs.append(seconds)
+        if seconds < self.seconds_min and len(batch.runs) < LATEST_MAX:
+            batch.runs.append(seconds)
         else:
             self._uncounted.clear()
             self._note(seconds)
-            segment.runs = self.runs_of(segment.prepared.sql)
+            batch.runs = self.runs_of(batch.prepared.sql)
 
-    def segment_goes_on(self, began: float) -> None:
-        """The answer comes later: from `Replies.decided` where only the COMMIT is under way, else from the task that sends it."""
+    def continue_batch(self, began: float) -> None:
+        """Keep timing a fast path execution whose reply is sent later.
+
+        The timing ends in `Replies.decided` if only the COMMIT is pending, and otherwise after the task that sends the
+        reply.
+        """
         self._began = began
         transaction = self._client.block.transaction
         if transaction is None or not transaction.proposed or self._client.tasks.running:
             self._client.connection.report()
 
-    # ── what becomes of it ─────────────────────────────────────────────────────────────────────────────────────────
+    # ── recording ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _note(self, seconds: float) -> None:
         if self._statistics is not None:
@@ -111,7 +115,7 @@ class StatementTimer:
 
 
 def timer_for(client: Client) -> StatementTimer | None:
-    """What the client's settings ask for."""
+    """Return a timer for the session's settings, or None if they enable neither logging nor tracking."""
     milliseconds_min = client.settings.amount(LOG_MIN_DURATION_STATEMENT)
     is_counted = client.settings.get(TRACK_STATEMENTS) != "none"
     return (

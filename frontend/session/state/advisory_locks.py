@@ -1,12 +1,15 @@
-"""A session's advisory locks: how often it has which, and until when.
+"""A session's advisory locks: how many times it holds each lock, and until when.
 
-    pg_advisory_lock        counts for the session      ──pg_advisory_unlock, the end of the session──▶ given up
-    pg_advisory_xact_lock   counts for the transaction  ──its end, or ROLLBACK TO a savepoint before──▶ given up
+    pg_advisory_lock        session level       released by pg_advisory_unlock or at the end of the session
+    pg_advisory_xact_lock   transaction level   released at transaction end or by ROLLBACK TO an earlier savepoint
 
-A statement that runs again begins with the locks that it began with. One that it has really given up stays free, since others may have it by now; giving it back
-succeeds once more. One that it has taken counts no more, but nobody else gets it before the statement ends: the next try will probably take it again.
+A retried statement starts with the lock counts that its first attempt started with. A lock that an earlier attempt
+actually released stays released, because another session may hold it by now, but unlocking it again reports success. A
+lock that an earlier attempt acquired is no longer counted, but stays reserved until the statement ends, because the
+next attempt will probably acquire it again.
 
-Both may have the same lock; it is free when nothing counts any more. What others have to wait for is `frontend.gateway.advisory_locks`.
+A lock can be held at both levels, and is released when both counts reach zero. The wait queues that sessions share are
+in `frontend.gateway.advisory_locks`.
 """
 
 from __future__ import annotations
@@ -28,20 +31,20 @@ if TYPE_CHECKING:
     from journal.event import Verdict
 
 LOCKS_MAX = 10_000
-"""Of one session."""
-LOOK_SECONDS = 1.0
-"""Who waits looks again so often, should nobody have called."""
+"""Maximum number of advisory locks per session."""
+POLL_SECONDS = 1.0
+"""Interval at which a waiting session rechecks the queue if it has not been woken."""
 
 
 _Name = tuple[AdvisoryKey, bool]
-"""What is locked, and whether it is shared."""
+"""The lock key, and whether the lock is shared."""
 
 
 class _Held:
-    """A lock that the session has.
+    """An advisory lock that the session holds.
 
     Attributes:
-        session_count, transaction_count: how often it was taken, and not given back.
+        session_count, transaction_count: Number of acquisitions at each level that have not been released.
     """
 
     __slots__ = ("name", "session_count", "ticket", "transaction_count")
@@ -54,7 +57,7 @@ class _Held:
 
 
 class SessionLocks:
-    """Of one session."""
+    """The advisory locks of one session."""
 
     def __init__(
         self,
@@ -65,21 +68,25 @@ class SessionLocks:
         tasks: TaskRunner,
     ) -> None:
         self._locks = gateway.locks
-        self._claims = gateway.claims
+        self._row_locks = gateway.row_locks
         self._session = session
         self._lock_wait = lock_wait
         self._block = block
         self._tasks = tasks
         self._held: dict[_Name, _Held] = {}
-        self._taken: list[_Held] = []  # for this transaction, in order
-        self._given_up: dict[_Name, int] = {}  # how often, by earlier tries of the running statement
-        self._kept: set[_Held] = set()  # taken by those
+        self._taken: list[_Held] = []  # transaction-level locks, in order of acquisition
+        self._released: dict[_Name, int] = {}  # release counts from earlier attempts of the current statement
+        self._kept: set[_Held] = set()  # acquired by earlier attempts; reserved until the statement ends
         self._is_closed = False
 
-    # ── taking ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── acquiring ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def take(self, key: AdvisoryKey, *, is_shared: bool, in_transaction: bool, waits: bool) -> Steps[bool]:
-        """Take a lock; False: it cannot be had without waiting. 40P01, 55P03."""
+        """Acquire an advisory lock. Return False if `waits` is false and the lock is not available.
+
+        Raises:
+            SqlError: 40P01 on deadlock; 55P03 after lock_timeout; 53200 if the session already holds `LOCKS_MAX` locks.
+        """
         name = key, is_shared
         held = self._held.get(name)
         if held is None:
@@ -101,29 +108,29 @@ class SessionLocks:
         return True
 
     def _enter(self, ticket: Ticket, *, waits: bool) -> Steps[bool]:
-        """Join the queue until the lock is had; whether it is."""
+        """Add the ticket to the lock's queue, and return whether the lock was granted."""
         locks = self._locks
         if not waits and locks.would_wait(ticket):
             return False
         ticket.on_lost = partial(self._session.connection.loop.call_soon, self._lost)
         leave = partial(locks.leave, ticket, _ignore)
-        yield from self._session.decided(partial(locks.enter, ticket), leave)
+        yield from self._session.wait_for_verdict(partial(locks.enter, ticket), leave)
         try:
             if waits:
-                self._refuse_deadlock(ticket)
-            elif locks.would_wait(ticket):  # somebody was faster
+                self._check_deadlock(ticket)
+            elif locks.would_wait(ticket):  # another session got into the queue first
                 leave()
                 return False
-            yield from self._await_turn(ticket)
+            yield from self._wait_until_granted(ticket)
         except BaseException:
             leave()
             raise
         return True
 
-    def _await_turn(self, ticket: Ticket) -> Steps[None]:
-        """Until no ticket before this one excludes it."""
+    def _wait_until_granted(self, ticket: Ticket) -> Steps[None]:
+        """Wait until no conflicting ticket precedes `ticket` in the queue."""
         locks, tasks = self._locks, self._tasks
-        if not locks.queues().before(ticket):
+        if not locks.queues().blockers(ticket):
             return
         lock_wait = self._lock_wait
         is_waiting = is_granted = False
@@ -132,12 +139,12 @@ class SessionLocks:
             if is_waiting:
                 tasks.wake()
 
-        ticket.on_turn = partial(self._session.connection.loop.call_soon, called)
-        self._claims.waits_count += 1
+        ticket.on_granted = partial(self._session.connection.loop.call_soon, called)
+        self._row_locks.waits_count += 1
         lock_wait.begin("advisory" if ticket.key.objsubid else "relation")
         try:
-            while locks.queues().before(ticket):
-                pause_seconds = min(lock_wait.pause(), LOOK_SECONDS)
+            while locks.queues().blockers(ticket):
+                pause_seconds = min(lock_wait.pause(), POLL_SECONDS)
                 is_waiting = True
                 yield pause_seconds
                 is_waiting = False
@@ -146,12 +153,12 @@ class SessionLocks:
             is_waiting = False
             lock_wait.end(is_granted=is_granted)
 
-    def _refuse_deadlock(self, ticket: Ticket) -> None:
-        """40P01 where others wait for this session before it can have the lock."""
+    def _check_deadlock(self, ticket: Ticket) -> None:
+        """Raise 40P01 if waiting for `ticket` would close a cycle of advisory lock waits."""
         queues = self._locks.queues()
-        if not self._held or not queues.before(ticket):
+        if not self._held or not queues.blockers(ticket):
             return
-        circle = queues.circle(ticket)
+        circle = queues.deadlock_cycle(ticket)
         if circle:
             following = [*circle[1:], ticket]
             detail = [
@@ -159,20 +166,20 @@ class SessionLocks:
                 f"blocked by process {other.process_id}."
                 for each, other in zip(circle, following, strict=True)
             ]
-            self._claims.deadlocks[self._session.database] += 1
+            self._row_locks.deadlocks[self._session.database] += 1
             raise SqlError("40P01", "deadlock detected", detail="\n".join(detail))
 
-    # ── giving back ────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── releasing ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def give_back(self, key: AdvisoryKey, *, is_shared: bool) -> Steps[bool]:
-        """Once what was taken for the session; False: there is nothing."""
+    def unlock(self, key: AdvisoryKey, *, is_shared: bool) -> Steps[bool]:
+        """Release one session-level acquisition of a lock. Return False if the session has none."""
         name = key, is_shared
         held = self._held.get(name)
         if held is None or not held.session_count:
-            if not self._given_up.get(name):
+            if not self._released.get(name):
                 return False
             self._remember(name)
-            self._given_up[name] -= 1
+            self._released[name] -= 1
             return True
         self._remember(name)
         held.session_count -= 1
@@ -180,17 +187,17 @@ class SessionLocks:
             yield from self._leave([held])
         return True
 
-    def give_all_back(self) -> Steps[None]:
-        """All that was taken for the session."""
-        for name in {*self._held, *self._given_up}:
+    def unlock_all(self) -> Steps[None]:
+        """Release all session-level acquisitions."""
+        for name in {*self._held, *self._released}:
             self._remember(name)
-        self._given_up.clear()
+        self._released.clear()
         for held in self._held.values():
             held.session_count = 0
         yield from self._leave([held for held in self._held.values() if not held.transaction_count])
 
     def _leave(self, several: list[_Held]) -> Steps[None]:
-        """Give up locks, and wait until others know."""
+        """Remove the locks from their queues, and wait until the release is visible to other sessions."""
         if not several:
             return
         left = len(several)
@@ -206,10 +213,10 @@ class SessionLocks:
                 del self._held[held.name]
                 self._locks.leave(held.ticket, partial(one_left, done))
 
-        yield from self._session.decided(begin)
+        yield from self._session.wait_for_verdict(begin)
 
     def close(self) -> None:
-        """The session has ended. What a COMMIT of it that is still to be decided was protected by stays until then."""
+        """Release all locks at the end of the session, or after its pending COMMIT has been decided."""
         self._is_closed = True
         transaction = self._block.transaction
         if transaction is None or not transaction.proposed:
@@ -223,42 +230,42 @@ class SessionLocks:
             self._locks.leave(each.ticket, _ignore)
 
     def _lost(self) -> None:
-        """Others may get what this session has had."""
+        """Terminate the connection because its locks were lost and can be granted to other sessions."""
         self._session.connection.terminate(
             SqlError(
                 "57P01",
                 "terminating connection because its advisory locks were lost",
-                detail="No majority of the cluster has heard of this node for some time, so that others may get them.",
+                detail="This node lost contact with a quorum of the cluster for too long, so its locks can be granted to other sessions.",
                 severity="FATAL",
             )
         )
 
-    # ── statements that run again ──────────────────────────────────────────────────────────────────────────────────
+    # ── statement retries ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def undo(self, mark: int) -> None:
-        """See `Participant`."""
+        """Uncount the transaction-level locks acquired since `mark`, but keep them reserved for the retry."""
         while len(self._taken) > mark:
             held = self._taken.pop()
             held.transaction_count -= 1
             self._kept.add(held)
 
     def end_statement(self) -> None:
-        """See `Participant`."""
-        self._given_up.clear()
+        """Release the locks that only earlier attempts of the statement acquired."""
+        self._released.clear()
         while self._kept:
             self._drop_unused(self._kept.pop())
 
     def _remember(self, name: _Name) -> None:
-        """The running statement is about to take or give back a lock of the session's."""
+        """Register a restorer before the current statement changes the session-level count of a lock."""
         if name not in self._block.restorers:
             held = self._held.get(name)
-            counts = 0 if held is None else held.session_count, self._given_up.get(name, 0)
+            counts = 0 if held is None else held.session_count, self._released.get(name, 0)
             self._block.restorers[name] = partial(self._restore, name, held, *counts)
 
     def _restore(self, name: _Name, before: _Held | None, count: int, given_up_count: int) -> None:
         held = self._held.get(name)
         is_kept = held is before
-        self._given_up[name] = given_up_count if is_kept else given_up_count + count
+        self._released[name] = given_up_count if is_kept else given_up_count + count
         if held is not None:
             held.session_count = count if is_kept else 0
             self._kept.add(held)
@@ -266,11 +273,11 @@ class SessionLocks:
     # ── transactions (`frontend.session.state.transaction_block.Participant`) ────────────────────────────────────────────────────────
 
     def mark(self) -> int:
-        """See `Participant`."""
+        """Return the number of transaction-level acquisitions so far (see `Participant`)."""
         return len(self._taken)
 
     def rollback_to(self, mark: int) -> None:
-        """See `Participant`. Others hear of it a little later, where they have to."""
+        """Release the transaction-level locks acquired since `mark`, without waiting for the journal."""
         undone, self._taken[mark:] = self._taken[mark:], []
         for held in undone:
             held.transaction_count -= 1
@@ -282,21 +289,21 @@ class SessionLocks:
             self._locks.leave(held.ticket, _ignore)
 
     def proposing(self) -> None:
-        """See `Participant`. Whoever has lost a lock commits nothing that it was to protect."""
+        """Make the commit depend on the session's journaled locks, so that it fails if one was lost."""
         transaction = self._block.transaction
         assert transaction is not None
         tickets = [held.ticket for held in self._held.values()]
         transaction.depend(tuple([(ticket.number, ticket.version) for ticket in tickets if ticket.version]))
 
     def ended(self, *, committed: bool) -> None:
-        """See `Participant`."""
+        """Release the transaction-level locks, or all locks if the session has been closed."""
         if self._is_closed:
             self._end()
             return
         self.rollback_to(0)
         self.end_statement()
         if any(held.ticket.version for held in self._held.values()):
-            self._block.has_participants = True  # in the next transaction, too
+            self._block.has_participants = True  # the next commit depends on these locks too
 
 
 def _mode(ticket: Ticket) -> str:
@@ -304,15 +311,15 @@ def _mode(ticket: Ticket) -> str:
 
 
 def _ignore(result: SqlError | Verdict) -> None:
-    """Nobody waits for it."""
+    """Discard the result of a lock release that the session does not wait for."""
 
 
 def lock_rows(locks: AdvisoryLocks) -> list[LockRow]:
-    """All that are had or waited for, as pg_locks shows them."""
+    """Return the pg_locks rows of all granted and awaited locks in the advisory lock queues."""
     queues = locks.queues()
     rows = []
     for ticket in queues:
-        is_granted = not queues.before(ticket)
+        is_granted = not queues.blockers(ticket)
         waits_since = None if is_granted else ticket.entered_us
         key = ticket.key
         if not key.objsubid:  # LOCK TABLE

@@ -1,24 +1,25 @@
-"""Reads in the past: what AS OF says, and a transaction that reads there.
+"""Historical reads: evaluation of the AS OF clause, and transactions that read at its snapshot.
 
     … AS OF SYSTEM TIME <expression> ─┐
-    … AS OF POSITION <expression> ────┴─▶ moment ──▶ snapshot ──▶ read-only Transaction at it, with the schema of that time
+    … AS OF POSITION <expression> ────┴─▶ target ──▶ snapshot ──▶ read-only Transaction, with that snapshot's schema
 
-The view keeps superseded versions for the retention, so that an old snapshot is read like any other: nothing is rebuilt and nobody
-else is asked, on any node, also on one that is cut off from the others. (Only for a position that this node does not have yet it asks
-how far the others are, and waits for that.) A statement AS OF outside of a block is a transaction of its
-own at that snapshot; in a block that has no snapshot yet it fixes the block's (as `BEGIN … AS OF` does), and everything else in the
-block reads there, too.
+The storage view keeps superseded row versions for the retention period, so an old snapshot is read like any other.
+Nothing is rebuilt and no other node is contacted, so this works even on a partitioned node. The exception is a position
+that this node has not applied yet: the node then runs a read barrier and waits for it. Outside a transaction block, an
+AS OF statement is its own transaction. In a block that has no snapshot yet, it sets the snapshot for the whole block,
+as `BEGIN … AS OF` does.
 
-**Never a wrong answer.** A moment that has not come is refused (22023). So is one before the view's horizon, behind which garbage
-collection has removed versions (72000). And a moment so young that an event before it may still be on its way is waited for, so that
-the same AS OF gives the same rows for ever; on a node that cannot tell (it does not order events itself) it means what this node has.
+**Results are repeatable.** A target in the future is rejected with 22023. A target before the storage view's horizon,
+where garbage collection has removed row versions, is rejected with 72000. If a timestamp is so recent that an earlier
+event could still arrive, the statement waits, so that the same AS OF always returns the same rows. A node that cannot
+know this (because it does not order events itself) reads the events that it has.
 
-The argument is an expression without columns, sub-queries and volatile functions. It means a moment by its type:
+The argument is an expression without columns, subqueries or volatile functions. Its type determines its meaning:
 
-    SYSTEM TIME   timestamptz, timestamp, date                a moment
-                  interval, negative                          so long before the statement began
+    SYSTEM TIME   timestamptz, timestamp, date                that point in time
+                  interval, negative                          offset from the start of the statement
                   smallint, integer, bigint                   microseconds since the Unix epoch
-                  a string                                    what reads as a timestamptz, else as an interval
+                  a string                                    parsed as a timestamptz, or else as an interval
     POSITION      smallint, integer, bigint                   position of an event in the journal
 """
 
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from frontend.session.state.context import SessionContext
 
 WAIT_SECONDS_MAX = 5.0
-"""How long a statement waits until nothing can be committed any more at the moment that it reads."""
+"""Maximum time a statement waits until no more events can commit at or before its AS OF timestamp."""
 
 _WAIT_SECONDS = 0.001
 _PARAMETER_TYPES: Final = {"time": oids.TIMESTAMPTZ, "position": oids.INT8}
@@ -64,24 +65,26 @@ def begin(
     parameters: Mapping[int, Any] | None = None,
     types: Mapping[int, int] | None = None,
 ) -> Generator[Signal, None, None]:
-    """From here on the session's transaction reads at the moment that the clause names.
+    """Start the session's transaction at the snapshot that an AS OF clause names.
 
     Args:
-        parameters, types: values and type OIDs of the parameters in the clause, by number.
+        parameters, types: Values and type OIDs of the clause's parameters, by parameter number.
 
-    Raises: SqlError 25001 in a transaction that reads at another snapshot already; what `moment` and `_snapshot` raise.
+    Raises:
+        SqlError: 25001 if the transaction already has a different snapshot; 55000 if events could still commit at the
+            timestamp after `WAIT_SECONDS_MAX`; any error of `resolve_target` or `_snapshot`.
     """
     if context.block.transaction is not None and context.block.as_of is None:
         raise _has_snapshot()
-    wanted = moment(context, clause, parameters or {}, types or {})
+    wanted = resolve_target(context, clause, parameters or {}, types or {})
     if clause.kind == "position":
-        yield from _arrival(context, wanted)
+        yield from _wait_for_position(context, wanted)
         _require_position(context, clause, wanted)
     else:
         waited = 0.0
         while not _closed(context, wanted):
             if waited >= WAIT_SECONDS_MAX:
-                raise SqlError("55000", "it is not decided yet what is committed at that time")
+                raise SqlError("55000", "transactions may still commit at or before the AS OF timestamp")
             yield Sleep(_WAIT_SECONDS)
             waited += _WAIT_SECONDS
     enter(context, _snapshot(context, clause, wanted))
@@ -90,63 +93,80 @@ def begin(
 def begin_at_position(context: SessionContext, position: int) -> Generator[Signal, None, None]:
     """Import the snapshot at a journal position (SET TRANSACTION SNAPSHOT).
 
-    Any client can make up a snapshot's name, so this reads the past, unless the transaction that exported the snapshot
-    is still open on this node and in this database.
+    Any client can make up a snapshot name, so this counts as a historical read, unless the transaction that exported
+    the snapshot is still open on this node and in this database.
     """
     clause = syntax.AsOf(kind="position", argument=syntax.Constant(kind="integer", value=str(position)))
     wanted = context.catalog.database_oid, position
     if any(wanted in session.block.exported for session in context.gateway.sessions):
-        enter(context, _snapshot(context, clause, position), is_past=False)
+        enter(context, _snapshot(context, clause, position), is_historical=False)
     else:
         yield from begin(context, clause)
 
 
-def enter(context: SessionContext, snapshot: int, *, is_past: bool = True) -> None:
-    """The session's transaction reads at a snapshot (commit timestamp, µs), and writes nothing; 25001 where it reads at another one already."""
+def enter(context: SessionContext, snapshot: int, *, is_historical: bool = True) -> None:
+    """Start a read-only transaction at `snapshot` (a commit timestamp in microseconds).
+
+    Args:
+        is_historical: Whether reads require the HISTORY privilege.
+
+    Raises:
+        SqlError: 25001 if the transaction already has a different snapshot, a savepoint, or a bound portal that has not
+            started.
+    """
     if context.block.transaction is not None:
         if context.block.as_of != snapshot:
             raise _has_snapshot()
         return
-    if context.block.has_unstarted_plan():  # its names and privileges were checked for the present
+    if context.block.has_unstarted_plan():  # the plan's names and privileges were checked against the current catalog
         raise _has_snapshot()
-    if context.block.savepoints:  # the end of the savepoint would undo READ ONLY, but not the snapshot
+    if context.block.savepoints:  # ending the savepoint would undo READ ONLY but keep the snapshot
         raise SqlError("25001", "AS OF and SET TRANSACTION SNAPSHOT must not be called in a subtransaction")
     if context.block.in_block:
         context.set_setting("transaction_read_only", "on", True)
     context.block.as_of = snapshot
     context.block.is_used = True
-    context.block.enter_past(snapshot, is_past=is_past)
+    context.block.begin_at_snapshot(snapshot, is_historical=is_historical)
 
 
 @contextmanager
-def trying(context: SessionContext, clause: syntax.AsOf) -> Iterator[None]:
-    """Names have the meaning that they will have when the statement runs, as far as that is known: at the clause's moment where
-    it is known, now where it is open. For Parse and Describe; nothing is begun."""
-    if context.block.transaction is not None or is_open(context, clause):
+def planning_at(context: SessionContext, clause: syntax.AsOf) -> Iterator[None]:
+    """Resolve names temporarily at the snapshot of an AS OF clause, for Parse and Describe.
+
+    The current catalog is used instead if the target is not known yet (`is_unresolved`). No transaction is left open by
+    this context manager.
+    """
+    if context.block.transaction is not None or is_unresolved(context, clause):
         yield
         return
-    wanted = moment(context, clause, {}, {})
+    wanted = resolve_target(context, clause, {}, {})
     if clause.kind == "position":
         _require_position(context, clause, wanted)
-    context.block.enter_past(_snapshot(context, clause, wanted))
+    context.block.begin_at_snapshot(_snapshot(context, clause, wanted))
     try:
         yield
     finally:
-        context.block.transaction, context.block.is_past = None, False
+        context.block.transaction, context.block.is_historical = None, False
 
 
-def is_open(context: SessionContext, clause: syntax.AsOf) -> bool:
-    """Whether only Bind or Execute tell at which moment names have their meaning: there are parameters, or the position may be on its way
-    to this node."""
+def is_unresolved(context: SessionContext, clause: syntax.AsOf) -> bool:
+    """Check whether the target of an AS OF clause can only be resolved at Bind or Execute.
+
+    This is the case if the clause has parameters, or names a position that this node may still receive.
+    """
     if parameter_numbers(clause):
         return True
     gateway = context.gateway
     on_its_way = clause.kind == "position" and gateway.reads.waits
-    return on_its_way and moment(context, clause, {}, {}) > gateway.view.frontier.position
+    return on_its_way and resolve_target(context, clause, {}, {}) > gateway.view.frontier.position
 
 
-def _arrival(context: SessionContext, position: int) -> Generator[Signal, None, None]:
-    """Wait for an event that others may have already, as long as a strong read waits. A node that cannot ask them goes by what it has."""
+def _wait_for_position(context: SessionContext, position: int) -> Generator[Signal, None, None]:
+    """Run a read barrier if this node has not applied `position` yet.
+
+    The wait is as long as that of a strong read. A node that cannot reach the others continues with the events that it
+    has.
+    """
     reads = context.gateway.reads
     if position > context.gateway.view.frontier.position and reads.waits:
         answers: list[SqlError | None] = []
@@ -170,12 +190,12 @@ def _has_snapshot() -> SqlError:
     return SqlError(
         "25001",
         "AS OF must be called before any query",
-        hint="One transaction reads at one moment: end it, or begin it with AS OF.",
+        hint="A transaction reads from a single snapshot. End this transaction, or begin it with AS OF.",
     )
 
 
 def _closed(context: SessionContext, wanted_us: int) -> bool:
-    """Whether no event at or before a time can appear any more."""
+    """Check whether no new event can appear with a commit timestamp at or before `wanted_us`."""
     if wanted_us <= context.gateway.view.snapshot:
         return True
     closed_us = context.gateway.history.closed_us()
@@ -183,7 +203,7 @@ def _closed(context: SessionContext, wanted_us: int) -> bool:
 
 
 def _snapshot(context: SessionContext, clause: syntax.AsOf, wanted: int) -> int:
-    """The snapshot of the last event at a time or with a position; 72000 where what it sees is no longer retained."""
+    """Return the snapshot for a target timestamp or position. Raise 72000 if it is no longer retained."""
     view = context.gateway.view
     if clause.kind == "position":
         found = context.gateway.history.commit_ts(wanted) if wanted else 0
@@ -201,22 +221,26 @@ def _snapshot(context: SessionContext, clause: syntax.AsOf, wanted: int) -> int:
         raise SqlError(
             "72000",
             "snapshot too old",
-            detail="Row versions that it needs have been removed; what superseded them is older than retention_hours.",
+            detail="Row versions that the snapshot needs have been removed because they were superseded more than retention_hours ago.",
             position=clause.position or None,
         )
     return snapshot
 
 
-# ── what the argument says ─────────────────────────────────────────────────────────────────────────────────────────
+# ── evaluating the argument ───────────────────────────────────────────────────────────────────────────────────────────
 
 
-def moment(
+def resolve_target(
     context: SessionContext, clause: syntax.AsOf, parameters: Mapping[int, Any], types: Mapping[int, int]
 ) -> int:
-    """What a clause names: microseconds since the Unix epoch, never in the future, or a position, which may not be here yet.
+    """Evaluate an AS OF clause to a timestamp or a journal position.
 
-    Raises: SqlError 22023 for the future and for what is no moment (NULL, a negative position), 42804 for a type that means
-    none, 0A000 for sub-queries and volatile functions, and what evaluating the argument raises.
+    A timestamp is in microseconds since the Unix epoch and is never in the future. A position may be one that this node
+    has not applied yet.
+
+    Raises:
+        SqlError: 22023 for a future time, NULL or a negative position; 42804 for an argument of the wrong type; 0A000
+            for a subquery or volatile function; any error from evaluating the argument.
     """
     value, type_oid = _argument(context, clause, parameters, types)
     if value is None:
@@ -233,7 +257,7 @@ def moment(
         raise SqlError(
             "22023",
             "AS OF SYSTEM TIME must not be in the future",
-            hint="An interval that leads to the past is negative, as in '-5s'."
+            hint="Use a negative interval, such as '-5s', to read at an earlier time."
             if type_oid in (*_STRINGS, oids.INTERVAL)
             else None,
             position=clause.position or None,
@@ -252,7 +276,7 @@ def _wrong_type(clause: syntax.AsOf) -> SqlError:
 
 
 def _time(context: Context, clause: syntax.AsOf, value: Any, type_oid: int) -> int:
-    """A value that means a moment, in microseconds since the Unix epoch."""
+    """Convert an AS OF SYSTEM TIME value to microseconds since the Unix epoch."""
     if type_oid in _INTEGERS:
         return int(value)
     if type_oid == oids.INTERVAL:
@@ -279,16 +303,18 @@ def _time_of_text(context: Context, clause: syntax.AsOf, text: str) -> int:
 
 
 def parameter_numbers(clause: syntax.AsOf) -> list[int]:
-    """The parameters that the argument mentions, in order."""
+    """Return the numbers of the parameters used in the clause, in ascending order."""
     return sorted({node.number for node in syntax.nodes(clause) if isinstance(node, syntax.Parameter)})
 
 
 def parameter_types(context: SessionContext, clause: syntax.AsOf, declared: Sequence[int]) -> dict[int, int]:
-    """The type of each parameter in the argument: as declared, else what its place wants (a parameter that is the whole argument:
-    timestamptz, or bigint for a position).
+    """Return the type OID of each parameter in the clause, by parameter number.
+
+    Undeclared types are inferred from context. A parameter that is the whole argument defaults to timestamptz, or to
+    bigint for a position.
 
     Args:
-        declared: type OIDs of $1…, 0 where nothing was said; may be short.
+        declared: Type OIDs of $1, $2, …, with 0 for unspecified. Trailing entries may be missing.
     """
     numbers = parameter_numbers(clause)
     if isinstance(clause.argument, syntax.Parameter):
@@ -302,7 +328,7 @@ def parameter_types(context: SessionContext, clause: syntax.AsOf, declared: Sequ
 
 
 def _query(clause: syntax.AsOf, numbers: Sequence[int], types: Mapping[int, int]) -> tuple[syntax.Select, list[int]]:
-    """`SELECT argument` with the parameters numbered from 1, and their types (0: unknown)."""
+    """Build `SELECT argument` with parameters renumbered from 1; return it and their types (0: unknown)."""
     argument = copy.deepcopy(clause.argument)
     query = syntax.Select(targets=[syntax.Target(argument)])
     for node in syntax.nodes(query):
@@ -314,7 +340,7 @@ def _query(clause: syntax.AsOf, numbers: Sequence[int], types: Mapping[int, int]
 def _argument(
     context: SessionContext, clause: syntax.AsOf, parameters: Mapping[int, Any], types: Mapping[int, int]
 ) -> tuple[Any, int]:
-    """The argument's value and type."""
+    """Evaluate the clause's argument, and return its value and type OID."""
     argument = clause.argument
     if isinstance(argument, syntax.Constant) and argument.kind == "string":
         return argument.value, oids.UNKNOWN
@@ -337,12 +363,15 @@ def _argument(
         raise SqlError("0A000", "cannot use volatile functions in AS OF", position=clause.position or None)
     if not planned.compiled.inline:
         raise SqlError("0A000", "AS OF needs a single value", position=clause.position or None)
-    rows = planned.compiled.run_inline(reading_now(context, [parameters[number] for number in numbers]))
+    rows = planned.compiled.run_inline(standalone_execution(context, [parameters[number] for number in numbers]))
     return rows[0][0], planned.columns[0].type
 
 
-def reading_now(context: SessionContext, parameters: Sequence[Any]) -> ExecutionState:
-    """An execution that does not begin the session's transaction: for expressions that come before it."""
+def standalone_execution(context: SessionContext, parameters: Sequence[Any]) -> ExecutionState:
+    """Return an execution state at the latest snapshot that does not start the session's transaction.
+
+    Use it for expressions that must be evaluated before the transaction's snapshot is chosen.
+    """
     gateway = context.gateway
     reader = Transaction(gateway.view.store, gateway.view.snapshot, gateway.next_transaction_id, read_only=True)
     return ExecutionState(reader, parameters, context)

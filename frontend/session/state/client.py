@@ -1,13 +1,14 @@
-"""One client: the parts of its session, as commands, COPY, cursors, DDL and EXPLAIN are given them.
+"""The components of one session, as passed to commands, COPY, cursors, DDL and EXPLAIN.
 
-    settings ── block ── context          what holds now: parameters; transaction, snapshot and schema; who, when and where
-    limits ── tasks                       how statements run: how long, in which slices
-    lock_wait ── turns ── runner          when they have what others had locked, and in which way
-    statements ── portals ── replies      what the client has named, what it reads, what it is told
-    slots                                 what it does with replication slots
-    inbox, locks                          what it listens to; its advisory locks
+    settings ── block ── context          parameters; transaction, snapshot and schema; role, time and database
+    limits ── tasks                       timeouts, memory limits and time slices
+    lock_wait ── retry ── runner          lock waits, statement retries and plan execution
+    statements ── portals ── replies      prepared statements, portals and cursors, responses
+    slots                                 replication slot operations
+    inbox, locks                          LISTEN channels; advisory locks
 
-Each part knows only those before it. `Client` does nothing itself; what the messages of the protocol do is in `protocol/handlers.py`.
+Each component depends only on those listed before it. `Client` only wires them together; the protocol messages are
+handled in `frontend.session.protocol.handlers`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from frontend.session.state.lock_wait import LockWait
 from frontend.session.state.portals import Portals
 from frontend.session.state.prepared import Statements
 from frontend.session.state.replies import Replies, Timer
-from frontend.session.state.retry import Turns
+from frontend.session.state.retry import StatementRetry
 from frontend.session.state.runner import Runner
 from frontend.session.state.slots import SessionSlots
 from frontend.session.state.transaction_block import TransactionBlock
@@ -41,22 +42,22 @@ if TYPE_CHECKING:
 
 
 class Client:
-    """See the module's text.
+    """The components of one session (see the module docstring).
 
     Attributes:
-        gateway: what it shares with the node's other sessions; `view` and `copies` are the gateway's.
-        copy_input: what COPY FROM STDIN has got, while one is under way.
-        sender: what streams to it, while it is a replication connection that follows the journal.
-        timer: tells how long statements take; None: nobody wants to know.
-        current_sql: text of the statement that runs, or ran last.
-        started_us, state_changed_us: µs since 2000.
+        gateway: State shared with the node's other sessions. `view` and `workers` are shortcuts into it.
+        copy_input: Buffered input of the COPY FROM STDIN in progress, or None.
+        sender: The WAL sender while the session streams logical replication, or None.
+        timer: Measures statement durations; None if they are neither logged nor tracked.
+        current_sql: Text of the current or most recent statement.
+        started_us, state_changed_us: Microseconds since 2000-01-01 UTC.
     """
 
     def __init__(self, connection: Connection, gateway: Gateway, who: LoggedIn) -> None:
         self.connection = connection
         self.gateway = gateway
         self.view = gateway.view
-        self.copies = gateway.copies
+        self.workers = gateway.workers
         self.settings = Settings()
         self.tasks = TaskRunner(connection)
         self.block = TransactionBlock(gateway, self.settings, who.database)
@@ -67,8 +68,10 @@ class Client:
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)
-        self.turns = Turns(gateway.claims, self.lock_wait, self.block, self.tasks, connection, self.context.notices)
-        self.runner = Runner(self, self.block, self.context, self.limits, self.turns)
+        self.retry = StatementRetry(
+            gateway.row_locks, self.lock_wait, self.block, self.tasks, connection, self.context.notices
+        )
+        self.runner = Runner(self, self.block, self.context, self.limits, self.retry)
         self.statements = Statements(gateway, self.block, self.context)
         self.portals = Portals(self.block, self.runner)
         self.portals.of_others = self._portals_of_others
@@ -87,17 +90,17 @@ class Client:
         self.started_us = self.state_changed_us = postgres_now()
 
     @property
-    def who(self) -> LoggedIn:
-        """Who has logged in, and where."""
+    def login(self) -> LoggedIn:
+        """Return the OIDs of the login role and the database."""
         return LoggedIn(self.context.login_role_oid, self.block.newest.catalog.database_oid)
 
     @property
     def session(self) -> Client:
-        """Whose work it is (`frontend.evaluation.safepoints.BOUNDED`)."""
+        """Return the session that owns inline work on this object's methods (see `frontend.evaluation.safepoints`)."""
         return self
 
     def _transaction_ended(self, committed: bool) -> None:
-        """The one end of every transaction. HOT."""
+        """Clean up session state at the end of every transaction. Hot path."""
         if self.portals.by_name:
             self.portals.transaction_ended(committed)
         self.context.end_transaction()
@@ -111,5 +114,5 @@ class Client:
 
 
 def clients_of(gateway: Gateway) -> set[Client]:
-    """All of this node's."""
+    """Return all sessions of this node."""
     return cast("set[Client]", gateway.sessions)

@@ -1,4 +1,4 @@
-"""The host's clock as PostgreSQL counts: microseconds since 2000-01-01 UTC."""
+"""The system clock in PostgreSQL's representation: microseconds since 2000-01-01 UTC."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ POSTGRES_EPOCH_US = 946_684_800_000_000
 
 
 def postgres_now() -> int:
-    """Microseconds since 2000-01-01 UTC."""
+    """Return the current time in microseconds since 2000-01-01 UTC."""
     return time.time_ns() // 1000 - POSTGRES_EPOCH_US

@@ -1,7 +1,7 @@
-"""The session's side of expression evaluation: what `Context` promises, from the session's own state.
+"""The session's implementation of `Context`, the interface that expression evaluation uses.
 
-Derived settings (time zone, date style, search path) are computed once per change of the settings. Time is lazy: a
-statement that never asks for now() never reads the clock.
+Derived settings (time zone, date style, search path) are computed once per change of the settings. Timestamps are lazy:
+a statement that never calls now() never reads the clock.
 """
 
 from __future__ import annotations
@@ -51,14 +51,15 @@ _SEVERITY_LEVELS = {"DEBUG": 4, "LOG": 5, "INFO": 8, "NOTICE": 6, "WARNING": 7}
 
 
 class SessionContext:
-    """See `frontend.evaluation.context.Context` for the meaning of each member.
+    """The evaluation context of one session. See `frontend.evaluation.context.Context` for the meaning of each member.
 
     Attributes:
-        statement_us: when the statement began (µs since 2000), 0 as long as nobody has asked.
-        connection, gateway, settings, block: the parts of the session that it looks at.
-        sequences: what nextval and its like have given; in a copy of the node, the way to it.
-        login_role_oid: who has logged in; session_role_oid, role_oid: what SET SESSION AUTHORIZATION and SET ROLE have made of it.
-            Roles are known by OID: a new role of a dropped one's name is somebody else.
+        statement_us: Statement start time in microseconds since 2000-01-01 UTC; 0 until it is first needed.
+        connection, gateway, settings, block: The session components that the context reads.
+        sequences: The session's nextval/currval state; in a forked worker, a proxy to the node.
+        login_role_oid: The role that logged in. Roles are identified by OID, so a new role with the name of a dropped
+            one is a different role.
+        session_role_oid, role_oid: The roles set by SET SESSION AUTHORIZATION and SET ROLE.
     """
 
     __slots__ = (
@@ -105,7 +106,7 @@ class SessionContext:
 
     @property
     def times(self) -> tuple[int, int]:
-        """When statement and transaction began, 0 as long as nobody has asked: what a copy of the node tells of its own."""
+        """Return the statement and transaction start times (0 if unset), which a forked worker reports back."""
         return self.statement_us, self.transaction_us
 
     @times.setter
@@ -113,17 +114,17 @@ class SessionContext:
         self.statement_us, self.transaction_us = times
 
     def begin_statement(self, in_block: bool) -> None:
-        """A new statement; outside of a block also a new transaction."""
+        """Reset the statement timestamp and, outside a transaction block, the transaction timestamp."""
         self.statement_us = 0
         if not in_block:
             self.transaction_us = 0
 
     def begin_transaction(self) -> None:
-        """BEGIN: now() stands still from here."""
+        """Fix the value of now() at BEGIN."""
         self.statement_us = self.transaction_us = postgres_now()
 
     def end_transaction(self) -> None:
-        """The next statement begins a new one."""
+        """Reset the transaction timestamp, so that the next statement sets a new one."""
         self.transaction_us = 0
 
     @property
@@ -148,7 +149,7 @@ class SessionContext:
         return self.block.catalog
 
     def identity_changed(self) -> None:
-        """SET ROLE, SET SESSION AUTHORIZATION, or the ROLLBACK of one."""
+        """Reload the role OIDs after SET ROLE, SET SESSION AUTHORIZATION, or a rollback of either."""
         self.session_role_oid, self.role_oid = identity.roles_of(self.settings, self.login_role_oid)
 
     @property
@@ -170,7 +171,7 @@ class SessionContext:
         return name
 
     def role_name(self, oid: int) -> str | None:
-        """The role's name, None where it was dropped."""
+        """Return the role's name, or None if the role has been dropped."""
         role = self.authority.objects.get(oid)
         return role.name if isinstance(role, Role) else None
 
@@ -204,7 +205,10 @@ class SessionContext:
 
     @property
     def transaction_id_if_assigned(self) -> int | None:
-        """The id, if the transaction has one or has written; None otherwise (txid_current_if_assigned)."""
+        """Return the transaction ID if one is assigned or the transaction has written, else None.
+
+        This implements txid_current_if_assigned().
+        """
         transaction = self.block.transaction
         if transaction is None or not (transaction.assigned_id or transaction.must_propose):
             return None
@@ -212,16 +216,16 @@ class SessionContext:
 
     @property
     def has_snapshot(self) -> bool:
-        """Whether the transaction's snapshot is fixed, and with it the schema."""
+        """Return whether the transaction has taken its snapshot, which also determines its schema."""
         return self.block.transaction is not None
 
     @property
     def reads_past(self) -> bool:
-        """Whether the transaction reads at a moment that the client chose."""
-        return self.block.is_past
+        """Return whether the transaction reads at a historical snapshot that the client chose."""
+        return self.block.is_historical
 
     def audit(self, event: str, *, reason: str | None = None, **facts: str | int | None) -> None:
-        """Write a line about this session to the audit log. With a `reason` it records a refusal."""
+        """Write an audit log entry for this session. If `reason` is given, the entry records a denial."""
         note(
             event,
             refused=reason is not None,
@@ -234,7 +238,7 @@ class SessionContext:
         )
 
     def provenance(self) -> Provenance:
-        """Who proposes: what the journal keeps of it."""
+        """Return the node ID, session role name and application name to record with a commit."""
         return (
             self.gateway.node_id,
             self.role_name(self.session_role_oid) or "",
@@ -242,8 +246,10 @@ class SessionContext:
         )
 
     def scope(self) -> int:
-        """A number that is the same exactly for sessions that resolve names alike and may do the same: the plan cache's second
-        key."""
+        """Return the plan cache scope, which is the second part of the cache key.
+
+        Two sessions get the same number exactly if they resolve names identically and have the same privileges.
+        """
         block = self.block
         authority = block.newest.catalog if block.temporary is None else block.newest_catalog
         catalog = authority if block.transaction is None else block.snapshot_catalog
@@ -256,12 +262,12 @@ class SessionContext:
             self.settings.version,
             role,
             self.gateway.statistics.version,
-            block.is_past,
+            block.is_historical,
         )
         if key != self._scope_key:
-            self._scope_key = None  # whatever is planned may be left between any two instructions
+            self._scope_key = None  # planning can be interrupted between any two instructions
             self._scope = self.gateway.scope(
-                catalog, authority.version, role, tuple(self.search_path), self.settings, block.is_past
+                catalog, authority.version, role, tuple(self.search_path), self.settings, block.is_historical
             )
             self._scope_key = key
         return self._scope
@@ -284,7 +290,10 @@ class SessionContext:
         return self._path
 
     def _resolve_path(self, catalog: Catalog, principal: Principal) -> tuple[str, ...]:
-        """The schemas of search_path that exist and that the role may use. The temporary one comes first where it is not named."""
+        """Return the schemas in search_path that exist and on which the role has USAGE.
+
+        The temporary schema and pg_catalog come first unless the path lists them.
+        """
         names = [self._first_schema] if self._first_schema else []
         for part in split_identifiers(self.settings.get("search_path") or "") or ():
             name = self.role_name(self.role_oid) if part == "$user" else part
@@ -294,7 +303,7 @@ class SessionContext:
                 continue
             schema = catalog.schema(name)
             oid = SYSTEM_SCHEMAS.get(name) if schema is None else schema.oid
-            if oid is not None and "U" in principal.schema_rights(oid):
+            if oid is not None and "U" in principal.schema_privileges(oid):
                 names.append(name)
         if "pg_catalog" not in names:
             names.insert(0, "pg_catalog")
@@ -304,13 +313,13 @@ class SessionContext:
 
     @property
     def is_superuser(self) -> bool:
-        """Whether the current role is a superuser."""
+        """Return whether the current role is a superuser."""
         return is_superuser(self.authority, self.role_oid)
 
     # ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def refresh(self) -> None:
-        """Re-derive what output and input functions read, if the settings have changed."""
+        """Recompute the values that type input and output functions use, if the settings have changed."""
         settings = self.settings
         if settings.version == self._settings_version:
             return
@@ -356,20 +365,23 @@ class SessionContext:
         require_settable(self.principal, name)
         settings = self.settings
         if value is not None:
-            settings.normalise(name, value)
+            settings.normalize(name, value)
         elif "." not in name:
             settings.show(name)
 
     def set_setting(self, name: str, value: str | None, is_local: bool) -> str:
-        """SET [LOCAL], and RESET (None), with the parameters whose change means more than their value."""
-        inside = self.gateway.copies.inside
+        """Run SET [LOCAL], or RESET if `value` is None, and return the new value.
+
+        This also applies the side effects of special parameters: transaction modes, role and session_authorization.
+        """
+        inside = self.gateway.workers.worker_side
         if inside is not None:
             inside.ask("set_parameter", name, value, is_local)
         lowered, block = name.lower(), self.block
         block.remember_settings()
         if lowered in MODES:
             value = block.set_mode(lowered, value)
-            is_local = True  # ends with the transaction, however it was set
+            is_local = True  # a mode is reset at transaction end, however it was set
         elif lowered.startswith("default_transaction_") and block.in_block:
             block.pin_modes()
         if lowered == "role":
@@ -393,7 +405,7 @@ class SessionContext:
         return self.sequences.next_value(sequence_oid, self.sequence_catalog(sequence_oid))
 
     def has_sequence_values(self, sequence_oids: Sequence[int]) -> bool:
-        """Whether a value of each can be drawn now without waiting; False for none."""
+        """Check whether each sequence can supply a value without waiting. Return False for an empty list."""
         sequences, count = self.sequences, len(sequence_oids)
         return count > 0 and all(sequences.has_values(oid, count, self.sequence_catalog(oid)) for oid in sequence_oids)
 
@@ -410,8 +422,12 @@ class SessionContext:
         return value
 
     def _remember_sequences(self) -> None:
-        """A statement that runs again finds the same currval and lastval, whatever it draws from now on. What it has drawn before, it draws again."""
-        if self.gateway.copies.inside is None and "sequences" not in self.block.restorers:
+        """Save currval and lastval, so that a retry of the statement sees the same values.
+
+        Later nextval calls of this attempt are thus hidden from the retry. Calls made before this point are repeated by
+        it.
+        """
+        if self.gateway.workers.worker_side is None and "sequences" not in self.block.restorers:
             self.block.restorers["sequences"] = self.sequences.restorer()
 
     def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:
@@ -420,16 +436,20 @@ class SessionContext:
         return self.sequences.set_value(sequence_oid, value, is_called, self.sequence_catalog(sequence_oid))
 
     def sequence_catalog(self, sequence_oid: int) -> Catalog:
-        """Where the sequence's definition is read: what it gives is no matter of snapshots, but this transaction's own DDL counts."""
+        """Return the catalog from which to read a sequence's definition.
+
+        Sequences ignore snapshots, so this is the latest catalog, unless this transaction's own DDL has changed the
+        sequence.
+        """
         block = self.block
         transaction = block.transaction
         if block.draft is not None and transaction is not None and sequence_oid in transaction.catalog_changes:
             return block.draft.catalog
         return block.newest.catalog if block.temporary is None else block.newest_catalog
 
-    def _require_sequence(self, oid: int, letters: str) -> None:
-        """42501 unless the role has one of the privileges. What is no sequence is refused by who uses it."""
-        if not self.principal.may_use_sequence(oid, letters):
+    def _require_sequence(self, oid: int, privilege_codes: str) -> None:
+        """Raise 42501 unless the role has one of the privileges. Non-sequences are rejected later, on use."""
+        if not self.principal.may_use_sequence(oid, privilege_codes):
             raise denied("sequence", self.principal.catalog.objects[oid].name)
 
     def _refuse_read_only(self, what: str, sequence_oid: int) -> None:
@@ -451,7 +471,7 @@ class SessionContext:
         self.send(SqlError(sqlstate, message, detail=detail, hint=hint, severity=severity))
 
     def send(self, notice: SqlError) -> None:
-        """NoticeResponse, unless client_min_messages is above it. INFO always passes."""
+        """Send a NoticeResponse unless its severity is below client_min_messages. INFO is always sent."""
         severity = notice.severity
         least = _NOTICE_LEVELS.get(self.settings.get("client_min_messages") or "notice", 6)
         if severity == "INFO" or _SEVERITY_LEVELS.get(severity, 6) >= least:

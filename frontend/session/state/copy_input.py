@@ -1,13 +1,13 @@
-"""What a client has sent to COPY FROM STDIN, and the running COPY has not taken yet."""
+"""The buffer for COPY FROM STDIN data that has been received but not yet processed."""
 
 from __future__ import annotations
 
 INPUT_BYTES = 64 << 10
-"""CopyData messages collect until there are so many bytes: one row at a time would cost more than the rows."""
+"""CopyData messages are batched up to this size, because per-message overhead would exceed the cost of a row."""
 
 
 class CopyInput:
-    """What the client has sent and the running COPY has not taken yet. The connection delivers one message at a time."""
+    """COPY data that has been received but not yet processed. The connection adds one message at a time."""
 
     __slots__ = ("bytes", "chunks", "ended")
 
@@ -17,13 +17,13 @@ class CopyInput:
         self.ended = False
 
     def add(self, data: bytes) -> bool:
-        """Keep a CopyData message (pgbench sends one a row); True when there is enough to work on."""
+        """Buffer a CopyData message (pgbench sends one per row). Return True once a full batch is buffered."""
         self.chunks.append(data)
         self.bytes += len(data)
         return self.bytes >= INPUT_BYTES
 
     def take(self) -> bytes:
-        """What has collected."""
+        """Return the buffered data and empty the buffer."""
         data = b"".join(self.chunks)
         self.chunks.clear()
         self.bytes = 0

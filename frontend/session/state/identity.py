@@ -1,9 +1,10 @@
-"""Who a session is: logging in, SET SESSION AUTHORIZATION, SET ROLE.
+"""Session identity: login checks, SET SESSION AUTHORIZATION and SET ROLE.
 
-    login role ──SET SESSION AUTHORIZATION──▶ session role ──SET ROLE──▶ current role: its rights count
+    login role ──SET SESSION AUTHORIZATION──▶ session role ──SET ROLE──▶ current role, whose privileges apply
 
-Roles are known by OID. A session whose role is dropped goes on, as in PostgreSQL, with nothing but what PUBLIC may do: its OID is
-nobody's, and nobody gets it again. What was SET obeys transactions like any other setting (`frontend/settings/settings.py` keeps it).
+Roles are identified by OID. As in PostgreSQL, a session whose role is dropped continues with only the privileges of
+PUBLIC, because the OID is never reused. Both SET commands are transactional like any other setting (their values are
+stored in `frontend.settings.settings`).
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Protocol
 from frontend.access.memberships import LoggedIn, can_set_role, is_superuser
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
-from frontend.types.catalog_timestamps import moment_of
+from frontend.types.catalog_timestamps import parse_catalog_timestamp
 from storage.catalog.objects import DATABASE_OID, Role
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ NO_ROLE = 0
 
 
 class Identity(Protocol):
-    """Who a session is, as `SessionContext` keeps it."""
+    """The identity of a session, as implemented by `SessionContext`."""
 
     settings: Settings
     login_role_oid: int
@@ -35,24 +36,28 @@ class Identity(Protocol):
 
     @property
     def authority(self) -> Catalog:
-        """The catalog that says who may do what."""
+        """Return the catalog used for privilege checks."""
 
     @property
     def is_superuser(self) -> bool:
-        """Whether the current role is one."""
+        """Return whether the current role is a superuser."""
 
     def role_name(self, oid: int) -> str | None:
-        """None where it was dropped."""
+        """Return the role's name, or None if the role has been dropped."""
 
 
 # ── logging in ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def require_login(catalogs: Catalogs, startup: Startup, others: Collection[LoggedIn]) -> LoggedIn:
-    """Who a client wants to be, and where. FATAL where it may not log in, or not once more.
+    """Check that the client may log in, and return the OIDs of its role and database.
 
     Args:
-        others: this node's sessions, whose number the limits of roles and databases are for.
+        others: This node's existing sessions, which count toward the role and database connection limits.
+
+    Raises:
+        SqlError: FATAL. 28000 for an unknown role or one without LOGIN; 3D000 for an unknown database; 55000 if the
+            database accepts no connections; 42501 without CONNECT; 53300 at a connection limit.
     """
     role = catalogs.first.role(startup.user)
     if role is None:
@@ -62,7 +67,7 @@ def require_login(catalogs: Catalogs, startup: Startup, others: Collection[Logge
     if not role.superuser and 0 <= role.connection_limit <= sum(other.role == role.oid for other in others):
         raise SqlError("53300", f'too many connections for role "{role.name}"', severity="FATAL")
     if startup.replication and startup.replication != "database":
-        return LoggedIn(role.oid, DATABASE_OID)  # it is for all of them
+        return LoggedIn(role.oid, DATABASE_OID)  # a physical replication connection is not tied to one database
     catalog = _catalog_of(catalogs, startup.database)
     database = catalog.database
     if not database.allows_connections:
@@ -70,7 +75,7 @@ def require_login(catalogs: Catalogs, startup: Startup, others: Collection[Logge
         raise SqlError("55000", message, severity="FATAL")
     if role.superuser:
         return LoggedIn(role.oid, database.oid)
-    if "c" not in Principal(catalog, role.oid).database_rights():
+    if "c" not in Principal(catalog, role.oid).database_privileges():
         raise SqlError(
             "42501",
             f'permission denied for database "{database.name}"',
@@ -91,15 +96,15 @@ def _catalog_of(catalogs: Catalogs, name: str) -> Catalog:
 
 
 def password_expired(role: Role, now_us: int) -> bool:
-    """Whether VALID UNTIL has passed, after which no password of the role's is right. `now_us`: µs since 2000-01-01 UTC."""
-    return role.valid_until is not None and moment_of(role.valid_until) < now_us
+    """Check whether the role's VALID UNTIL has passed. `now_us` is in microseconds since 2000-01-01 UTC."""
+    return role.valid_until is not None and parse_catalog_timestamp(role.valid_until) < now_us
 
 
 # ── SET ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def set_role(context: Identity, name: str | None, *, local: bool) -> str:
-    """SET [LOCAL] ROLE; None is RESET. Returns what SHOW prints."""
+    """Run SET [LOCAL] ROLE, or RESET if `name` is None. Return the value that SHOW prints."""
     if name is None:
         oid = None
     else:
@@ -109,7 +114,7 @@ def set_role(context: Identity, name: str | None, *, local: bool) -> str:
 
 
 def set_session_role(context: Identity, name: str | None, *, local: bool) -> str:
-    """SET [LOCAL] SESSION AUTHORIZATION; None is RESET. SET ROLE is over with it."""
+    """Run SET [LOCAL] SESSION AUTHORIZATION, or RESET if `name` is None. This also cancels SET ROLE."""
     oid = None if name is None else find_role(context, "session authorization", name)
     context.settings.set_identity("session_authorization", oid, local=local)
     context.settings.set_identity("role", None if name is None else NO_ROLE, local=local)
@@ -117,7 +122,14 @@ def set_session_role(context: Identity, name: str | None, *, local: bool) -> str
 
 
 def find_role(context: Identity, what: str, name: str) -> int:
-    """The OID of a role that the session may become."""
+    """Return the OID of a role that the session is allowed to switch to.
+
+    Args:
+        what: "role" or "session authorization".
+
+    Raises:
+        SqlError: 22023 if the role does not exist; 42501 if the switch is not permitted.
+    """
     catalog = context.authority
     role = catalog.role(name)
     if role is None:
@@ -131,17 +143,17 @@ def find_role(context: Identity, what: str, name: str) -> int:
     return role.oid
 
 
-# ── showing ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── SHOW ──────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def roles_of(settings: Settings, login_role: int) -> tuple[int, int]:
-    """OIDs of (session role, current role) as the settings say it."""
+    """Return the OIDs of the session role and the current role according to the settings."""
     session_role = int(settings.stored("session_authorization") or 0) or login_role
     return session_role, int(settings.stored("role") or 0) or session_role
 
 
 def show_identity(context: Identity) -> None:
-    """Have SHOW print names where OIDs are stored."""
+    """Register the callbacks that make SHOW print role names instead of the stored OIDs, and is_superuser."""
     settings = context.settings
     settings.live["session_authorization"] = lambda: context.role_name(context.session_role_oid) or ""
     settings.live["role"] = lambda: context.role_name(int(settings.stored("role") or 0)) or "none"

@@ -1,4 +1,4 @@
-"""What a session begins with, and RESET returns to."""
+"""The initial settings of a session, which are also the values that RESET restores."""
 
 from __future__ import annotations
 
@@ -15,18 +15,21 @@ if TYPE_CHECKING:
 
 
 def apply(context: SessionContext, startup: Startup) -> None:
-    """What the session begins with, and RESET returns to: the settings of the database and of the role, then those of the client."""
+    """Apply the initial settings: first those of the database and the role, then the client's.
+
+    An invalid stored setting produces a warning. An invalid or forbidden client setting raises a FATAL `SqlError`.
+    """
     settings, catalog = context.settings, context.catalog
     role = catalog.objects[context.login_role_oid]
     assert isinstance(role, Role)
-    everybody, database = catalog.objects.get(DATABASE_OID), catalog.database
-    assert isinstance(everybody, Database)
-    for layer in (everybody.default_settings, database.settings, role.settings, role.settings_in(database.oid)):
+    global_defaults, database = catalog.objects.get(DATABASE_OID), catalog.database
+    assert isinstance(global_defaults, Database)
+    for layer in (global_defaults.default_settings, database.settings, role.settings, role.settings_in(database.oid)):
         for name, value in layer.items():
             try:
                 _begin_with(context, role, name, value)
             except SqlError as error:
-                # PostgreSQL lets the client in, too: a wrong setting of a role would lock it out for good.
+                # PostgreSQL also accepts the connection; otherwise a bad setting would lock the role out permanently.
                 error.severity = "WARNING"
                 context.send(error)
     settings.set_fact("ssl", "on" if startup.tls_version else "off")

@@ -1,4 +1,4 @@
-"""What a statement may take, and how long the client may be silent: statement_timeout, work_mem and the idle timeouts."""
+"""Per-session resource limits: statement_timeout, work_mem, temporary file limits and the idle timeouts."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ def _bytes(kilobytes: int) -> int | None:
 
 
 class Limits:
-    """Of one session.
+    """The limits of one session, cached from its settings.
 
     Attributes:
-        work_bytes_max: what an operator of a statement keeps in memory before it goes on on disk (work_mem).
-        hash_bytes_max: the same of what is hashed.
-        files: the session's on disk.
-        idle_ms, idle_in_block_ms: how long the client may be silent outside of BEGIN … COMMIT, and inside; 0: for ever.
+        work_bytes_max: Memory that a plan operator may use before it spills to disk (work_mem).
+        hash_bytes_max: The same limit for hash tables.
+        files: The session's temporary files.
+        idle_ms, idle_in_block_ms: Idle timeouts outside and inside a transaction block; 0 disables the timeout.
     """
 
     __slots__ = (
@@ -56,7 +56,7 @@ class Limits:
         self.idle_in_block_ms = 0
 
     def refresh(self) -> None:
-        """Read the settings again, if they have changed."""
+        """Reload the limits if the settings have changed."""
         settings = self._settings
         if settings.version != self._version:
             self._version = settings.version
@@ -69,12 +69,12 @@ class Limits:
             self.files.log_bytes_min = _bytes(settings.amount("log_temp_files"))
 
     def begin_statement(self) -> None:
-        """A task runs a statement from now on: statement_timeout counts."""
+        """Start statement_timeout for a statement that runs as a task."""
         self.refresh()
         self._tasks.deadline = perf_counter() + self._timeout_seconds if self._timeout_seconds else 0.0
 
     def idle(self) -> None:
-        """A message ends: watch how long the client is silent, if it is to be watched."""
+        """Start the idle timer after a message has been handled, if an idle timeout may apply."""
         if self.idle_in_block_ms or self.idle_ms or self._version != self._settings.version:
             self.watch()
 
@@ -99,7 +99,7 @@ class Limits:
             connection.terminate(SqlError(code, f"terminating connection due to {what} timeout", severity="FATAL"))
 
     def close(self) -> None:
-        """Nothing is watched any more."""
+        """Cancel the idle timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,12 +1,15 @@
-"""What a session listens to, and what waits there until it can be told.
+"""A session's LISTEN channels and its queue of undelivered notifications.
 
-    LISTEN, UNLISTEN ──COMMIT──▶ channels          `frontend.gateway.notifications` ──▶ waiting ──▶ the client, between two transactions
+    LISTEN, UNLISTEN ──COMMIT──▶ channels
+    `frontend.gateway.notifications` ──▶ queue ──▶ client, between transactions
 
-A client that waits for nothing hears at once; one that has a statement or a transaction under way hears before the ReadyForQuery behind it. It only
-hears of channels that it listens to at that moment.
+An idle client receives notifications immediately. A client with a statement or transaction in progress receives them
+just before the ReadyForQuery that ends it. Only notifications on channels that the session listens to at delivery time
+are sent.
 
-LISTEN counts from the COMMIT on: a transaction that sends to a channel it has just begun to listen to hears itself. So what comes while the journal
-decides is kept, and forgotten if the COMMIT fails.
+LISTEN takes effect at COMMIT, and a transaction that runs both LISTEN and NOTIFY on a channel receives its own
+notification. Notifications that arrive while the commit is pending are therefore queued, and discarded if the commit
+fails.
 """
 
 from __future__ import annotations
@@ -24,22 +27,25 @@ if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection
 
 WAITING_BYTES_MAX = 64 << 20
-"""A session for which more waits has not read, or not ended its transaction, for long, and ends: it could not be told everything."""
+"""Queue size above which the session is terminated, because not all notifications could be delivered.
+
+It is reached if the client stops reading or stays in a transaction for a long time.
+"""
 _OVERHEAD_BYTES = 150
 
 
 class ChannelChange(NamedTuple):
-    """LISTEN, or UNLISTEN ("": all channels)."""
+    """A pending LISTEN or UNLISTEN. An empty channel name means all channels."""
 
     channel: str
     listens: bool
 
 
 class SessionInbox:
-    """Of one session, in one database (its OID).
+    """The LISTEN state of one session. `database` is the OID of the session's database.
 
     Attributes:
-        channels: in the order of LISTEN.
+        channels: The channels listened to, in LISTEN order.
     """
 
     def __init__(
@@ -54,43 +60,43 @@ class SessionInbox:
         self._waiting: deque[Notification] = deque()
         self._waiting_bytes = 0
         self._timer: Any = None
-        self._heard: Set[str] = frozenset()
+        self._subscribed: Set[str] = frozenset()
         self._is_closed = False
 
     @property
     def used(self) -> float:
-        """How full it is, from 0 to 1."""
+        """Return the fraction of the queue that is in use, from 0 to 1."""
         return min(self._waiting_bytes / WAITING_BYTES_MAX, 1.0)
 
     # ── channels ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def change(self, channel: str, *, listens: bool) -> None:
-        """LISTEN and UNLISTEN ("": all), from the COMMIT on."""
+        """Record a LISTEN or UNLISTEN, effective at COMMIT. An empty channel name means all channels."""
         if listens or self.channels or self._changes:
             self._changes.append(ChannelChange(channel, listens))
             self._block.join()
 
     def mark(self) -> int:
-        """See `frontend.session.state.transaction_block.Participant`."""
+        """Return the number of pending changes (see `frontend.session.state.transaction_block.Participant`)."""
         return len(self._changes)
 
     def rollback_to(self, mark: int) -> None:
-        """See `Participant`."""
+        """Discard the LISTEN and UNLISTEN commands recorded since `mark`."""
         del self._changes[mark:]
 
     def undo(self, mark: int) -> None:
-        """See `Participant`."""
+        """Discard the commands recorded since `mark`, before a statement is retried."""
         self.rollback_to(mark)
 
     def end_statement(self) -> None:
-        """See `Participant`. Earlier tries leave nothing here."""
+        """Do nothing, because earlier attempts of a statement leave no state here."""
 
     def proposing(self) -> None:
-        """See `Participant`."""
-        self._hear(self.channels.keys() | {channel for channel, listens in self._changes if listens})
+        """Subscribe to the new channels, so that notifications arriving during the commit are queued."""
+        self._subscribe(self.channels.keys() | {channel for channel, listens in self._changes if listens})
 
     def ended(self, *, committed: bool) -> None:
-        """See `Participant`."""
+        """Apply the pending commands if the transaction committed, and update the subscriptions."""
         changes, self._changes = self._changes, []
         for channel, listens in changes if committed else ():
             if listens:
@@ -99,50 +105,50 @@ class SessionInbox:
                 self.channels.pop(channel, None)
             else:
                 self.channels.clear()
-        self._hear(self.channels.keys())
+        self._subscribe(self.channels.keys())
 
     def close(self) -> None:
-        """The session has ended. A COMMIT of it may still be decided."""
-        self._hear(frozenset())
+        """Unsubscribe at the end of the session. A pending COMMIT may still call `ended` afterward."""
+        self._subscribe(frozenset())
         self._is_closed = True
         self._waiting.clear()
 
-    def _hear(self, channels: Set[str]) -> None:
-        """Get what is sent to these, and to no others."""
+    def _subscribe(self, channels: Set[str]) -> None:
+        """Subscribe to exactly these channels."""
         if self._is_closed:
             return
-        for channel in channels - self._heard:
+        for channel in channels - self._subscribed:
             self._notifications.listen(Channel(self._database, channel), self)
-        for channel in self._heard - channels:
+        for channel in self._subscribed - channels:
             self._notifications.unlisten(Channel(self._database, channel), self)
-        self._heard = frozenset(channels)
+        self._subscribed = frozenset(channels)
 
     # ── notifications ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def take(self, notification: Notification) -> None:
-        """See `frontend.gateway.notifications.Inbox`."""
+        """Queue a notification and schedule its delivery. Terminate the session if the queue overflows."""
         connection = self._connection
         if self._waiting_bytes > WAITING_BYTES_MAX:
-            return  # it is about to end
+            return  # the session is about to be terminated
         self._waiting.append(notification)
         self._waiting_bytes += len(notification.message) + _OVERHEAD_BYTES
         if not connection.idle:
-            connection.report()  # in time for the ReadyForQuery of the very COMMIT that has sent it
+            connection.report()  # in time for the ReadyForQuery of the COMMIT that sent it
         elif self._timer is None:
-            self._timer = connection.loop.call_soon(self._tell_idle)
+            self._timer = connection.loop.call_soon(self._deliver_if_idle)
         if self._waiting_bytes > WAITING_BYTES_MAX:
-            connection.loop.call_soon(connection.terminate, _unread())
+            connection.loop.call_soon(connection.terminate, _queue_overflow())
 
-    def _tell_idle(self) -> None:
+    def _deliver_if_idle(self) -> None:
         self._timer = None
         if self._connection.idle:
-            self.tell()
+            self.deliver()
             self._connection.flush()
         else:
             self._connection.report()
 
-    def tell(self) -> None:
-        """Tell the client what has come, if no transaction is open and it reads; otherwise before a later ReadyForQuery."""
+    def deliver(self) -> None:
+        """Send the queued notifications, or defer them while a transaction is open or writing is paused."""
         if not self._waiting:
             return
         connection, block = self._connection, self._block
@@ -155,10 +161,10 @@ class SessionInbox:
             self._waiting_bytes = 0
 
 
-def _unread() -> SqlError:
+def _queue_overflow() -> SqlError:
     return SqlError(
         "53400",
-        f"terminating connection because {WAITING_BYTES_MAX >> 20} MiB of notifications wait for it",
-        hint="A session that listens must read what it is sent, and must not stay in a transaction for long.",
+        f"terminating connection because {WAITING_BYTES_MAX >> 20} MiB of notifications are queued for it",
+        hint="A listening session must read its notifications and must not keep a transaction open for long.",
         severity="FATAL",
     )

@@ -1,6 +1,6 @@
-"""Letting go of a large transaction's writes and claims, a few at a time.
+"""Incremental release of a large transaction's write buffer and locks.
 
-To free a million of them at once takes a tenth of a second and more, in which nobody is served.
+Freeing a million entries in one step would block the event loop for 100 ms or more.
 """
 
 from __future__ import annotations
@@ -12,25 +12,25 @@ from collections.abc import Iterable
 from time import perf_counter
 from typing import Any
 
-from frontend.transaction.locks import Claims
+from frontend.transaction.locks import LockTable
 from frontend.transaction.transaction import Transaction
 from journal.pacing import OTHERS_SHARE
 from storage.local.write_spill import SpilledWrites, in_memory
 
 LARGE_BYTES = 4 << 20
-"""From here on it is worth the trouble."""
+"""Write buffer size above which incremental release is worthwhile."""
 
-WRITES_PER_TURN = 10_000
-"""Claims: one to two milliseconds."""
+LOCKS_PER_ITERATION = 10_000
+"""Locks released per event loop iteration, which takes 1 to 2 ms."""
 
 _GARBAGE_SECONDS = 1.0
 
-FREED_PER_TURN = 2_000
-"""Rows, which are anywhere in memory after a while: one to four milliseconds."""
+ROWS_PER_ITERATION = 2_000
+"""Rows freed per event loop iteration. This takes 1 to 4 ms, as rows become scattered in memory over time."""
 
 
 class Release:
-    """Holds a transaction that has ended, until it is empty or somebody else turns out to need it (a cursor WITH HOLD)."""
+    """Frees the writes of an ended transaction incrementally, unless it is still in use (by a WITH HOLD cursor)."""
 
     __slots__ = ("_loop", "_transaction", "_writes")
 
@@ -41,7 +41,8 @@ class Release:
         self._loop.call_soon(self._begin)
 
     def _begin(self) -> None:
-        # This attribute, and the argument: the caller that has ended the transaction has returned by now.
+        # Two references are expected: this attribute and the argument. The caller that ended the transaction has
+        # returned by now.
         is_last = sys.getrefcount(self._transaction) == 2
         self._transaction = None
         if is_last:
@@ -49,30 +50,34 @@ class Release:
                 self._writes.close()
             _empty(self._loop, in_memory(self._writes))
         elif isinstance(self._writes, SpilledWrites):
-            # An error that a statement has met may have it still, and its files would be there until somebody looks.
+            # A statement's exception may still reference the transaction, keeping its files until the next garbage
+            # collection.
             self._loop.call_later(_GARBAGE_SECONDS, gc.collect)
 
 
-def release_claims(claims: Claims, transaction: Transaction) -> None:
-    """Let go of what a transaction that has ended has claimed, the last first. Who waits for one of very many waits a little longer. HOT."""
-    count = len(transaction.claimed)
-    if count <= WRITES_PER_TURN:
+def release_locks(claims: LockTable, transaction: Transaction) -> None:
+    """Release the locks of an ended transaction, newest first. Hot path.
+
+    A large number of locks is released over several event loop iterations, so their waiters wait slightly longer.
+    """
+    count = len(transaction.locked_keys)
+    if count <= LOCKS_PER_ITERATION:
         claims.release(transaction)
         return
-    claims.release(transaction, count - WRITES_PER_TURN)
-    asyncio.get_running_loop().call_soon(release_claims, claims, transaction)
+    claims.release(transaction, count - LOCKS_PER_ITERATION)
+    asyncio.get_running_loop().call_soon(release_locks, claims, transaction)
 
 
-def let_go(tables: Iterable[dict[bytes, Any]]) -> None:
-    """The same for rows of temporary tables that nobody reads any more."""
+def free_temporary_rows(tables: Iterable[dict[bytes, Any]]) -> None:
+    """Free the rows of large temporary tables incrementally, once they are no longer in use."""
     for rows in tables:
-        if len(rows) > FREED_PER_TURN:
+        if len(rows) > ROWS_PER_ITERATION:
             _empty(asyncio.get_running_loop(), rows)
 
 
 def _empty(loop: asyncio.AbstractEventLoop, writes: dict[bytes, Any]) -> None:
     began = perf_counter()
-    for _ in range(min(len(writes), FREED_PER_TURN)):
+    for _ in range(min(len(writes), ROWS_PER_ITERATION)):
         writes.popitem()
     if writes:
         loop.call_later(OTHERS_SHARE * (perf_counter() - began), _empty, loop, writes)

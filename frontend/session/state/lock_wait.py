@@ -1,8 +1,9 @@
-"""A session's waits for locks of all kinds: rows and definitions that another transaction has claimed, and advisory locks.
+"""Timeouts and logging for a session's waits on row locks, relation locks and advisory locks.
 
-    begin("relation") ──▶ pause() ──▶ sleep ──▶ pause() … ──▶ end()          lock_timeout, and the node's log of long waits
+    begin("relation") ──▶ pause() ──▶ sleep ──▶ pause() … ──▶ end()
 
-Who watches the node sees them: pg_stat_activity says what for, pg_locks since when, the metrics how many and how often.
+`pause` enforces lock_timeout and logs long waits. For monitoring, pg_stat_activity shows the kind of wait, pg_locks
+shows its start time, and the metrics count current and total waits.
 """
 
 from __future__ import annotations
@@ -25,14 +26,14 @@ logger = logging.getLogger(__name__)
 
 
 class LockWait:
-    """The one wait that a session may be in, used again for the next.
+    """The state of a session's current lock wait, reused for each wait.
 
     Attributes:
-        kind: what it waits for, as pg_locks calls it; "": it does not wait.
-        since_us: µs since the Unix epoch.
+        kind: The lock type as shown in pg_locks, or "" if the session is not waiting.
+        since_us: Start of the wait in microseconds since the Unix epoch.
     """
 
-    __slots__ = ("_began", "_context", "_give_up", "_lock", "_settings", "_tell", "kind", "since_us")
+    __slots__ = ("_began", "_context", "_deadline", "_lock", "_settings", "_log_at", "kind", "since_us")
 
     def __init__(self, settings: Settings, context: SessionContext) -> None:
         self._settings = settings
@@ -40,37 +41,37 @@ class LockWait:
         self.kind: Literal["", "transactionid", "relation", "advisory"] = ""
         self.since_us = 0
         self._began = 0.0
-        self._give_up = self._tell = _NEVER
-        self._lock = ""  # what the log has been told of
+        self._deadline = self._log_at = _NEVER
+        self._lock = ""  # description of the lock, once the wait has been logged
 
     def begin(self, kind: Literal["transactionid", "relation", "advisory"]) -> None:
-        """The session waits from now on."""
+        """Start a wait, and set the deadlines for lock_timeout and log_lock_waits."""
         settings = self._settings
         limit_ms = settings.amount("lock_timeout")
         self.kind = kind
         self.since_us = time.time_ns() // 1000
         self._began = now = time.monotonic()
-        self._give_up = now + limit_ms / 1000 if limit_ms else _NEVER
-        self._tell = (
+        self._deadline = now + limit_ms / 1000 if limit_ms else _NEVER
+        self._log_at = (
             now + settings.amount("deadlock_timeout") / 1000 if settings.get("log_lock_waits") == "on" else _NEVER
         )
 
     def pause(self) -> float:
-        """How many seconds to sleep at most before asking again whether the lock is had.
+        """Return the maximum number of seconds to sleep before checking the lock again.
 
         Raises:
             SqlError: 55P03 after lock_timeout.
         """
         now = time.monotonic()
-        if now >= self._give_up:
+        if now >= self._deadline:
             raise SqlError("55P03", "canceling statement due to lock timeout")
-        if now >= self._tell:
-            self._tell = _NEVER
+        if now >= self._log_at:
+            self._log_at = _NEVER
             self._log_waiting()
-        return min(self._give_up - now, self._tell - now, _PAUSE_SECONDS_MAX)
+        return min(self._deadline - now, self._log_at - now, _PAUSE_SECONDS_MAX)
 
     def end(self, *, is_granted: bool) -> None:
-        """It has the lock, or has given up."""
+        """End the wait, and log its outcome if the wait itself was logged."""
         if self._lock:
             what = "acquired" if is_granted else "gave up waiting for"
             logger.info("process %d %s %s after %.3f ms", self._process_id, what, self._lock, self._waited_ms)
@@ -91,7 +92,7 @@ class LockWait:
             (_name(row) for row in system.locks() if row.process_id == process_id and not row.granted), ""
         )
         if not self._lock:
-            return  # it has just been given the lock
+            return  # the lock has just been granted
         blocking = ", ".join(map(str, system.blocking(process_id)))
         logger.info(
             "process %d still waiting for %s after %.3f ms, behind: %s",
@@ -103,7 +104,7 @@ class LockWait:
 
 
 def _name(lock: LockRow) -> str:
-    """As PostgreSQL's messages name it."""
+    """Describe a lock as PostgreSQL's log messages do."""
     if lock.locktype == "transactionid":
         return f"{lock.mode} on transaction {lock.transactionid}"
     if lock.locktype == "relation":

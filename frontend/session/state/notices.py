@@ -1,7 +1,7 @@
-"""Notices on their way to the client. A statement that runs again does not repeat those that it has sent already.
+"""Sending of notices, with deduplication so that a retried statement does not repeat them.
 
-The node's own work, such as an index job, can make a statement run again, so a client that is alone would get notices twice, too.
-What a copy of the node sends is not remembered.
+Background work such as an index job can also cause a retry, so even a client that is alone on the node would otherwise
+see duplicates. Notices sent by a forked worker are not tracked.
 """
 
 from __future__ import annotations
@@ -13,22 +13,22 @@ if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection
 
 REMEMBERED_MAX = 100
-"""Of a statement that has sent more, the earlier ones come again."""
+"""Number of recent notices tracked. If a statement sends more, a retry repeats the earlier ones."""
 
 
 class Notices:
-    """Of one session."""
+    """The notice sender of one session."""
 
     __slots__ = ("_connection", "_count", "_latest", "_sent_before")
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._latest: deque[int] = deque(maxlen=REMEMBERED_MAX)  # hashes, since a notice may be large
-        self._sent_before: list[int] = []  # by earlier tries of the running statement, and not yet met in this one
+        self._sent_before: list[int] = []  # sent by earlier attempts, and not yet repeated by this one
         self._count = 0
 
     def send(self, message: bytes) -> None:
-        """Send a NoticeResponse, unless an earlier try has."""
+        """Send a NoticeResponse unless an earlier attempt of the statement has sent the same message."""
         digest = hash(message)
         if digest in self._sent_before:
             self._sent_before.remove(digest)
@@ -38,13 +38,16 @@ class Notices:
         self._connection.send(message)
 
     def mark(self) -> int:
-        """Where a statement's notices begin. One that has lost its COMMIT has sent some already."""
+        """Return a mark for the start of a statement's notices.
+
+        The mark includes notices that the statement sent before its COMMIT failed with a conflict.
+        """
         return self._count - len(self._sent_before)
 
-    def begin_again(self, mark: int) -> None:
-        """The statement that began at `mark` runs again."""
+    def begin_retry(self, mark: int) -> None:
+        """Start a retry of the statement that began at `mark`, suppressing the notices sent since then."""
         self._sent_before = [*self._latest][mark - self._count :] if mark < self._count else []
 
     def end_statement(self) -> None:
-        """Whatever comes from now on is new."""
+        """Stop suppressing notices, because the statement has ended."""
         self._sent_before.clear()

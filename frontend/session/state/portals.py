@@ -1,7 +1,8 @@
-"""Portals: a statement bound to its parameters, running or ready to run; cursors are portals with a name from DECLARE.
+"""Portals: statements bound to their parameters, running or ready to run. A cursor is a portal created by DECLARE.
 
-A portal keeps the plan's generator between Executes, so that fetching in pieces costs nothing extra, and, for SCROLL and WITH
-HOLD cursors, the rows it has produced. What is more than `work_mem` lets a session's portals have in memory goes on on disk.
+A portal keeps the plan's generator between Execute messages, so fetching in batches costs nothing extra. SCROLL and
+WITH HOLD cursors also keep the rows that they have produced. Rows spill to disk when a session's portals together
+exceed `work_mem`.
 """
 
 from __future__ import annotations
@@ -27,40 +28,43 @@ if TYPE_CHECKING:
 Rows = list[Sequence[Any]]
 
 LONG_ROW_BYTES = 4096
-"""Of shorter rows one stands for its batch."""
+"""Up to this row size, the memory of a batch is estimated from a single row."""
 
 HELD_BYTES_MAX = 2 << 30
-"""What the portals of all sessions may have in memory of rows that wait to be fetched, or fetched again."""
+"""Node-wide memory limit for the rows that portals buffer or keep for scrolling."""
 
 LITTLE_BYTES = 64 << 10
-"""Nobody asks what others have before a portal has so much."""
+"""A portal that holds less than this skips the check of the session-wide and node-wide limits."""
 
-PIECE_ROWS = 1000
+BATCH_ROWS = 1000
 
 PORTALS_MAX = 1000
 
 
 class Portal:
-    """One portal.
+    """A portal or cursor.
 
     Attributes:
-        name: "" is the unnamed one.
-        prepared: the statement it was bound from; None for a cursor of DECLARE.
-        planned: the plan for queries and data modification, None for commands.
-        parameters: decoded values.
-        formats: result format codes, one a column.
-        state: the execution, once started.
-        rows: produced and not yet handed out.
-        exhausted: the plan has no more rows.
-        finished: everything was handed out and CommandComplete was sent.
-        kept: all rows so far, for scrolling; `place` is the number of rows before the cursor's position; `at_end`, of a
-            cursor that keeps no rows: it is behind the last one.
-        hold: WITH HOLD; `held`: the transaction that made it has committed.
-        level: how many savepoints there were when it was opened.
-        failed: its plan has raised an error.
-        held_bytes: of the rows that are here in memory; `held_values`: long values among them by their identity;
-            `held_elsewhere`: tells the sums of the session's and of all sessions' other portals.
-        tag: of a command that returned rows: what CommandComplete will say.
+        name: "" for the unnamed portal.
+        prepared: The statement that it was bound from; None for a cursor created by DECLARE.
+        planned: The plan of a query or DML statement; None for a utility statement.
+        parameters: The decoded parameter values.
+        formats: Result format codes, one per column.
+        state: The execution state, once started.
+        rows: Rows produced but not yet returned.
+        exhausted: The plan has no more rows.
+        finished: All rows have been returned and CommandComplete has been sent.
+        kept: All rows produced so far, for scrolling.
+        place: The number of rows before the cursor's position.
+        at_end: A cursor that keeps no rows is positioned after the last row.
+        hold: The cursor was declared WITH HOLD.
+        held: The transaction that created the WITH HOLD cursor has committed.
+        level: The number of savepoints when the portal was opened.
+        failed: The plan has raised an error.
+        held_bytes: Estimated size of this portal's rows in memory.
+        held_values: The id() of each value already counted in large rows.
+        held_elsewhere: Returns the bytes held by other portals, as (this session, all sessions).
+        tag: The command tag of a utility statement that returned rows.
     """
 
     __slots__ = (
@@ -105,11 +109,11 @@ class Portal:
 
     @property
     def has_rows(self) -> bool:
-        """Whether there are some that were not handed out."""
+        """Return whether the portal has buffered rows that have not been returned yet."""
         return count_of(self.rows) > 0
 
     def take(self, count: int) -> Generator[Signal, None, Rows]:
-        """The next `count` rows (0: all); fewer at the end. Gives way between batches."""
+        """Return the next `count` rows (0 for all), or fewer at the end. Yield between batches."""
         while not self.exhausted and (count == 0 or count_of(self.rows) < count):
             before = len(self.rows)
             yield from self._produce()
@@ -127,13 +131,13 @@ class Portal:
         return rows[:count]
 
     def take_ready(self, count: int) -> Generator[Signal, None, Rows]:
-        """Up to `count` rows (0: any number), as soon as there are some; none only at the end."""
+        """Return up to `count` rows (0 for no limit) as soon as any are ready. Empty means end of data."""
         while not (self.has_rows or self.exhausted):
             yield from self._produce()
         self._forget_memory()
         rows = self.rows
         if isinstance(rows, SpilledRows):
-            return rows.take_first(min(count, PIECE_ROWS) or PIECE_ROWS)
+            return rows.take_first(min(count, BATCH_ROWS) or BATCH_ROWS)
         if count == 0 or len(rows) <= count:
             self.rows = []
             return rows
@@ -141,7 +145,7 @@ class Portal:
         return rows[:count]
 
     def _produce(self) -> Generator[Signal, None, None]:
-        """One batch more."""
+        """Advance the plan by one batch."""
         assert self.iterator is not None
         try:
             batch = next(self.iterator, None)
@@ -153,13 +157,17 @@ class Portal:
         elif isinstance(batch, list):
             if batch:
                 self.rows.extend(batch)
-                batch.clear()  # the plan would keep it until it goes on
+                batch.clear()  # otherwise the plan would keep the rows alive until it resumes
             yield TICK
         else:
             yield batch  # a Sleep
 
     def account(self, rows: Rows) -> bool:
-        """Account for rows that stay here in memory. They may share long values. Whether that is more than the session's portals, or those of all sessions, may have there."""
+        """Add `rows` to the portal's memory usage, and return whether it must spill to disk.
+
+        A value shared by several large rows is counted once. The limits are work_mem for the session's portals and
+        `HELD_BYTES_MAX` for those of all sessions.
+        """
         newest_bytes = size_of(rows[-1])
         if newest_bytes <= LONG_ROW_BYTES:
             self.held_bytes += newest_bytes * len(rows)
@@ -176,7 +184,7 @@ class Portal:
         return self.held_bytes + by_session > self.state.work_bytes_max or self.held_bytes + by_all > HELD_BYTES_MAX
 
     def spill(self, rows: Rows) -> Generator[Signal, None, Rows]:
-        """The same rows, on disk."""
+        """Write `rows` to disk and return the disk-backed list."""
         assert self.state is not None
         spilling = spill_rows(self.state, rows)
         try:
@@ -194,7 +202,7 @@ class Portal:
             self.held_values.clear()
 
     def close(self) -> None:
-        """Let go of the running plan."""
+        """Stop the plan and discard the buffered rows."""
         close = getattr(self.iterator, "close", None)
         if close is not None:
             close()
@@ -204,7 +212,7 @@ class Portal:
 
     def _end(self) -> None:
         self.exhausted = True
-        if self.state is not None:  # an open view costs each later write of the transaction
+        if self.state is not None:  # an open cursor view slows down every later write of the transaction
             self.state.cursor_view = self.state.reader = None
 
 
@@ -212,8 +220,8 @@ class Portals:
     """The portals and cursors of one session.
 
     Attributes:
-        by_name: "" is the unnamed one.
-        of_others: those of the node's other sessions; set when the session is put together.
+        by_name: Portals by name; "" is the unnamed portal.
+        of_others: Returns the `Portals` of the node's other sessions. Set when the session is constructed.
     """
 
     __slots__ = ("_block", "_runner", "by_name", "of_others")
@@ -226,57 +234,60 @@ class Portals:
         self.by_name: dict[str, Portal] = {}
 
     def find(self, name: str) -> Portal:
-        """34000 where there is none."""
+        """Return the portal with this name. Raise 34000 if it does not exist."""
         portal = self.by_name.get(name)
         if portal is None:
             raise SqlError("34000", f'portal "{name}" does not exist')
         return portal
 
     def open(self, portal: Portal) -> None:
-        """Keep a new portal, in place of the one of its name."""
+        """Register a portal, replacing any with the same name. Raise 53400 at `PORTALS_MAX` portals."""
         if len(self.by_name) >= PORTALS_MAX:
             raise SqlError("53400", f"this session already has {PORTALS_MAX} open portals")
         self.close(portal.name)
         portal.level = len(self._block.savepoints)
         self.by_name[portal.name] = portal
 
-    def start(self, portal: Portal, *, in_pieces: bool) -> None:
-        """Begin the plan of a portal or cursor.
+    def start(self, portal: Portal, *, incremental: bool) -> None:
+        """Check privileges and start executing the plan of a portal or cursor.
 
         Args:
-            in_pieces: other statements may come between its rows, and it must not see what they write.
+            incremental: Other statements may run between fetches, and the portal must not see their writes.
         """
         planned = portal.planned
         assert planned is not None
         state = portal.state = self._runner.start(planned, portal.parameters)
-        planned.check_rights()
-        portal.held_elsewhere = partial(self._held_beside, portal)
-        if in_pieces and not planned.writes:
+        planned.check_privileges()
+        portal.held_elsewhere = partial(self._held_by_others, portal)
+        if incremental and not planned.writes:
             state.cursor_view = state.transaction.view()
         portal.iterator = iter(planned.steps(state))
 
     def gather(self, portal: Portal) -> Generator[Signal, None, None]:
-        """Run the plan of a portal that writes or locks to its end, since it may have to run again; its rows are handed out later."""
+        """Run a portal that writes or locks rows to completion, and buffer its rows.
+
+        The rows are returned to the client later, because the statement may have to be retried.
+        """
         portal.exhausted = portal.failed = False
-        portal.rows = []  # of a try that met another transaction's claim
-        self.start(portal, in_pieces=True)
+        portal.rows = []  # discard the rows of an attempt that hit a lock conflict
+        self.start(portal, incremental=True)
         rows = yield from portal.take(0)
         portal.close()
         portal.rows = rows
 
-    def _held_beside(self, portal: Portal) -> tuple[int, int]:
-        """Bytes that other portals hold: of this session, of all sessions."""
+    def _held_by_others(self, portal: Portal) -> tuple[int, int]:
+        """Return the bytes held by portals other than `portal`, as (this session, all sessions)."""
         by_session = self.held_bytes - portal.held_bytes
         return by_session, by_session + sum(others.held_bytes for others in self.of_others())
 
     @property
     def held_bytes(self) -> int:
-        """What all of them hold of rows that wait to be fetched, or fetched again."""
+        """Return the memory used by the buffered and kept rows of this session's portals."""
         return sum(portal.held_bytes for portal in self.by_name.values())
 
     @property
     def oldest_snapshot(self) -> int | None:
-        """The oldest that one still reads at, which is part way through its rows; None where there is none."""
+        """Return the oldest snapshot of any partially fetched portal, or None if there is none."""
         return min(
             (
                 (portal.state.cursor_view or portal.state.transaction).snapshot
@@ -294,21 +305,21 @@ class Portals:
         )
 
     def close(self, name: str) -> None:
-        """Close one, if it is there."""
+        """Close the portal with this name, if it exists."""
         portal = self.by_name.pop(name, None)
         if portal is not None:
             portal.close()
 
     def close_all(self) -> None:
-        """CLOSE ALL, and the end of the session."""
+        """Close all portals, for CLOSE ALL or at the end of the session."""
         for portal in self.by_name.values():
             portal.close()
         self.by_name.clear()
 
-    # ── with the transaction ───────────────────────────────────────────────────────────────────────────────────────
+    # ── transaction events ────────────────────────────────────────────────────────────────────────────────────────────
 
     def transaction_ended(self, committed: bool) -> None:
-        """Portals die with their transaction; cursors WITH HOLD do not, once the transaction that made them commits."""
+        """Close the transaction's portals, except WITH HOLD cursors whose creating transaction committed."""
         for name, portal in list(self.by_name.items()):
             if portal.held or (portal.hold and committed):
                 portal.held = True
@@ -317,19 +328,19 @@ class Portals:
                 self.close(name)
 
     def transaction_failed(self) -> None:
-        """Those that were opened since the last savepoint can give no more rows."""
+        """Stop the portals opened since the last savepoint, so that they return no more rows."""
         level = len(self._block.savepoints)
         for portal in self.by_name.values():
             if not portal.held and portal.level >= level:
                 portal.close()
 
     def savepoint_released(self, level: int) -> None:
-        """So many savepoints are left."""
+        """Reassign portals after RELEASE, which has left `level` savepoints."""
         for portal in self.by_name.values():
             portal.level = min(portal.level, level)
 
     def rolled_back_to(self, level: int) -> None:
-        """What was opened since savepoint number `level` (0: the first) has never been."""
+        """Close the portals opened since the savepoint with index `level` (0 is the first)."""
         for name, portal in list(self.by_name.items()):
             if portal.level > level:
                 self.close(name)

@@ -1,6 +1,6 @@
-"""Prepared statements of a session: their names, their plans, and how their parameters are read.
+"""A session's prepared statements: names, plans and parameter decoding.
 
-A plan is looked up again whenever something has changed that it depends on (`SessionContext.scope`).
+A plan is looked up again whenever something that it depends on has changed (`SessionContext.scope`).
 """
 
 from __future__ import annotations
@@ -31,31 +31,31 @@ if TYPE_CHECKING:
 PREPARED_MAX = 10_000
 
 _REVALIDATION: Final = "RevalidateCachedQuery"
-"""Drivers prepare a statement again when they see an error from there: JDBC, asyncpg, postgres.js, Rails."""
+"""Routine name in an error that makes drivers (JDBC, asyncpg, postgres.js, Rails) prepare the statement again."""
 
 _ROWS: Final = syntax.Select()
-"""The same for one with a long list of rows (`frontend.gateway.bulk_values`)."""
+"""Placeholder syntax tree of a statement with a long VALUES list (`frontend.gateway.bulk_values`)."""
 
 LONG: Final = syntax.Select()
-"""Stands for the syntax tree of a query or modification that is too long to keep it (`frontend.session.commands.large_statements`)."""
+"""Placeholder syntax tree of a query or DML statement too long to keep (`frontend.session.commands.large_statements`)."""
 
 
 class PreparedStatement:
-    """What Parse or PREPARE made: a name for a statement. The plan is looked up again whenever the catalog has moved.
+    """A statement created by Parse or PREPARE. Its plan is looked up again whenever the catalog changes.
 
     Attributes:
-        sql: the text, as pg_prepared_statements shows it.
-        node: syntax tree; None for an empty query.
-        declared: parameter types as the client declared them (0: unspecified).
-        parameters: parameter types as resolved.
-        planned: the plan, for queries and data modification; valid for `validity`.
-        from_sql: made by PREPARE.
-        values: its long list of rows: its plan runs over these.
-        told: of a query AS OF: types and names of the columns that Describe has told, None where it was not asked.
+        sql: The text, as shown in pg_prepared_statements.
+        node: The syntax tree; None for an empty query.
+        declared: Parameter type OIDs as declared by the client (0 for unspecified).
+        parameters: Parameter type OIDs as resolved.
+        planned: The plan of a query or DML statement, valid for the plan cache scope in `validity`.
+        from_sql: The statement was created by PREPARE.
+        values: The statement's long VALUES list, which is the input of its plan; otherwise None.
+        described_columns: For an AS OF query, (type, name) of each column reported by Describe; None before Describe.
     """
 
     __slots__ = (
-        "declared", "encoders", "from_sql", "name", "node", "parameters", "planned", "prepared_us", "sql", "told",
+        "declared", "encoders", "from_sql", "name", "node", "parameters", "planned", "prepared_us", "sql", "described_columns",
         "validity", "values",
     )  # fmt: skip
 
@@ -78,7 +78,7 @@ class PreparedStatement:
         self.prepared_us = prepared_us
         self.from_sql = from_sql
         self.encoders: dict[Hashable, Any] = {}
-        self.told: list[tuple[int, str]] | None = None
+        self.described_columns: list[tuple[int, str]] | None = None
         self.values: LongValues | None = None
 
 
@@ -86,7 +86,7 @@ class Statements:
     """The prepared statements of one session.
 
     Attributes:
-        by_name: "" is the unnamed one.
+        by_name: Statements by name; "" is the unnamed statement.
     """
 
     __slots__ = ("_block", "_context", "_gateway", "by_name")
@@ -98,7 +98,7 @@ class Statements:
         self.by_name: dict[str, PreparedStatement] = {}
 
     def find(self, name: str) -> PreparedStatement:
-        """26000 where there is none."""
+        """Return the prepared statement with this name. Raise 26000 if it does not exist."""
         statement = self.by_name.get(name)
         if statement is None:
             what = f'prepared statement "{name}"' if name else "unnamed prepared statement"
@@ -106,16 +106,21 @@ class Statements:
         return statement
 
     def prepare(
-        self, name: str, sql: str, parameter_types: Sequence[int], *, in_copy: bool = False
+        self, name: str, sql: str, parameter_types: Sequence[int], *, in_worker: bool = False
     ) -> PreparedStatement:
-        """Parse: make a prepared statement of one statement's text.
+        """Create and register a prepared statement from the text of a Parse message.
 
         Args:
-            in_copy: only its plan's outline is wanted (`long_texts`).
+            in_worker: The call is in a forked worker that needs only the plan's outline
+                (`frontend.session.commands.large_statements`).
+
+        Raises:
+            SqlError: 42601 for several statements; 53400 at `PREPARED_MAX` statements; 25P02 in a failed transaction;
+                any parsing or planning error.
         """
         if len(self.by_name) >= PREPARED_MAX:
             raise SqlError("53400", f"this session already has {PREPARED_MAX} prepared statements")
-        if len(sql) > PARSED_TEXT_MAX and not in_copy and self._block.status != "E":
+        if len(sql) > PARSED_TEXT_MAX and not in_worker and self._block.status != "E":
             statement = self._prepare_rows(name, sql, parameter_types)
             if statement is not None:
                 self.by_name[name] = statement
@@ -128,14 +133,14 @@ class Statements:
             if oid and not self._gateway.is_type(self._context, oid):
                 raise SqlError("XX000", f"cache lookup failed for type {oid}")
         statement = PreparedStatement(name, sql, node, parameter_types, 0 if not name else postgres_now(), False)
-        if node is not None and self._block.status == "E" and not syntax_commands.ends_failure(node):
+        if node is not None and self._block.status == "E" and not syntax_commands.is_transaction_exit(node):
             raise in_failed_transaction()
         self.plan_first(statement)
         self.by_name[name] = statement
         return statement
 
     def _prepare_rows(self, name: str, sql: str, parameter_types: Sequence[int]) -> PreparedStatement | None:
-        """The same for one with a long list of rows; None where it is no such statement."""
+        """Prepare a statement with a long VALUES list. Return None if the text is not of that form."""
         values = find_values(sql)
         if values is None or not all(self._gateway.is_type(self._context, oid) for oid in {*parameter_types} - {0}):
             return None
@@ -155,22 +160,33 @@ class Statements:
         return True
 
     def plan_first(self, statement: PreparedStatement) -> None:
-        """Parse and PREPARE: the first plan. With a parameter in AS OF, for example, only Bind tells which schema counts, so that a name that
-        is unknown today is no error yet."""
+        """Plan a statement for the first time, at Parse or PREPARE.
+
+        If the schema to use is not known until Bind, as with a parameter in AS OF, an undefined name is not an error
+        yet.
+        """
         node = statement.node
         try:
             self.plan(statement)
         except SqlError as error:
             undefined = error.sqlstate[:2] in ("42", "3F")
-            if not undefined or not isinstance(node, syntax.AsOfQuery) or not as_of.is_open(self._context, node.as_of):
+            if (
+                not undefined
+                or not isinstance(node, syntax.AsOfQuery)
+                or not as_of.is_unresolved(self._context, node.as_of)
+            ):
                 raise
 
     def has_plan(self, statement: PreparedStatement) -> bool:
-        """Whether there is a plan, and it still holds: nothing about the statement takes long to find out."""
+        """Check whether the statement has a valid plan, so that using it requires no slow work."""
         return statement.planned is not None and statement.validity == self._context.scope()
 
     def plan(self, statement: PreparedStatement) -> PlannedStatement | None:
-        """The statement's plan, made anew if the catalog or the search path has changed; None for commands."""
+        """Return the statement's plan, replanning if its scope has changed; None for a utility statement.
+
+        Raises:
+            SqlError: 0A000 if replanning changes the result columns; any planning error.
+        """
         scope = self._context.scope()
         if statement.validity == scope:
             return statement.planned
@@ -185,7 +201,7 @@ class Statements:
         if node is LONG:
             node = self._gateway.parse(statement.sql)[0].statement
         if isinstance(node, syntax.AsOfQuery):
-            return self._plan_past(statement, node)
+            return self._plan_as_of(statement, node)
         if isinstance(node, PLANNABLE):
             before = statement.planned
             types = statement.parameters or statement.declared
@@ -200,7 +216,7 @@ class Statements:
         return statement.planned
 
     def _command_parameters(self, statement: PreparedStatement) -> tuple[int, ...]:
-        """Types of a command's parameters: its query decides what the client has left open."""
+        """Return a utility statement's parameter types, inferring unspecified ones from its embedded query."""
         node = statement.node
         query: syntax.Statement | None = None
         if isinstance(node, syntax_commands.Explain):
@@ -208,29 +224,31 @@ class Statements:
         elif isinstance(node, syntax_commands.DeclareCursor | syntax_commands.CreateTable):
             query = node.query
         if isinstance(query, syntax.AsOfQuery):
-            with as_of.trying(self._context, query.as_of):
+            with as_of.planning_at(self._context, query.as_of):
                 return self._gateway.plan_node(self._context, query.query, statement.declared).parameters
         if isinstance(query, PLANNABLE):
             return self._gateway.plan_node(self._context, query, statement.declared).parameters
         return statement.declared
 
-    def _plan_past(self, statement: PreparedStatement, node: syntax.AsOfQuery) -> PlannedStatement:
-        """The plan of a query AS OF: by the schema that the transaction reads, or before it has begun by what `trying` finds.
+    def _plan_as_of(self, statement: PreparedStatement, node: syntax.AsOfQuery) -> PlannedStatement:
+        """Plan an AS OF query with the transaction's schema, or via `as_of.planning_at` if none has started.
 
-        Its columns may be others each time, but not other than Describe has told.
+        The result columns may differ between executions, but must match any that Describe has reported.
         """
         types = list(statement.parameters or statement.declared)
         for number, oid in as_of.parameter_types(self._context, node.as_of, types).items():
             types.extend([0] * (number - len(types)))
             types[number - 1] = oid
-        with as_of.trying(self._context, node.as_of):
-            validity = self._context.scope()  # before the plan, during which the schema may change
+        with as_of.planning_at(self._context, node.as_of):
+            validity = self._context.scope()  # read first, because the schema may change during planning
             planned = self._gateway.plan(self._context, node.query, statement.sql, types)
-        if statement.told is not None and statement.told != [(c.type, c.name) for c in planned.columns]:
+        if statement.described_columns is not None and statement.described_columns != [
+            (c.type, c.name) for c in planned.columns
+        ]:
             raise SqlError(
                 "0A000",
                 "cached plan must not change result type",
-                detail="At the moment that AS OF names, the columns are others than Describe has told.",
+                detail="The result columns at the AS OF snapshot differ from those that Describe reported.",
                 routine=_REVALIDATION,
             )
         statement.planned = planned
@@ -243,7 +261,10 @@ class Statements:
     def decode(
         self, statement: PreparedStatement, formats: Sequence[int], raw: list[bytes | None], portal: str = ""
     ) -> list[Any]:
-        """The values of Bind's parameters, or the rows that they are. Input errors say which one it was."""
+        """Decode Bind parameters into values, or into rows for a statement with a long VALUES list.
+
+        An input error names the offending parameter in its CONTEXT.
+        """
         decoders = self.decoders(statement, formats)
         try:
             given = [None if data is None else decode(data) for decode, data in zip(decoders, raw, strict=True)]
@@ -255,7 +276,7 @@ class Statements:
         return parameter_rows(self._context, statement.values, statement.planned, given)
 
     def decoders(self, statement: PreparedStatement, formats: Sequence[int]) -> list[Callable[[bytes], Any]]:
-        """One function a parameter, remembered until the settings or the schema change: enums have their labels there."""
+        """Return one decoder per parameter, cached until the settings or the schema (enum labels) change."""
         key = (tuple(formats), self._context.settings.version, statement.validity, statement.parameters)
         decoders: list[Callable[[bytes], Any]] | None = statement.encoders.get(key)
         if decoders is None:
@@ -266,7 +287,7 @@ class Statements:
         return decoders
 
     def bind_error(self, error: SqlError, statement: PreparedStatement, body: bytes) -> SqlError:
-        """An input function's error, with the parameter of a Bind message that it is about."""
+        """Annotate an input function's error with the parameter of the Bind message `body` that caused it."""
         bind = messages.parse_bind(body)
         formats = bind.parameter_formats
         return _in_bind(error, self.decoders(statement, formats), bind.parameters, formats, "")
@@ -276,18 +297,22 @@ PLANNING.add(Statements.decode)
 
 
 def in_failed_transaction() -> SqlError:
-    """25P02."""
+    """Return the 25P02 error for a statement in an aborted transaction."""
     return SqlError("25P02", "current transaction is aborted, commands ignored until end of transaction block")
 
 
 def require_same_columns(before: Sequence[Column], now: Sequence[Column]) -> None:
-    """0A000 where a client has been told of other columns."""
+    """Raise 0A000 if replanning has changed the result columns that the client knows."""
     if [(column.type, column.name) for column in before] != [(column.type, column.name) for column in now]:
         raise SqlError("0A000", "cached plan must not change result type", routine=_REVALIDATION)
 
 
 def expand_formats(formats: Sequence[int], count: int, what: str) -> tuple[int, ...]:
-    """Format codes as received (none, one for all, one each) to one each; 08P01 / 22023 where they do not fit."""
+    """Expand format codes as received (none, one for all, or one each) to exactly `count` codes.
+
+    Raises:
+        SqlError: 22023 for an invalid code; 08P01 for a wrong number of codes.
+    """
     for code in formats:
         if code not in (0, 1):
             raise SqlError("22023", f"unsupported format code: {code}")
@@ -301,7 +326,7 @@ def expand_formats(formats: Sequence[int], count: int, what: str) -> tuple[int, 
 
 
 def parameter_decoders(types: Sequence[int], formats: Sequence[int], context: Context) -> list[Callable[[bytes], Any]]:
-    """One function a parameter, from the bytes of Bind to the value in memory."""
+    """Return one function per parameter that converts its bytes in Bind to the in-memory value."""
     kinds = list(zip(types, formats, strict=True))
     made = {
         (oid, format_code): binary_decoder(oid, -1, context) if format_code else text_decoder(oid, -1, context)
@@ -326,7 +351,7 @@ def _after(recode: Callable[[bytes], bytes] | None, decode: Callable[[bytes], An
 def _in_bind(
     error: SqlError, decoders: Sequence[Any], raw: Sequence[bytes | None], formats: Sequence[int], portal: str
 ) -> SqlError:
-    """Which parameter it was, as PostgreSQL says it."""
+    """Find the parameter that fails to decode, and add it to `error` in PostgreSQL's wording."""
     number = 1
     for decode, data in zip(decoders, raw, strict=True):
         try:
@@ -343,14 +368,14 @@ def _in_bind(
 
 
 def parameter_context(error: SqlError, portal: str, number: int, binary: bool) -> str:
-    """Where an input function has failed, as PostgreSQL says it."""
+    """Return PostgreSQL's CONTEXT line for an error in the input function of a parameter."""
     where = f'portal "{portal}"' if portal else "unnamed portal"
-    shown = "" if binary or error.sqlstate == "22021" else " = '...'"  # what cannot be decoded has no text
+    shown = "" if binary or error.sqlstate == "22021" else " = '...'"  # undecodable bytes have no text form
     return f"{where} parameter ${number}{shown}"
 
 
 def wrong_count(prepared: PreparedStatement, supplied: int, required: int) -> SqlError:
-    """08P01: Bind has more or fewer parameters than the statement."""
+    """Return the 08P01 error for a Bind message with the wrong number of parameters."""
     return SqlError(
         "08P01",
         f'bind message supplies {supplied} parameters, but prepared statement "{prepared.name}" requires {required}',

@@ -1,7 +1,7 @@
-"""What the client is told, and when: rows as fast as it reads them, and success never before the COMMIT.
+"""Replies to the client: rows are sent with backpressure, and success is held back until the commit.
 
-a statement of an implicit transaction      hold(tag) ──Sync──▶ COMMIT ──▶ the tag, or the error
-a COMMIT that waits for the journal         reply ──▶ decided(None) ──▶ the reply; decided(error) ──▶ `prefix`, the error
+statement in an implicit transaction    tag in `held_reply` ──Sync──▶ COMMIT ──▶ the tag, or the error
+COMMIT waiting for the journal          decided(None) ──▶ `reply`; decided(error) ──▶ `prefix`, then the error
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from frontend.wire.codec.row_encoder import RowEncoder, compile_row_encoder
 if TYPE_CHECKING:
     from frontend.errors import SqlError
     from frontend.evaluation.context import Context
-    from frontend.offload.interfaces import Away
+    from frontend.offload.interfaces import WorkerLink
     from frontend.settings.settings import Settings
     from frontend.sql.plan.logical import Column
     from frontend.wire.session_contract import Connection
 
-PIECE_BYTES = 256 << 10
-"""Long rows are encoded and sent in pieces of this size, or one row longer."""
+CHUNK_BYTES = 256 << 10
+"""Rows are encoded and sent in chunks of this size, exceeded by at most one row."""
 
 ENCODERS_MAX = 500
 
@@ -39,7 +39,7 @@ _TAGS: dict[tuple[str, int], bytes] = {}
 
 
 def command_complete(tag: str, count: int) -> bytes:
-    """CommandComplete with a row count, from a table for small counts."""
+    """Return the CommandComplete message for a tag and row count. Messages for small counts are cached."""
     found = _TAGS.get((tag, count))
     if found is None:
         found = messages.command_complete(f"{tag} {count}")
@@ -49,7 +49,7 @@ def command_complete(tag: str, count: int) -> bytes:
 
 
 class Timer(Protocol):
-    """What a session's parts ask of its `frontend.session.protocol.statement_timer.StatementTimer`."""
+    """The part of `frontend.session.protocol.statement_timer.StatementTimer` that the session's components use."""
 
     def begin(self) -> None: ...
     def end(self) -> None: ...
@@ -57,27 +57,27 @@ class Timer(Protocol):
 
 
 class Replies:
-    """Of one session.
+    """The pending replies and row encoders of one session.
 
     Attributes:
-        away: in a copy of the node, which runs a statement of this session: where the answer goes.
-        untold: CommandComplete of a statement whose COMMIT Sync will make.
-        reply: what follows when the COMMIT under way is decided.
-        prefix: what the client is told before an error that comes instead of the reply.
-        repeat: how to run again what the implicit transaction has done, as long as that is one statement that nobody has heard of
-            (`frontend.session.protocol.handlers`).
-        timer: the session's, which has to know when a COMMIT is answered.
+        away: In a forked worker that runs a statement of this session, the channel to the node; otherwise None.
+        held_reply: The CommandComplete of a statement that Sync has yet to commit.
+        reply: The messages to send when the pending COMMIT succeeds.
+        prefix: The messages to send before an error that replaces the reply.
+        repeat: How to retry the implicit transaction, as long as it is a single statement whose reply has not been sent
+            (see `frontend.session.protocol.handlers`).
+        timer: The session's statement timer, which is stopped when a COMMIT is answered.
     """
 
-    __slots__ = ("_connection", "_context", "_encoders", "_settings", "away", "prefix", "repeat", "reply", "timer", "untold")  # fmt: skip
+    __slots__ = ("_connection", "_context", "_encoders", "_settings", "worker_side", "prefix", "repeat", "reply", "timer", "held_reply")  # fmt: skip
 
     def __init__(self, connection: Connection, settings: Settings, context: Context) -> None:
         self._connection = connection
         self._settings = settings
         self._context = context
         self._encoders: BoundedCache[Hashable, tuple[int, RowEncoder]] = BoundedCache(ENCODERS_MAX)
-        self.away: Away | None = None
-        self.untold = b""
+        self.worker_side: WorkerLink | None = None
+        self.held_reply = b""
         self.reply = b""
         self.prefix = b""
         self.repeat: Any = None
@@ -86,14 +86,14 @@ class Replies:
     # ── success and failure ────────────────────────────────────────────────────────────────────────────────────────
 
     def release(self) -> None:
-        """Another message than Sync follows: the statement's success is told now, its COMMIT comes at Sync."""
+        """Send the held reply because a message other than Sync has arrived. The commit still happens at Sync."""
         self.repeat = None
-        if self.untold:
-            self._connection.send(self.untold)
-            self.untold = b""
+        if self.held_reply:
+            self._connection.send(self.held_reply)
+            self.held_reply = b""
 
     def decided(self, error: SqlError | None) -> None:
-        """The COMMIT that the client waits for is decided. HOT."""
+        """Send the reply or the error for a COMMIT that has been decided. Hot path."""
         if error is None:
             self.prefix = b""
             if self.timer is not None:
@@ -102,15 +102,15 @@ class Replies:
         else:
             self._connection.resume(error)
 
-    def instead_of_error(self) -> bytes:
-        """What the client must be told before the error that has come instead of the reply; asked once."""
+    def take_prefix(self) -> bytes:
+        """Return and clear the messages that must precede an error that replaces the reply."""
         prefix, self.prefix = self.prefix, b""
         return prefix
 
     # ── rows ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def encoder(self, columns: Sequence[Column], formats: tuple[int, ...], owner: Hashable) -> RowEncoder:
-        """The row encoder for these columns under the session's settings, remembered by `owner`."""
+        """Return the row encoder for these columns and the current settings, cached by `owner` and `formats`."""
         key = (owner, formats)
         found = self._encoders.get(key)
         version = self._settings.version
@@ -123,18 +123,18 @@ class Replies:
     def send_rows(
         self, encode: Callable[[Iterator[Any], int], bytes], rows: list[Any]
     ) -> Generator[Signal, None, None]:
-        """Send rows as fast as the client reads them, a piece at a time; `rows` is empty afterwards.
+        """Send rows in chunks, waiting whenever the client is not reading. `rows` is empty afterward.
 
         Args:
-            encode: (iterator over rows, bytes_max) → messages, as `frontend.wire.codec.row_encoder.RowEncoder`.
+            encode: (row iterator, bytes_max) → messages, like `frontend.wire.codec.row_encoder.RowEncoder`.
         """
         connection = self._connection
         waiting = iter(rows)
         while True:
-            connection.send(encode(waiting, PIECE_BYTES))
+            connection.send(encode(waiting, CHUNK_BYTES))
             if not length_hint(waiting):
-                rows.clear()  # a client that does not read holds what was sent last, not the values that it was made from
-            yield TICK  # only after a turn of the event loop it is known whether the client takes it
+                rows.clear()  # a stalled client then pins only the last chunk, not its source values
+            yield TICK  # backpressure is only visible after an event loop iteration
             while connection.write_paused:
                 yield WRITABLE
             if not rows:
@@ -142,7 +142,7 @@ class Replies:
 
 
 def _row_encoder(columns: Sequence[Column], formats: Sequence[int], context: Context) -> RowEncoder:
-    """Rows to DataRow messages, for the settings of this moment."""
+    """Build an encoder from rows to DataRow messages, using the current settings."""
     specification: list[tuple[int, int, Any]] = []
     recoder = recoder_for(context.get_setting("client_encoding"))
     for column, format_code in zip(columns, formats, strict=True):
@@ -159,7 +159,7 @@ def _row_encoder(columns: Sequence[Column], formats: Sequence[int], context: Con
 
 
 def _recoding(recoder: Recoder, type_oid: int, format_code: int) -> Callable[[bytes], bytes] | None:
-    """What makes a value in UTF-8 one for a client of another character set; None where nothing has to."""
+    """Return the function that converts a value from UTF-8 to the client encoding, or None if unneeded."""
     if format_code:
         return binary_recoder(type_oid, recoder.to_client)
     return None if type_oid in _ASCII_TEXT else recoder.to_client

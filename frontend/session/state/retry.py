@@ -1,17 +1,19 @@
-"""How a READ COMMITTED statement gets its turn: it waits for others of this node, and runs again on what they have committed.
+"""Lock waits and retries for READ COMMITTED statements.
 
-    settle(work)             begin ──▶ work ──▶ done, and nobody has interfered ──▶ its result
-                               ▲         │ another transaction has a key (KeyIsBusy), or has changed one since the snapshot
-                               └─ undo, wait in line, look again ◀─┘
+A statement waits for conflicting transactions on this node, and is then retried on the data that they committed.
 
-    until_committed(run)     a statement that is a transaction of its own: run, COMMIT; again, if another region was faster
+    run_statement(work)      begin ──▶ work ──▶ no conflict ──▶ result
+                               ▲         │ another transaction has locked a key, or changed one since the snapshot
+                               └─ undo, wait for the lock, advance the snapshot
 
-Nothing of a statement's answer may be told before `settle` returns. What it has claimed stays with it from one try to the next, so that each try
-gets further. Values drawn from sequences come anew with each try; notices do not (`notices.py`). What a try has changed of the session is put
-back (`TransactionBlock.restorers`).
+    until_committed(run)     autocommit statement: run and COMMIT; retry after a conflict with another region
 
-A plan whose work is bounded cannot be overtaken between its snapshot and its writes, since nobody else runs in between; `Runner` therefore runs
-it without any of this, and comes here only where it has met a claim.
+No part of a statement's reply may be sent before `run_statement` returns. A statement keeps its locks across attempts,
+so that each attempt gets further. Each attempt draws new sequence values, but notices are not repeated
+(`frontend.session.state.notices`). Changes to session state are undone between attempts (`TransactionBlock.restorers`).
+
+No other transaction can run between the snapshot and the writes of an inline plan. `Runner` therefore runs such a plan
+directly, and uses this module only after a lock conflict.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.errors import SqlError
 from frontend.offload.tasks import PARK, TICK, Signal
 from frontend.sql.executor.state import Sleep
-from frontend.transaction.locks import UPDATE, Claimed, KeyIsBusy, WritesTooMuch
+from frontend.transaction.locks import UPDATE, LockConflict, LockKey, WritesTooMuch
 from storage.catalog.objects import is_temporary
 
 if TYPE_CHECKING:
@@ -32,50 +34,53 @@ if TYPE_CHECKING:
     from frontend.session.state.lock_wait import LockWait
     from frontend.session.state.notices import Notices
     from frontend.session.state.transaction_block import TransactionBlock
-    from frontend.transaction.locks import Claims
+    from frontend.transaction.locks import LockTable
     from frontend.transaction.transaction import Transaction
     from frontend.wire.session_contract import Connection
 
-AGAIN_SECONDS_MAX = 30.0
-"""A statement that always loses is tried for so long; `statement_timeout` may end it before."""
+RETRY_SECONDS_MAX = 30.0
+"""How long a statement that keeps conflicting is retried. `statement_timeout` may end it earlier."""
 
-CLAIMED_AT_ONCE = 500
+LOCKS_PER_YIELD = 500
 
 Work = Generator[Signal, None, Any]
 
 
-class Turns:
-    """Of one session."""
+class StatementRetry:
+    """The lock wait and retry logic of one session."""
 
-    __slots__ = ("_block", "_claims", "_connection", "_lock_wait", "_notices", "_tasks", "_waited_for")
+    __slots__ = ("_block", "_locks", "_connection", "_lock_wait", "_notices", "_tasks", "_waited_for")
 
     def __init__(
         self,
-        claims: Claims,
+        claims: LockTable,
         lock_wait: LockWait,
         block: TransactionBlock,
         tasks: TaskRunner,
         connection: Connection,
         notices: Notices,
     ) -> None:
-        self._claims = claims
+        self._locks = claims
         self._lock_wait = lock_wait
         self._block = block
         self._tasks = tasks
         self._connection = connection
         self._notices = notices
-        self._waited_for: list[Claimed] = []  # by the running statement
+        self._waited_for: list[LockKey] = []  # locks that the current statement has waited for
 
-    def settle(self, work: Callable[[], Work]) -> Work:
-        """Run a statement to its end, which sees what is committed when it begins; returns what `work` does.
+    def run_statement(self, work: Callable[[], Work]) -> Work:
+        """Run a statement to completion, retrying it after conflicts, and return the result of `work`.
+
+        Under READ COMMITTED, each attempt sees all data committed before it starts.
 
         Args:
-            work: plans and runs it; called again for each try.
+            work: Plans and runs the statement. It is called once per attempt.
 
         Raises:
-            SqlError: what `work` raises; 40P01, 55P03; 40001, the transaction has lost to another region.
+            SqlError: Any error of `work`; 40P01 on deadlock; 55P03 after lock_timeout; 40001 on a conflict with another
+                region.
         """
-        self._block.look_again()
+        self._block.advance_snapshot()
         self._block.begin_statement()
         if self._block.transaction is not None:
             self._block.transaction.stays_in_node = False
@@ -85,80 +90,91 @@ class Turns:
             while True:
                 try:
                     result = yield from work()
-                except (KeyIsBusy, SqlError) as end:
-                    busy = self.in_the_way(end)
+                except (LockConflict, SqlError) as end:
+                    busy = self.blocking_lock(end)
                     if busy is None:
                         raise
-                    yield from self.after(busy)
+                    yield from self.undo_and_wait(busy)
                 else:
-                    if not (yield from self.is_overtaken(began)):
+                    if not (yield from self.undo_if_conflicting(began)):
                         self.release_unneeded()
                         return result
-                self._notices.begin_again(notices_mark)
+                self._notices.begin_retry(notices_mark)
         finally:
             self.end_statement()
 
     def end_statement(self) -> None:
-        """The last try has ended. The statements of a DO end with it, since it may run again as a whole."""
+        """Clean up after a statement's last attempt. Inside DO this is deferred, as the whole body may rerun."""
         if not self._block.in_do:
             self._notices.end_statement()
             for participant in self._block.participants:
                 participant.end_statement()
 
-    def in_the_way(self, end: BaseException) -> KeyIsBusy | None:
-        """What a statement that has ended so has to wait for before it runs again; None: that is its end."""
-        if isinstance(end, KeyIsBusy):
+    def blocking_lock(self, end: BaseException) -> LockConflict | None:
+        """Return the lock to wait for before retrying a statement that raised `end`, or None if it is final."""
+        if isinstance(end, LockConflict):
             return end
         transaction = self._block.transaction
-        if not isinstance(end, SqlError) or end.rests_on is None or transaction is None or transaction.told:
+        if (
+            not isinstance(end, SqlError)
+            or end.violating_key is None
+            or transaction is None
+            or transaction.results_sent
+        ):
             return None
-        return transaction.doubt(end.rests_on, is_duplicate=end.sqlstate == "23505")
+        return transaction.blocking_lock_for(end.violating_key, is_duplicate=end.sqlstate == "23505")
 
     def release_unneeded(self) -> None:
-        """A statement has ended, and keeps of what it has waited for only what it has found."""
+        """Release the locks that the finished statement waited for but turned out not to need."""
         if self._waited_for:
             waited_for, self._waited_for = self._waited_for, []
             if self._block.transaction is not None:
                 self._block.transaction.release_unneeded(waited_for)
 
-    def is_overtaken(self, began: float) -> Generator[Signal, None, bool]:
-        """Whether the statement has to run again, because others have changed what it has written, or are about to. Then it is undone, and may begin.
+    def undo_if_conflicting(self, began: float) -> Generator[Signal, None, bool]:
+        """Check whether the statement's writes conflict with another transaction, so that it must be retried.
+
+        If so, the statement has been undone, any lock wait has ended, and the next attempt can start.
 
         Args:
-            began: when it ran first. One that always loses is left to COMMIT in the end.
+            began: `perf_counter` value at the first attempt. After `RETRY_SECONDS_MAX`, the conflict is left to COMMIT.
         """
         block = self._block
         transaction = block.transaction
-        if transaction is None or not transaction.patient or not transaction.has_written:
+        if transaction is None or not transaction.takes_locks or not transaction.has_written:
             return False
         try:
-            if not self._has_lost(transaction) or perf_counter() - began > AGAIN_SECONDS_MAX:
+            if not self._has_conflict(transaction) or perf_counter() - began > RETRY_SECONDS_MAX:
                 return False
-        except KeyIsBusy as busy:
-            yield from self.after(busy)
+        except LockConflict as busy:
+            yield from self.undo_and_wait(busy)
             return True
         yield TICK
         block.undo_statement()
-        block.look_again()
+        block.advance_snapshot()
         block.begin_statement()
         return True
 
-    def _has_lost(self, transaction: Transaction) -> bool:
-        """Whether COMMIT would refuse what was written; KeyIsBusy where others have some of it."""
+    def _has_conflict(self, transaction: Transaction) -> bool:
+        """Check whether COMMIT would reject the writes. Raise `LockConflict` if changed objects are locked."""
         block = self._block
-        if transaction.told:
-            return False  # COMMIT decides
+        if transaction.results_sent:
+            return False  # the statement cannot be retried, so COMMIT decides
         for oid in sorted(transaction.catalog_changes):
             if oid in block.snapshot_catalog.objects and not is_temporary(oid):
-                self._claims.require(oid, transaction, UPDATE)
-        return transaction.snapshot != block.newest_snapshot and block.foresee() is not None
+                self._locks.require(oid, transaction, UPDATE)
+        return transaction.snapshot != block.newest_snapshot and block.predict_conflict() is not None
 
-    def after(self, busy: KeyIsBusy) -> Generator[Signal, None, None]:
-        """Undo the running statement, and go on when it may begin again."""
+    def undo_and_wait(self, busy: LockConflict) -> Generator[Signal, None, None]:
+        """Undo the current statement, wait for the locks that `busy` names, and start the next attempt.
+
+        Raises:
+            SqlError: 40001 if part of the result has already been sent; any error of `wait`.
+        """
         block = self._block
         transaction = block.transaction
         assert transaction is not None
-        if transaction.told:
+        if transaction.results_sent:
             raise SqlError(
                 "40001",
                 "could not serialize access due to concurrent update",
@@ -171,28 +187,29 @@ class Turns:
             self._waited_for.append(busy.key)
             yield from self.wait(busy)
         for place, (key, strength) in enumerate(busy.then):
-            if not place % CLAIMED_AT_ONCE:
+            if not place % LOCKS_PER_YIELD:
                 yield TICK
-            if not self._claims.take(key, transaction, strength):
+            if not self._locks.take(key, transaction, strength):
                 self._waited_for.append(key)
-                yield from self.wait(KeyIsBusy(key, strength))
-        block.look_again()
+                yield from self.wait(LockConflict(key, strength))
+        block.advance_snapshot()
         block.begin_statement()
 
-    def wait(self, busy: KeyIsBusy) -> Generator[Signal, None, None]:
-        """Wait in line until the transaction has what it needs.
+    def wait(self, busy: LockConflict) -> Generator[Signal, None, None]:
+        """Queue for a lock and wait until it is granted to the transaction.
 
         Raises:
-            SqlError: 40P01; 55P03 after lock_timeout; what ends the statement.
+            SqlError: 40P01 on deadlock; 55P03 after lock_timeout; any error that interrupts the statement.
         """
         transaction, lock_wait = self._block.transaction, self._lock_wait
         assert transaction is not None
-        # Not at once: who wakes is in the middle of ending, and each who is woken may end and wake the next.
+        # Defer the wake-up: the lock holder is still ending its transaction, and direct calls would recurse through the
+        # wait queue.
         wake = partial(self._connection.loop.call_soon, self._tasks.wake)
         try:
-            waiter = self._claims.wait(busy, transaction, wake)
+            waiter = self._locks.wait(busy, transaction, wake)
         except SqlError:
-            self._claims.deadlocks[self._block.newest.catalog.database_oid] += 1
+            self._locks.deadlocks[self._block.newest.catalog.database_oid] += 1
             raise
         lock_wait.begin("relation" if isinstance(busy.key, int) else "transactionid")
         try:
@@ -201,18 +218,22 @@ class Turns:
         finally:
             lock_wait.end(is_granted=waiter.is_granted)
             if not waiter.is_granted:
-                self._claims.leave(waiter)
+                self._locks.cancel_wait(waiter)
 
     # ── committing ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def commit(self) -> Generator[Signal, None, None]:
-        """COMMIT as part of a task, which waits. Raises what the verdict says, or a check that was put off."""
+        """Run deferred constraint checks, commit, and wait for the verdict, as part of a task.
+
+        Raises:
+            SqlError: A deferred check failed, or the commit was rejected.
+        """
         block, tasks = self._block, self._tasks
         while block.deferred:
             try:
                 for _ in block.check_deferred():
                     yield TICK
-            except KeyIsBusy as busy:
+            except LockConflict as busy:
                 yield from self.wait(busy)
         decided: list[SqlError | None] = []
 
@@ -231,35 +252,35 @@ class Turns:
         if decided[0] is not None:
             raise decided[0]
 
-    def until_committed(self, run: Callable[[], Work], *, has_lost: bool = False) -> Work:
-        """Run a statement that is a transaction of its own, and commit it; returns what `run` does.
+    def until_committed(self, run: Callable[[], Work], *, is_retry: bool = False) -> Work:
+        """Run and commit an autocommit statement, retrying transient conflicts; return the result of `run`.
 
         Args:
-            run: runs it, and tells the client nothing that another try could change.
-            has_lost: the first try has been made already, and was refused.
+            run: Runs the statement. It must not send the client anything that a retry could change.
+            is_retry: The first attempt has already been made, and its COMMIT was rejected.
         """
         block = self._block
-        give_up = perf_counter() + AGAIN_SECONDS_MAX
+        give_up = perf_counter() + RETRY_SECONDS_MAX
         notices_mark = self._notices.mark()
         try:
             while True:
-                if has_lost:
-                    block.begin_again()
+                if is_retry:
+                    block.restart()
                 block.is_alone = True
                 try:
                     result = yield from run()
                 finally:
                     block.is_alone = False
-                may_repeat = block.transaction is not None and not block.transaction.told
-                block.may_begin_again = False
+                may_repeat = block.transaction is not None and not block.transaction.results_sent
+                block.may_retry = False
                 try:
                     yield from self.commit()
                 except SqlError:
-                    if not (may_repeat and block.may_begin_again) or perf_counter() > give_up:
+                    if not (may_repeat and block.may_retry) or perf_counter() > give_up:
                         raise
-                    has_lost = True
+                    is_retry = True
                 else:
                     return result
-                self._notices.begin_again(notices_mark)
+                self._notices.begin_retry(notices_mark)
         finally:
             self.end_statement()

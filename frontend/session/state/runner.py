@@ -1,15 +1,15 @@
-"""The one way to run a plan.
+"""The single entry point for executing plans in a session.
 
-    at_once(planned, values)   a bounded statement, inside of the message handler ──▶ its rows
-                                                                                  └─▶ None: it has to wait, and has done nothing
-    briefly(planned, state)    a statement that reads ranges, in the same place   ──▶ its rows
-                                                                                  └─▶ Overlong: it is for `start`, from the beginning
-    in_turn(planned, again)    the same statement as part of a task, which may wait: for another transaction, or for a sequence's values
-    start(planned, values)     an execution for everything else, a batch after the other: `planned.steps(state)`
+    run_inline(planned, values)     an inline statement, in the message handler
+                                        ──▶ its rows, or None if it has to wait (it has had no effect)
+    run_short(planned, state)       a statement that scans ranges, optimistically, in the message handler
+                                        ──▶ its rows, or TimeSliceExceeded (start over with `start`)
+    run_with_waits(planned, again)  an inline statement in a task, which can wait for locks or sequence values
+    start(planned, values)          the state for any other statement, run batch by batch: `planned.steps(state)`
 
-A statement of READ COMMITTED that meets what another transaction has claimed waits, and runs again (`frontend.session.state.retry`).
+A READ COMMITTED statement that hits another transaction's lock waits and is retried (`frontend.session.state.retry`).
 
-HOT PATH: `at_once`. The message handler of segments (`Session.run_segment`) does the same without its calls.
+Hot path: `run_inline`. `Session.run_extended_batch` duplicates it to avoid the calls.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from time import perf_counter, thread_time
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.evaluation.safepoints import ANSWERING, BOUNDED
+from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
-from frontend.transaction.locks import KeyIsBusy
+from frontend.transaction.locks import LockConflict
 
 if TYPE_CHECKING:
     from frontend.gateway.plan_cache import PlannedStatement
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from frontend.offload.tasks import Signal
     from frontend.session.state.context import SessionContext
     from frontend.session.state.limits import Limits
-    from frontend.session.state.retry import Turns
+    from frontend.session.state.retry import StatementRetry
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.sql.plan.logical import Plan
     from frontend.transaction.transaction import Transaction
@@ -39,25 +39,25 @@ if TYPE_CHECKING:
     Replan = Callable[[], tuple[PlannedStatement, Sequence[Any]]]
 
 UNMEASURED_SECONDS = 0.001
-"""Wall time before the CPU clock is first read. Reading it is a system call, which short statements must not pay for."""
+"""Wall time before the CPU clock is first read. Reading it is a system call, which short statements must avoid."""
 
 BRIEF_SECONDS = 0.002
-"""CPU time that a brief statement may take after that. Together they are as long as a task's slice."""
+"""CPU time that a short statement may use after `UNMEASURED_SECONDS`. The two add up to a task's time slice."""
 
 
-class Overlong(Exception):
-    """A statement has taken longer than a short one may. Its rows are of no use."""
+class TimeSliceExceeded(Exception):
+    """Raised when a statement run optimistically exceeds its time slice. Its rows are discarded."""
 
 
 class Runner:
-    """Of one session.
+    """Executes the plans of one session.
 
     Attributes:
-        session: whose statements it runs; what runs here may go on in a copy of the node.
-        state: the execution of bounded statements: one object, used again and again.
+        session: The session that owns the statements, needed to offload them to a forked worker.
+        state: The execution state that all inline statements reuse.
     """
 
-    __slots__ = ("_block", "_busy", "_context", "_limits", "_turns", "session", "state")
+    __slots__ = ("_block", "_busy", "_context", "_limits", "_retry", "session", "state")
 
     def __init__(
         self,
@@ -65,62 +65,68 @@ class Runner:
         block: TransactionBlock,
         context: SessionContext,
         limits: Limits,
-        turns: Turns,
+        retry: StatementRetry,
     ) -> None:
         self.session = session
         self._block = block
         self._context = context
         self._limits = limits
-        self._turns = turns
-        self._busy: KeyIsBusy | None = None  # what the statement waits for
+        self._retry = retry
+        self._busy: LockConflict | None = None  # the lock that the statement must wait for
         self.state = ExecutionState(block.reader(), (), context)
 
-    # ── bounded statements ─────────────────────────────────────────────────────────────────────────────────────────
+    # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def prepare(self, transaction: Transaction, parameters: Sequence[Any]) -> ExecutionState:
-        """The execution of a bounded statement."""
+        """Reset and return the reusable execution state for an inline statement."""
         state = self.state
         block = self._block
         state.transaction = transaction
-        state.reader = None  # it would keep an earlier transaction's writes
+        state.reader = None  # it would keep an earlier transaction's writes alive
         state.parameters = parameters
         state.processed = 0
         state.deferred = block.deferred
         state.constraints_deferred = block.constraints_deferred
         return state
 
-    def at_once(self, planned: PlannedStatement, parameters: Sequence[Any]) -> Any:
-        """Rows of a bounded statement; None: it is for `in_turn`. `state.processed` says how many rows it has changed."""
+    def run_inline(self, planned: PlannedStatement, parameters: Sequence[Any]) -> Any:
+        """Run an inline statement and return its rows, or None if it must continue in `run_with_waits`.
+
+        Afterward, `state.processed` is the number of rows changed.
+        """
         block = self._block
-        if not planned.lasting and block.transaction is None and block.status == "I":
+        if not planned.has_side_effects and block.transaction is None and block.status == "I":
             return planned.compiled.run_inline(self.prepare(block.reader(), parameters))
         transaction = block.next_statement()
         state = self.prepare(transaction, parameters)
-        if planned.lasting:
-            return self.try_at_once(planned, state)
-        if not transaction.movable:
+        if planned.has_side_effects:
+            return self.try_inline(planned, state)
+        if not transaction.is_read_committed:
             transaction.depend(planned.relations)
         return planned.compiled.run_inline(state)
 
-    def try_at_once(self, planned: PlannedStatement, state: ExecutionState) -> Any:
-        """Run a statement that may have to wait, if it need not. None: it is for `in_turn`, and has done nothing but claim."""
-        if planned.draws and not self._context.has_sequence_values(planned.drawn):
+    def try_inline(self, planned: PlannedStatement, state: ExecutionState) -> Any:
+        """Run an inline statement that writes, locks or uses sequences, provided that it need not wait.
+
+        Return its rows, or None if it must continue in `run_with_waits`, in which case only its locks will be kept.
+        """
+        if planned.uses_sequences and not self._context.has_sequence_values(planned.nextval_sequences):
             self._busy = None
             return None
         transaction = state.transaction
         if planned.changes_shared and transaction.read_only:
             raise read_only_violation(planned)
-        try:  # HOT: `_try` without its call
+        try:  # Hot path: `_try`, inlined
             self._block.begin_statement()
             transaction.depend(planned.relations)
             return planned.compiled.run_inline(state)
-        except KeyIsBusy as busy:
+        except LockConflict as busy:
             self.wait_for(busy)
             return None
 
-    def wait_for(self, busy: KeyIsBusy) -> None:
-        """Another transaction has what the statement needs: `in_turn` waits before it runs it again. A copy of the node ends with that."""
-        if self.session.replies.away is not None:
+    def wait_for(self, busy: LockConflict) -> None:
+        """Record a lock conflict for `run_with_waits` to wait on. In a forked worker, raise it instead."""
+        if self.session.replies.worker_side is not None:
             raise busy
         self._busy = busy
 
@@ -132,11 +138,13 @@ class Runner:
         transaction.depend(planned.relations)
         return planned.compiled.run_inline(state)
 
-    def briefly(self, planned: PlannedStatement, state: ExecutionState) -> Any:
-        """Rows of a statement that usually reads few, as `planned.tries` says: most take a fraction of what a task, a portal and its messages do.
+    def run_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
+        """Run a statement that is expected to read few rows (`planned.tries`) without a task; return its rows.
+
+        Most such statements cost a fraction of the overhead of a task, a portal and their messages.
 
         Raises:
-            Overlong: it reads many. Nobody has heard of it, but it may have written.
+            TimeSliceExceeded: The statement ran too long. No results have been sent, but it may have written rows.
         """
         state.forget_memory()
         measure_at = perf_counter() + UNMEASURED_SECONDS
@@ -147,71 +155,80 @@ class Runner:
             if perf_counter() > measure_at:
                 cpu_now = thread_time()
                 cpu_end = cpu_end or cpu_now + BRIEF_SECONDS
-                # A forked worker has time, and must not start again. The statement can be forked after any call, so
-                # there is none between this test and the raise.
-                if cpu_now > cpu_end and self.session.replies.away is None:
+                # A forked worker has no time limit and must not start over. The statement can be forked after any call,
+                # so there must be no call between this test and the raise.
+                if cpu_now > cpu_end and self.session.replies.worker_side is None:
                     planned.tries -= 1
-                    raise Overlong
+                    raise TimeSliceExceeded
         return rows
 
-    def try_briefly(self, planned: PlannedStatement, state: ExecutionState) -> Any:
-        """The same for one that writes or locks. None: it is long, or has to wait, and has done nothing but claim."""
+    def try_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
+        """Run a statement that writes or locks rows with `run_short`.
+
+        Return None if it runs too long or hits a lock conflict. It has then been undone, except for its locks.
+        """
         transaction = state.transaction
         if planned.changes_shared and transaction.read_only:
             raise read_only_violation(planned)
         self._block.begin_statement()
         try:
             transaction.depend(planned.relations)
-            return self.briefly(planned, state)
-        except (KeyIsBusy, Overlong):
-            if self.session.replies.away is not None:
+            return self.run_short(planned, state)
+        except (LockConflict, TimeSliceExceeded):
+            if self.session.replies.worker_side is not None:
                 raise
             self._block.undo_statement()
             return None
 
-    def in_turn(
+    def run_with_waits(
         self, planned: PlannedStatement, again: Replan
     ) -> Generator[Signal, None, tuple[PlannedStatement, Any]]:
-        """The statement that `at_once` gave up, as soon as it is its turn: its plan and its rows.
+        """Finish a statement that could not complete inline, waiting for locks; return its plan and rows.
 
         Args:
-            again: gives the plan and the parameters for the schema of now, which may have changed while the statement waited.
+            again: Returns the plan and parameters for the current schema, which may have changed during a wait.
         """
         block, state = self._block, self.state
         while True:
             busy, self._busy = self._busy, None
             if busy is not None:
                 catalog = block.snapshot_catalog
-                yield from self._turns.after(busy)
+                yield from self._retry.undo_and_wait(busy)
                 if block.snapshot_catalog is not catalog:
                     planned, state.parameters = again()
                 self.prepare(block.current(), state.parameters)
             try:
                 rows = self._try(planned, state)
-            except KeyIsBusy as met:
+            except LockConflict as met:
                 self.wait_for(met)
             else:
-                self._turns.release_unneeded()
+                self._retry.release_unneeded()
                 return planned, rows
 
-    # ── all others ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── other statements ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def _transaction_of(self, planned: PlannedStatement) -> Transaction:
-        """The running transaction, which depends on the plan's relations from now on; 25006 where it may not run the plan."""
+        """Return the current transaction, and record its dependency on the plan's relations.
+
+        Raises:
+            SqlError: 25006 if the plan writes or locks rows and the transaction is read-only.
+        """
         transaction = self._block.current()
         if planned.changes_shared and transaction.read_only:
             raise read_only_violation(planned)
-        if planned.writes or not transaction.movable:  # what has only been read may change under READ COMMITTED
+        if (
+            planned.writes or not transaction.is_read_committed
+        ):  # under READ COMMITTED, a relation that was only read may change
             transaction.depend(planned.relations)
         return transaction
 
     def start(self, planned: PlannedStatement, parameters: Sequence[Any]) -> ExecutionState:
-        """An execution of its own, for `planned.steps`. 25006 in a read-only transaction that the plan would write in."""
+        """Return a new execution state for `planned.steps`. Raise 25006 for writes in a read-only transaction."""
         self._transaction_of(planned)
         return self.execution(parameters)
 
     def execution(self, parameters: Sequence[Any]) -> ExecutionState:
-        """An execution of its own in the running transaction."""
+        """Return a new execution state in the current transaction."""
         limits = self._limits
         limits.refresh()
         block = self._block
@@ -227,18 +244,18 @@ class Runner:
         )
 
 
-BOUNDED.add(Runner.at_once, Runner.in_turn)
-ANSWERING.add(Runner.try_at_once, Runner._try, Runner.briefly, Runner.try_briefly)
+INLINE_ENTRY_POINTS.add(Runner.run_inline, Runner.run_with_waits)
+INLINE_EXECUTORS.add(Runner.try_inline, Runner._try, Runner.run_short, Runner.try_short)
 
 
 def read_only_violation(planned: PlannedStatement) -> SqlError:
-    """25006 for a plan that writes, or locks rows."""
+    """Return the 25006 error for a plan that writes or locks rows in a read-only transaction."""
     command = _locking_command(planned.bound.plan) or planned.bound.command
     return SqlError("25006", f"cannot execute {command} in a read-only transaction")
 
 
 def _locking_command(plan: Plan) -> str | None:
-    """What PostgreSQL calls a SELECT that locks rows."""
+    """Return PostgreSQL's name for a locking SELECT, such as "SELECT FOR UPDATE", or None."""
     for node in walk(plan):
         if isinstance(node, LockRows):
             return f"SELECT FOR {node.targets[0].strength.upper()}"

@@ -1,6 +1,7 @@
-"""What a session does with replication slots, by commands of a replication connection or by functions (`slot_functions`).
+"""A session's replication slot operations, used by replication commands and by `frontend.session.system.slot_functions`.
 
-Each step that must wait for the journal is a generator, which yields how many seconds it waits at most before it looks again.
+Each operation that waits for the journal is a generator that yields the maximum number of seconds to sleep before it
+checks again.
 """
 
 from __future__ import annotations
@@ -23,17 +24,17 @@ if TYPE_CHECKING:
     from frontend.stream.tail import Tail
     from frontend.wire.session_contract import Connection
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 LARGE_WAIT_SECONDS = 0.002
 WAIT_SECONDS = 0.1
-"""Between two attempts to drop a slot that is in use."""
+"""Interval between attempts to drop a slot that is in use."""
 
 
 class SessionSlots:
-    """Of one session.
+    """The replication slot operations of one session.
 
     Attributes:
-        temporary: names of the slots that end with it.
+        temporary: Names of the slots that are dropped when the session ends.
     """
 
     def __init__(self, gateway: Gateway, connection: Connection, context: SessionContext, tasks: TaskRunner) -> None:
@@ -45,29 +46,29 @@ class SessionSlots:
 
     @property
     def slots(self) -> Slots:
-        """The node's."""
+        """Return the node's slot registry."""
         return self.gateway.slots
 
     @property
     def tail(self) -> Tail:
-        """What follows the journal at this node."""
+        """Return this node's journal tail reader. Raise 0A000 if the node has none."""
         tail = self.gateway.stream
         if tail is None:
-            raise SqlError("0A000", "nothing can be followed at this node")
+            raise SqlError("0A000", "change streaming is not available on this node")
         return tail
 
     @property
     def database(self) -> int:
-        """OID of the one where this session is."""
+        """Return the OID of the session's database."""
         return self.context.block.newest.catalog.database_oid
 
     @property
     def process_id(self) -> int:
-        """Of this session."""
+        """Return the session's process ID."""
         return self.connection.startup.process_id
 
     def on_timeline(self, lsn: int) -> int:
-        """Translate a consumer's LSN to the current timeline; 55000 if it lies beyond the branch point of a restore."""
+        """Translate a consumer's LSN to the current timeline. Raise 55000 if it is past a restore's branch."""
         translated = self.gateway.timelines.translate(lsn)
         if translated is None:
             raise other_timeline(lsn, self.gateway.timelines)
@@ -75,12 +76,12 @@ class SessionSlots:
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def decided(self, begin: Callable[[Done], None], undo: Callable[[], None] | None = None) -> Steps[None]:
-        """Wait for the journal; raises its error.
+    def wait_for_verdict(self, begin: Callable[[Done], None], undo: Callable[[], None] | None = None) -> Steps[None]:
+        """Start a journal operation and wait for its verdict. Raise its error if it fails.
 
         Args:
-            begin: gets what to call with the verdict.
-            undo: called when it has committed and nobody waits any more: the statement was cancelled, or the client has gone.
+            begin: Starts the operation, and receives the callback for the verdict.
+            undo: Called if the operation commits after the statement was canceled or the client disconnected.
         """
         results: list[SqlError | Verdict] = []
         tasks = self._tasks
@@ -97,7 +98,7 @@ class SessionSlots:
         try:
             while not results:
                 is_waiting = True
-                yield LOOK_SECONDS
+                yield POLL_SECONDS
                 is_waiting = False
         finally:
             is_waiting, is_gone = False, not results
@@ -105,7 +106,11 @@ class SessionSlots:
             raise results[0]
 
     def end(self) -> Steps[int]:
-        """The LSN behind all that was committed. Large events are written behind the others' backs; looking would write all of one at once."""
+        """Return the LSN after the last committed event.
+
+        Large events are written in the background. This waits for them, because reading the LSN earlier would force a
+        blocking write of the whole event.
+        """
         log = self.tail.log
         while log.large_behind:
             yield LARGE_WAIT_SECONDS
@@ -114,7 +119,14 @@ class SessionSlots:
     # ── slots ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def create(self, name: str, plugin: str, *, temporary: bool = False, start: int | None = None) -> Steps[Point]:
-        """A new slot, from whose point on everything will come; `start`: at this LSN, which another slot keeps."""
+        """Create a slot and return the point from which it streams all changes.
+
+        Args:
+            start: Start at this LSN, which another slot must be retaining, instead of at the end of the journal.
+
+        Raises:
+            SqlError: 58P01 for an unknown output plugin; 42710 if the name is in use.
+        """
         self.slots.require_new(name)
         if plugin != PLUGIN:
             raise SqlError(
@@ -132,18 +144,18 @@ class SessionSlots:
             name, PLUGIN, point.lsn, role, point.snapshot, *holder, is_temporary=temporary, database=self.database
         )
         create = partial(self.slots.create, slot, provenance=self.context.provenance())
-        yield from self.decided(create, partial(self._drop_later, name) if temporary else None)
+        yield from self.wait_for_verdict(create, partial(self._drop_later, name) if temporary else None)
         if temporary:
             self.temporary.append(name)
         self.context.audit("slot created", slot=name)
         return point
 
     def drop(self, name: str, *, waits: bool = False) -> Steps[None]:
-        """Drop a slot; `waits`: until nobody uses it any more."""
+        """Drop a slot. If it is in use, wait if `waits` is true, and otherwise raise 55006."""
         provenance = self.context.provenance()
         while True:
             try:
-                yield from self.decided(partial(self.slots.drop, name, self.process_id, provenance=provenance))
+                yield from self.wait_for_verdict(partial(self.slots.drop, name, self.process_id, provenance=provenance))
             except SqlError as error:
                 if not waits or error.sqlstate != "55006":
                     raise
@@ -155,22 +167,22 @@ class SessionSlots:
         self.context.audit("slot dropped", slot=name)
 
     def hold(self, name: str) -> Steps[Slot]:
-        """Begin to stream from a slot."""
+        """Acquire a slot for streaming, and return it."""
         pid = self.process_id
-        yield from self.decided(
+        yield from self.wait_for_verdict(
             partial(self.slots.hold, name, self.database, pid), lambda: self.slots.release(name, 0, pid, lambda _: None)
         )
         self.context.audit("stream", slot=name)
         return self.slots.require(name)
 
     def end_temporary(self) -> None:
-        """After an error, as in PostgreSQL, or with the session."""
+        """Drop the session's temporary slots, at its end or (as in PostgreSQL) after an error."""
         names, self.temporary = self.temporary, []
         for name in names:
             self._drop_later(name)
 
     def _drop_later(self, name: str) -> None:
-        """If it cannot be dropped now, `Slots.settle` will do it."""
+        """Drop a temporary slot without waiting. If that fails, the slot registry's cleanup drops it later."""
         slot = self.slots.find(name)
         self.slots.held.pop(name, None)
         if slot is not None:

@@ -1,18 +1,20 @@
-"""The session's transaction, from BEGIN, or its first statement, to its end: the only place where one begins, commits and rolls back.
+"""The session's transaction state. This is the only place where its transactions begin, commit and roll back.
 
     begin ──▶ current ──▶ … savepoint, rollback_to, release … ──▶ commit(proposing, done) ──▶ verdict ──▶ end
                                                                   rollback ─────────────────────────────▶ end
                                                                   fail ──▶ status "E" ──▶ rollback ─────▶ end
 
-A block's snapshot is fixed by its first statement, not by BEGIN. SERIALIZABLE records reads and has them checked; REPEATABLE READ is
-snapshot isolation. Under READ COMMITTED each statement moves the snapshot to what has been committed by then (`next_statement`). COMMIT submits one
-snapshot, the last; so before it moves, this node's adjudicator is asked for all that COMMIT would submit at the old one (`look_again`). To look
-into the view for changed keys would not do: it knows nothing of foreign-key locks, of indexes made meanwhile, or of ids that were given up.
+The snapshot of a transaction block is taken by its first statement, not by BEGIN. REPEATABLE READ is snapshot
+isolation; SERIALIZABLE also records reads and validates them at commit. Under READ COMMITTED, each statement advances
+the snapshot to the latest commit (`next_statement`). COMMIT submits only the last snapshot, so before the snapshot
+advances, this node's adjudicator validates everything that COMMIT would submit at the old one (`advance_snapshot`).
+Checking the storage view for changed keys would not be enough: it has no record of foreign key locks, indexes created
+in the meantime, or abandoned transaction IDs.
 
-A COMMIT of a transaction that wrote submits its proposal. The verdict comes when the event is durable, and applied to the view that this
-session reads: a session sees its own commits.
+COMMIT of a transaction that has written submits a proposal. The verdict arrives once the event is durable and has been
+applied to the storage view that this session reads, so a session always sees its own commits.
 
-HOT PATH. `current`, `commit`, `_decided`, `_end`: nothing but a callback waits for the verdict.
+Hot path: `current`, `commit`, `_decided` and `_end`. Only a callback waits for the verdict.
 """
 
 from __future__ import annotations
@@ -26,14 +28,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.lock_release import LARGE_BYTES, Release, let_go, release_claims
+from frontend.session.state.lock_release import LARGE_BYTES, Release, free_temporary_rows, release_locks
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.sql.ddl.draft import CatalogDraft
-from frontend.transaction.commit_errors import lost_key, verdict_error
+from frontend.transaction.commit_errors import resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
-from frontend.transaction.locks import KeyIsBusy
+from frontend.transaction.locks import LockConflict
 from frontend.transaction.temporary import TemporaryObjects
-from frontend.transaction.transaction import UNDONE_AT_ONCE, Transaction
+from frontend.transaction.transaction import UNDO_BATCH_SIZE, Transaction
 from journal.event import NO_PROVENANCE, Outcome, Verdict
 
 if TYPE_CHECKING:
@@ -46,24 +48,24 @@ if TYPE_CHECKING:
     from storage.local.temporary_tables import AnyStore
 
 MODES = ("transaction_isolation", "transaction_read_only", "transaction_deferrable")
-"""Settings that are modes of the running transaction: they end with it, however they were set."""
+"""Settings that are modes of the current transaction. They are reset at its end, however they were set."""
 
 _TRANSIENT = (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT, Outcome.TOO_OLD)
 
 Done = Callable[[SqlError | None], None]
-"""Called when a COMMIT is decided: with None when the transaction is durable and visible, else with the reason why it is not."""
+"""Callback for a decided COMMIT. It receives None if the transaction is durable and visible, or else the error."""
 
 
 class Savepoint(NamedTuple):
-    """What ROLLBACK TO goes back to. READ ONLY ends with RELEASE, too.
+    """The state that ROLLBACK TO restores. RELEASE also restores `read_only`.
 
     Attributes:
-        writes, settings: marks in the transaction's and the settings' lists of what to undo.
-        draft: of the catalog; None where the schema had not been changed.
-        deferred_count: how many checks had been put off.
-        claimed_count: how much had been claimed.
-        participants: a mark of each.
-        ranges: what definitions had read; None under SERIALIZABLE, where all reads count to the end.
+        writes, settings: Positions in the undo logs of the transaction and of the settings.
+        draft: Mark in the catalog draft, or None if the transaction had not changed the schema.
+        deferred_count: Number of deferred constraint checks.
+        lock_count: Number of node-local locks that the transaction held.
+        participants: One mark per `Participant`.
+        ranges: Key ranges that DDL had read. None under SERIALIZABLE, where all reads count until the transaction ends.
     """
 
     name: str
@@ -73,79 +75,82 @@ class Savepoint(NamedTuple):
     read_only: bool
     constraints_deferred: dict[int | None, bool]
     deferred_count: int
-    claimed_count: int
+    lock_count: int
     participants: tuple[int, ...]
     ranges: tuple[tuple[bytes, bytes], ...] | None
 
 
 class Participant(Protocol):
-    """A part of the session that has something to do at the end of a transaction, beside what that writes: LISTEN, for example."""
+    """A session component with transactional state outside the write buffer, such as LISTEN or advisory locks."""
 
     def mark(self) -> int:
-        """The present moment, for `rollback_to`."""
+        """Return a mark of the current state, for `rollback_to` and `undo`."""
 
     def rollback_to(self, mark: int) -> None:
-        """Nothing of what it was asked for since is to be done."""
+        """Discard all changes requested since `mark`."""
 
     def undo(self, mark: int) -> None:
-        """The same for a statement that is going to run again, and will probably ask for the same."""
+        """Discard the changes since `mark` for a statement that will be retried and probably repeat them."""
 
     def end_statement(self) -> None:
-        """The last try of a statement has ended."""
+        """Clean up after the last attempt of a statement."""
 
     def proposing(self) -> None:
-        """The journal is about to decide the transaction."""
+        """Prepare for the commit, just before the proposal is sent to the journal."""
 
     def ended(self, *, committed: bool) -> None:
-        """The transaction has ended."""
+        """Apply or discard the pending changes now that the transaction has ended."""
 
 
 class TransactionContext(Context, Protocol):
-    """What the block asks of the session's context."""
+    """The part of the session context that `TransactionBlock` uses."""
 
     def begin_transaction(self) -> None:
-        """now() stands still from here."""
+        """Fix the value of now() for the transaction."""
 
     def provenance(self) -> Provenance:
-        """Who proposes."""
+        """Return the node ID, role name and application name to record with the proposal."""
 
 
 class TransactionBlock:
-    """One for each session; it is used again for every transaction.
+    """The transaction state of one session, reused for each of its transactions.
 
     Attributes:
-        newest: the schema of the session's database, as committed last.
-        status: "I" outside of BEGIN … COMMIT, "T" inside, "E" inside of a transaction that has failed.
-        transaction: reads and writes, once the snapshot is fixed.
-        snapshot_catalog: the schema of that snapshot.
-        draft: the transaction's own catalog, once it has changed the schema.
-        temporary: the session's temporary objects; None as long as it has made none.
-        serializable, read_only, movable: modes; `movable` is READ COMMITTED.
-        default_modes: the same three of transactions that say nothing.
-        is_used: something was set that the next transaction must not inherit (`forget`).
-        deferred: checks of constraints for COMMIT; constraints_deferred: what SET CONSTRAINTS said, replaced when it says more.
-        savepoints: the one stack of them.
-        implicit_several: the transaction is several statements of one Query message, outside of BEGIN.
-        in_do: the running statement is a DO, and runs statements of its own.
-        is_alone: the running statement ends the transaction, whatever it does.
-        restorers: what the running statement has changed of the session, and how to put it back before the statement runs again.
-            Whoever changes something adds one first, unless one of that name is there.
-        has_ended: COMMIT or ROLLBACK has just ended it.
-        is_committing: a COMMIT is under way; if it fails the block is over.
-        as_of: the snapshot that AS OF has fixed, None where it has not.
-        is_past: the client chose that snapshot freely, so the HISTORY privilege applies.
+        newest: The latest committed catalog of the session's database.
+        status: "I" outside BEGIN … COMMIT, "T" inside, "E" inside a failed transaction.
+        transaction: The transaction's reads and writes; None until the snapshot is taken.
+        snapshot_catalog: The catalog at that snapshot.
+        draft: The transaction's private catalog, once it has run DDL.
+        temporary: The session's temporary objects; None until it creates one.
+        serializable, read_only, read_committed: The transaction's modes.
+        default_modes: Default values of (`serializable`, `read_committed`, `read_only`).
+        is_used: Some state was set that the next transaction must not inherit (see `forget`).
+        deferred: Constraint checks deferred until COMMIT.
+        constraints_deferred: The modes from SET CONSTRAINTS. The dict is replaced, not modified, on each change.
+        savepoints: The session's only savepoint stack.
+        implicit_several: The transaction consists of several statements of one Query message, without BEGIN.
+        in_do: The current statement is a DO, which runs statements of its own.
+        is_alone: The transaction ends with the current statement, whatever that statement does.
+        restorers: Callbacks, by name, that undo the current statement's changes to session state before a retry. Code
+            that changes such state first adds a callback, unless one with that name exists.
+        has_ended: COMMIT or ROLLBACK has just ended the transaction.
+        is_committing: A COMMIT is in progress; if it fails, the transaction block ends.
+        as_of: The snapshot set by AS OF, or None.
+        is_historical: The client chose that snapshot freely, so the HISTORY privilege applies.
         exported: (database OID, journal position) of each snapshot that this transaction has exported.
-        may_begin_again: the last COMMIT was refused for a reason that another try may not meet.
-        counts: what sessions have done in this database.
-        has_participants: whether one of `participants` has something to do at the end (`join`).
-        context: set once, when the session is put together; `participants`, `ended(committed)`, called at every end, and `oldest_cursor`, the oldest
-            snapshot that a cursor reads at, likewise, and `has_unstarted_plan` of the portals.
+        may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
+        counts: Activity counters of all sessions in this database.
+        has_participants: At least one of `participants` must be notified when the transaction ends (see `join`).
+        context, participants: Set once, when the session is constructed, as are the following callbacks.
+        ended: Called at the end of every transaction, with whether it committed.
+        oldest_cursor: Returns the oldest snapshot that a cursor reads at, or None.
+        has_unstarted_plan: Returns whether a portal has been bound but not started.
     """
 
     __slots__ = (
-        "_deferred_before", "_done", "_draft_before", "_gateway", "_metadata", "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_told_catalog",
-        "_told_version", "_view", "as_of", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended", "exported", "has_ended", "has_unstarted_plan", "is_past",
-        "has_participants", "implicit_several", "in_do", "is_alone", "is_committing", "is_used", "may_begin_again", "movable", "newest", "oldest_cursor", "participants", "read_only",
+        "_deferred_before", "_done", "_draft_before", "_gateway", "_metadata", "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_metadata_catalog",
+        "_metadata_version", "_view", "as_of", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended", "exported", "has_ended", "has_unstarted_plan", "is_historical",
+        "has_participants", "implicit_several", "in_do", "is_alone", "is_committing", "is_used", "may_retry", "read_committed", "newest", "oldest_cursor", "participants", "read_only",
         "restorers", "savepoints", "serializable", "snapshot_catalog", "status", "temporary", "transaction",
     )  # fmt: skip
 
@@ -168,13 +173,13 @@ class TransactionBlock:
         self._proposed_at = 0.0
         self._provenance: Provenance = NO_PROVENANCE
         self._metadata = b""
-        self._told_version = -1  # of the settings that these two come from
-        self._told_catalog: Catalog | None = None  # which knows the role's name
+        self._metadata_version = -1  # settings version that `_provenance` and `_metadata` were built from
+        self._metadata_catalog: Catalog | None = None  # catalog that the role name was read from
         self.status: TransactionStatus = "I"
         self.transaction: Transaction | None = None
         self.draft: CatalogDraft | None = None
         self.default_modes = (False, False, False)
-        self.may_begin_again = False
+        self.may_retry = False
         self.has_participants = False
         self.is_alone = False
         self._draft_before: DraftMark | None = None
@@ -185,8 +190,8 @@ class TransactionBlock:
         self.forget()
 
     def forget(self) -> None:
-        """The next transaction begins with nothing of this one, and with the default modes."""
-        self.serializable, self.movable, self.read_only = self.default_modes
+        """Reset the per-transaction state, so that the next transaction starts with the default modes."""
+        self.serializable, self.read_committed, self.read_only = self.default_modes
         self.is_used = False
         self.deferred: list[Any] = []
         self.constraints_deferred: dict[int | None, bool] = {}
@@ -195,50 +200,55 @@ class TransactionBlock:
         self.has_ended = False
         self.is_committing = False
         self.as_of: int | None = None
-        self.is_past = False
+        self.is_historical = False
         self.exported: tuple[tuple[int, int], ...] = ()
 
     # ── snapshot and schema ────────────────────────────────────────────────────────────────────────────────────────
 
     def _read_from(self, store: AnyStore) -> None:
-        """What transactions read that begin from now on."""
+        """Set the store that future transactions read from."""
         self._store = store
         self._reader = Transaction(store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True)
 
     @property
     def in_block(self) -> bool:
-        """Inside BEGIN … COMMIT."""
+        """Return whether the session is inside BEGIN … COMMIT."""
         return self.status != "I"
 
     @property
     def has_several(self) -> bool:
-        """Whether other statements may follow in this transaction: inside BEGIN … COMMIT, in one Query message, or in a DO."""
+        """Return whether more statements may follow in this transaction.
+
+        This is true inside BEGIN … COMMIT, in a multi-statement Query message, and in a DO block.
+        """
         return self.status != "I" or self.implicit_several or self.in_do
 
     @property
     def newest_catalog(self) -> Catalog:
-        """The newest schema that is committed, with the session's temporary objects."""
+        """Return the latest committed catalog, including the session's temporary objects."""
         newest = self.newest.catalog
         return newest if self.temporary is None else self.temporary.over(newest)
 
     @property
     def catalog(self) -> Catalog:
-        """The schema that the current statement sees: that of the transaction's snapshot, with its own changes."""
+        """Return the catalog that the current statement sees: its snapshot's, plus uncommitted DDL."""
         if self.draft is not None:
             return self.draft.catalog
         return self.snapshot_catalog if self.transaction is not None else self.newest_catalog
 
     @property
     def authority(self) -> Catalog:
-        """What decides who may do what: the newest schema, with what this transaction has changed. Its own snapshot may be old, or
-        in the past, but a right that was taken away is gone."""
+        """Return the catalog for privilege checks: the latest one, plus this transaction's uncommitted DDL.
+
+        A revoked privilege thus takes effect even if the transaction's snapshot is old or historical.
+        """
         newest = self.newest_catalog
         return newest if self.draft is None else self.draft.over(newest)
 
     def reader(self) -> Transaction:
-        """The transaction of a statement that only reads, outside of a block: one object, moved to the newest snapshot.
+        """Return the reusable transaction for read-only autocommit statements, set to the latest snapshot.
 
-        Nothing else of a Transaction changes by reading single rows, and there is nothing to end.
+        Reading single rows changes no other state of a `Transaction`, so it never has to be ended.
         """
         reader = self._reader
         reader.snapshot = self._view.snapshot
@@ -246,24 +256,24 @@ class TransactionBlock:
 
     @property
     def oldest_snapshot(self) -> int:
-        """The oldest that the transaction, or a cursor in it, still reads at."""
+        """Return the oldest snapshot that the transaction or one of its cursors still reads at."""
         oldest = self._view.snapshot if self.transaction is None else self.transaction.snapshot
         cursor = self.oldest_cursor()
         return oldest if cursor is None else min(oldest, cursor)
 
     def current(self) -> Transaction:
-        """The running transaction, begun now if this is its first statement: this fixes the snapshot."""
+        """Return the current transaction. The first call starts it and takes its snapshot."""
         transaction = self.transaction
         if transaction is None:
             view = self._view
             transaction = self.transaction = Transaction(
                 self._store,
-                view.snapshot,  # it is recent enough, or `reads` was asked before
+                view.snapshot,  # recent enough: any read barrier that was needed has already run
                 self._gateway.next_transaction_id,
                 serializable=self.serializable,
                 read_only=self.read_only,
-                movable=self.movable,
-                claims=self._gateway.claims,
+                is_read_committed=self.read_committed,
+                lock_manager=self._gateway.row_locks,
                 bytes_max=self._gateway.transaction_bytes_max,
                 overflow=self._gateway.overflow,
                 several_ids=self._gateway.several_ids,
@@ -275,46 +285,57 @@ class TransactionBlock:
 
     @property
     def must_plan_again(self) -> bool:
-        """Whether the schema has changed since the snapshot of a transaction that sees such changes: plans are looked up after `look_again`. HOT."""
+        """Return whether the schema has changed since the snapshot of a READ COMMITTED transaction.
+
+        If so, the caller must call `advance_snapshot` before it looks up a plan. Hot path.
+        """
         transaction = self.transaction
-        return transaction is not None and transaction.movable and self.snapshot_catalog is not self.newest_catalog
+        return (
+            transaction is not None
+            and transaction.is_read_committed
+            and self.snapshot_catalog is not self.newest_catalog
+        )
 
     @property
     def newest_snapshot(self) -> int:
-        """What a transaction that began now would see."""
+        """Return the snapshot that a transaction starting now would get."""
         return self._view.snapshot
 
-    # ── statements of READ COMMITTED ───────────────────────────────────────────────────────────────────────────────
+    # ── READ COMMITTED statements ─────────────────────────────────────────────────────────────────────────────────────
 
     def next_statement(self) -> Transaction:
-        """A statement begins whose plan is at hand: the running transaction, which sees what has been committed by now. Where the schema has changed
-        since the plan was made, it stays where it is. HOT.
+        """Return the current transaction for a statement that is already planned.
+
+        Under READ COMMITTED the snapshot advances to the latest commit, unless the schema has changed since the plan
+        was made. Hot path.
 
         Raises:
-            SqlError: 40001, the transaction has lost.
+            SqlError: 40001 if the transaction conflicts with one that has committed.
         """
         transaction = self.transaction
         if transaction is None:
             return self.current()
         view = self._view
         if (
-            transaction.movable
+            transaction.is_read_committed
             and transaction.snapshot != view.snapshot
             and self.snapshot_catalog is self.newest_catalog
         ):
-            self.look_again()
+            self.advance_snapshot()
         return transaction
 
-    def look_again(self) -> None:
-        """The transaction sees what has been committed by now, if its isolation level lets it. To be called before a statement is planned.
+    def advance_snapshot(self) -> None:
+        """Advance a READ COMMITTED transaction to the latest snapshot. Call this before planning.
+
+        This does nothing at other isolation levels.
 
         Raises:
-            SqlError: 40001, it has lost.
+            SqlError: 40001 if the transaction conflicts with one that has committed.
         """
         transaction, view = self.transaction, self._view
-        if transaction is None or not transaction.movable:
+        if transaction is None or not transaction.is_read_committed:
             return
-        lost = self.foresee()
+        lost = self.predict_conflict()
         if lost is not None:
             raise self._error(lost)
         transaction.snapshot = view.snapshot
@@ -324,14 +345,14 @@ class TransactionBlock:
             if self.draft is not None:
                 self.draft.move(newest)
 
-    def look_anew(self) -> None:
-        """The transaction has read nothing yet: whatever its isolation level, it begins with what has been committed by now."""
+    def reset_snapshot(self) -> None:
+        """Move a transaction that has read nothing yet to the latest snapshot, at any isolation level."""
         transaction = self.current()
         transaction.snapshot = self._view.snapshot
         self.snapshot_catalog = self.newest_catalog
 
-    def foresee(self) -> Verdict | None:
-        """Why COMMIT would be refused now, as far as this node knows; None: it would not."""
+    def predict_conflict(self) -> Verdict | None:
+        """Return the verdict that would reject a COMMIT now, or None if this node knows of no conflict."""
         transaction = self.transaction
         assert transaction is not None
         if not (transaction.writes or transaction.locks or transaction.assigned_id or transaction.table_locks):
@@ -346,22 +367,22 @@ class TransactionBlock:
         )
 
     def begin_statement(self) -> None:
-        """What the transaction does from now on can be taken back by `undo_statement`. HOT."""
+        """Mark the start of a statement, so that `undo_statement` can roll it back. Hot path."""
         self._draft_before = self.draft.mark() if self.draft is not None else None
         self._deferred_before = len(self.deferred)
         self._participants_before = self._mark_participants() if self.has_participants else None
         if self.restorers:
             self.restorers.clear()
-        if self.transaction is not None:  # one that begins now has nothing before it
+        if self.transaction is not None:  # a transaction that starts later has no earlier writes to preserve
             self.transaction.begin_statement()
 
     def undo_statement(self) -> None:
-        """The statement has done nothing but claim."""
+        """Roll back the current statement's effects, but keep its locks."""
         transaction = self.transaction
         assert transaction is not None
         transaction.undo_statement()
-        if self._gateway.claims.queues:
-            self._gateway.claims.weakened(transaction)
+        if self._gateway.row_locks.queues:
+            self._gateway.row_locks.weakened(transaction)
         del self.deferred[self._deferred_before :]
         self.restore_session()
         self._undo_participants(self._participants_before, runs_again=True)
@@ -371,19 +392,22 @@ class TransactionBlock:
         elif self.draft is not None:
             self.draft.restore(self._draft_before)
 
-    def begin_again(self) -> None:
-        """The transaction, which was one statement, has lost, and nobody has heard of it: it begins anew with the same claims."""
+    def restart(self) -> None:
+        """Restart a single-statement transaction after a conflict, keeping its locks.
+
+        The client must not have received any of the statement's results.
+        """
         transaction = self.transaction
         assert transaction is not None
         self.draft = None
         self.deferred.clear()
         self.restore_session()
         self._undo_participants(None, runs_again=True)
-        transaction.begin_again(self._view.snapshot)
+        transaction.restart(self._view.snapshot)
         self.snapshot_catalog = self.newest_catalog
 
     def remember_settings(self) -> None:
-        """The running statement is about to change settings: if it runs again, it begins with those of now."""
+        """Register a restorer for the settings before the current statement changes them."""
         if "settings" not in self.restorers:
             self.restorers["settings"] = partial(self._restore_settings, self._settings.mark(), self.read_only)
 
@@ -398,32 +422,37 @@ class TransactionBlock:
             self.transaction.read_only = False
 
     def restore_session(self) -> None:
-        """Put back what the running statement has changed of the session."""
+        """Undo the current statement's changes to session state by running its restorers."""
         while self.restorers:
             self.restorers.popitem()[1]()
 
-    def enter_past(self, snapshot: int, *, is_past: bool = True) -> None:
-        """Begin a transaction that reads at `snapshot` (commit timestamp, µs), at or after the view's horizon.
+    def begin_at_snapshot(self, snapshot: int, *, is_historical: bool = True) -> None:
+        """Start a read-only transaction at `snapshot`.
 
         Args:
-            is_past: False for the snapshot of an open transaction or of a new slot, which takes no HISTORY privilege.
+            snapshot: Commit timestamp in microseconds, at or after the storage view's horizon.
+            is_historical: False for the snapshot of an open transaction or a new slot, which needs no HISTORY
+                privilege.
+
+        Raises:
+            SqlError: 3D000 if the database did not exist at that snapshot.
         """
         past = self._view.catalogs_at(snapshot).of(self.newest.catalog.database_oid)
         if past is None:
             raise SqlError("3D000", f'database "{self.newest.catalog.database.name}" did not exist at that time')
-        self.is_past = is_past
+        self.is_historical = is_historical
         self.snapshot_catalog = past if self.temporary is None else self.temporary.put_into(past)
         self.transaction = Transaction(
             self._store,
             snapshot,
             self._gateway.next_transaction_id,
-            read_only=True,  # but for temporary tables
+            read_only=True,  # temporary tables remain writable
             bytes_max=self._gateway.transaction_bytes_max,
             overflow=self._gateway.overflow,
         )
 
     def current_draft(self) -> CatalogDraft:
-        """The transaction's draft of the catalog, made now if there is none; DDL works on it."""
+        """Return the transaction's catalog draft, which DDL modifies. Create it on first use."""
         if self.draft is None:
             transaction = self.current()
             self.draft = CatalogDraft(self.snapshot_catalog, transaction, self._gateway.identifiers)
@@ -432,7 +461,7 @@ class TransactionBlock:
     # ── BEGIN and modes ────────────────────────────────────────────────────────────────────────────────────────────
 
     def begin(self, modes: list[tuple[str, str]]) -> None:
-        """Open a block with the session's default modes and those that BEGIN names: (parameter, value)."""
+        """Open a transaction block. `modes` are (parameter, value) pairs that override the session defaults."""
         self.is_used = True
         self.has_ended = False
         self.status = "T"
@@ -447,7 +476,7 @@ class TransactionBlock:
         self.context.begin_transaction()
 
     def set_default_modes(self) -> None:
-        """A default_transaction_… setting has changed."""
+        """Recompute `default_modes` after a default_transaction_* setting has changed."""
         settings = self._settings
         isolation = settings.get("default_transaction_isolation")
         self.default_modes = (
@@ -458,15 +487,19 @@ class TransactionBlock:
         self.is_used = True
 
     def pin_modes(self) -> None:
-        """Before a default mode changes: the running transaction keeps the modes it began with."""
+        """Pin the current transaction's modes, so that a change of the defaults does not affect them."""
         for name in MODES:
             self._settings.pin(name)
 
     def set_mode(self, name: str, value: str | None) -> str:
-        """SET transaction_isolation and its like, and what SET TRANSACTION and BEGIN come to. Returns the value to keep."""
+        """Validate and apply a transaction mode from SET, SET TRANSACTION or BEGIN; return the value to store.
+
+        Raises:
+            SqlError: 0A000 for RESET (`value` is None); 25001 if it is too late in the transaction to change the mode.
+        """
         if value is None:
             raise SqlError("0A000", f'parameter "{name}" cannot be reset')
-        wanted = self._settings.normalise(name, value)
+        wanted = self._settings.normalize(name, value)
         if wanted == self._settings.get(name):
             return wanted
         transaction = self.transaction
@@ -477,7 +510,7 @@ class TransactionBlock:
             if transaction is not None:
                 raise SqlError("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query")
             self.serializable = wanted == "serializable"
-            self.movable = wanted in ("read committed", "read uncommitted")
+            self.read_committed = wanted in ("read committed", "read uncommitted")
         elif name == "transaction_read_only":
             if wanted == "off":
                 if nested:
@@ -495,10 +528,12 @@ class TransactionBlock:
         return wanted
 
     def defer_constraints(self, deferred: dict[int | None, bool]) -> Generator[object, None, None]:
-        """SET CONSTRAINTS: from now on in this transaction; what is immediate now is checked now, some of it between two yields.
+        """Apply SET CONSTRAINTS for the rest of the transaction.
+
+        Pending checks of constraints that become immediate run now, yielding periodically.
 
         Args:
-            deferred: by the constraint's OID; None: all of them.
+            deferred: Whether each constraint is deferred, by OID. The key None stands for all constraints.
         """
         said = deferred if None in deferred else self.constraints_deferred | deferred
         if self.deferred and not all(deferred.values()):
@@ -507,7 +542,7 @@ class TransactionBlock:
                 yield from check_no_longer_deferred(
                     self.current(), self.context, self.deferred, said, keep=bool(self.savepoints)
                 )
-            except KeyIsBusy:
+            except LockConflict:
                 self.deferred[:] = pending
                 raise
         self.restorers.setdefault(
@@ -517,19 +552,19 @@ class TransactionBlock:
         self.is_used = True
 
     def join(self) -> None:
-        """A participant will have something to do at the end."""
+        """Record that a participant must be notified when the transaction ends."""
         self.has_participants = True
         if not self.in_block:
-            self.current()  # so that there is an end
+            self.current()  # start a transaction, so that there is one to end
 
     # ── savepoints ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def savepoint(self, name: str) -> None:
-        """SAVEPOINT name; names may repeat, the newest counts. It does not fix the snapshot: the first query does."""
+        """Create a savepoint. Names may repeat; the newest is used. This does not take the snapshot."""
         transaction = self.transaction
         writes = claimed = 0
         if transaction is not None:
-            writes, claimed = transaction.mark(), len(transaction.claimed)
+            writes, claimed = transaction.mark(), len(transaction.locked_keys)
         draft = self.draft.mark() if self.draft is not None else None
         deferred = self.constraints_deferred, len(self.deferred)
         ranges = tuple(transaction.ranges) if transaction is not None and not self.serializable else ()
@@ -540,7 +575,7 @@ class TransactionBlock:
         )
 
     def release(self, name: str, *, ends_read_only: bool = True) -> int:
-        """RELEASE SAVEPOINT name and all after it; returns how many are left. 3B001 where there is none."""
+        """Release a savepoint and all later ones; return the number left. Raise 3B001 if it does not exist."""
         place = self._find(name)
         savepoint = self.savepoints[place]
         del self.savepoints[place:]
@@ -551,22 +586,30 @@ class TransactionBlock:
         return place
 
     def prepare_rollback_to(self, name: str) -> Iterator[None]:
-        """What takes long of `rollback_to`, a part at a time. 3B001 where there is none."""
+        """Undo a large number of writes incrementally, ahead of `rollback_to`, yielding between batches.
+
+        Raises:
+            SqlError: 3B001 if the savepoint does not exist.
+        """
         writes = self.savepoints[self._find(name)].writes
         transaction = self.transaction
         if transaction is None:
             return
-        while transaction.wrote_much_since(writes) and not transaction.rollback_to(writes, UNDONE_AT_ONCE):
+        while transaction.wrote_much_since(writes) and not transaction.rollback_to(writes, UNDO_BATCH_SIZE):
             yield
 
     def rollback_to(self, name: str) -> int:
-        """ROLLBACK TO SAVEPOINT name, which stays; returns how many there were before it. 3B001 where there is none."""
+        """Roll back to a savepoint, which remains defined, and return the number of savepoints before it.
+
+        Raises:
+            SqlError: 3B001 if the savepoint does not exist.
+        """
         place = self._find(name)
         savepoint = self.savepoints[place]
         transaction = self.transaction
         if transaction is not None:
             transaction.rollback_to(savepoint.writes)
-            self._release_claims(savepoint.claimed_count)
+            self._release_locks(savepoint.lock_count)
             if savepoint.ranges is not None:
                 locked = [lock.rows for lock in (transaction.table_locks or {}).values()]
                 transaction.ranges[:] = [*savepoint.ranges, *[rows for rows in locked if rows not in savepoint.ranges]]
@@ -585,11 +628,11 @@ class TransactionBlock:
             self.status = "T"
         return place
 
-    def _release_claims(self, count: int) -> None:
-        """What was done since the first `count` claims has been undone."""
-        transaction, claims = self.transaction, self._gateway.claims
+    def _release_locks(self, count: int) -> None:
+        """Release all but the first `count` locks, after the work that took them has been rolled back."""
+        transaction, claims = self.transaction, self._gateway.row_locks
         assert transaction is not None
-        transaction.release_claims(count)
+        transaction.release_locks(count)
         if claims.queues:
             claims.weakened(transaction)
 
@@ -607,50 +650,53 @@ class TransactionBlock:
         raise SqlError("3B001", f'savepoint "{name}" does not exist')
 
     def _end_read_only(self, savepoint: Savepoint) -> None:
-        """The transaction may write again, as before the savepoint behind which it was made READ ONLY."""
+        """Make the transaction writable again if READ ONLY was set after `savepoint`."""
         if self.read_only != savepoint.read_only:
             self._allow_writes()
             self._settings.set("transaction_read_only", "off", local=True, in_transaction=True)
 
-    # ── the end ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── commit and rollback ───────────────────────────────────────────────────────────────────────────────────────────
 
     def commit(self, proposing: Callable[[], None], done: Done) -> bool:
-        """End the transaction. True: it had nothing to order, and has ended. Otherwise `done` is called when the journal has decided.
+        """Commit the transaction. Deferred constraints must already have been checked (`check_deferred`).
 
         Args:
-            proposing: called before the proposal goes out: from then on the transaction's fate is the journal's.
+            proposing: Called before the proposal is sent. From then on, the journal decides the outcome.
+            done: Called with the outcome, unless this method returns True.
 
-        Checks that were put off have been made (`check_deferred`).
+        Returns:
+            True if there was nothing to propose and the transaction has ended; False if `done` will be called.
 
         Raises:
-            SqlError: 40001, a READ COMMITTED transaction is about to change the same, and this one is not one that waits.
+            SqlError: 40001 if this transaction is optimistic (not READ COMMITTED) and a READ COMMITTED transaction on
+                this node holds a conflicting lock.
         """
         transaction = self.transaction
         if transaction is not None and (self.temporary is not None or self.draft is not None):
             self._take_temporary(transaction)
         if transaction is None or not transaction.must_propose:
-            if self.temporary is None or self.temporary.pour():
+            if self.temporary is None or self.temporary.store_batch():
                 self._end(True)
                 return True
             proposing()
             self._done = done
-            asyncio.get_running_loop().call_soon(self._pour_on)
+            asyncio.get_running_loop().call_soon(self._apply_temporary_rows)
             return False
-        if not transaction.movable:
-            self._give_way(transaction)
+        if not transaction.is_read_committed:
+            self._lock_for_commit(transaction)
         proposing()
         if self.has_participants:
             for participant in self.participants:
                 participant.proposing()
-        if self._told_version != self._settings.version or self._told_catalog is not self.newest.catalog:
-            self.testimony()
+        if self._metadata_version != self._settings.version or self._metadata_catalog is not self.newest.catalog:
+            self.commit_metadata()
         self._done = done
         self._proposed_at = monotonic()
         self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
         return False
 
     def _take_temporary(self, transaction: Transaction) -> None:
-        """What the transaction has done with temporary objects is no matter of the journal."""
+        """Move changes to temporary objects out of the transaction, because they are not journaled."""
         catalog = self.catalog
         if self.temporary is None:
             if catalog.temporary_schema is None:
@@ -659,43 +705,43 @@ class TransactionBlock:
             self._read_from(self._gateway.temporary)
         self.temporary.take(transaction, catalog)
 
-    def _pour_on(self) -> None:
-        """The transaction has committed, with many rows in temporary tables: others have their turn between them."""
+    def _apply_temporary_rows(self) -> None:
+        """Apply committed temporary-table rows, one batch per event loop iteration, then end the transaction."""
         done = self._done
         assert done is not None
-        if self.temporary is not None and not self.temporary.pour():
-            asyncio.get_running_loop().call_soon(self._pour_on)
+        if self.temporary is not None and not self.temporary.store_batch():
+            asyncio.get_running_loop().call_soon(self._apply_temporary_rows)
             return
         self._end(True)
         done(None)
 
-    def _give_way(self, transaction: Transaction) -> None:
+    def _lock_for_commit(self, transaction: Transaction) -> None:
         try:
-            transaction.claim_for_commit()
-        except KeyIsBusy as busy:
+            transaction.lock_for_commit()
+        except LockConflict as busy:
             key = busy.key if isinstance(busy.key, bytes) else b""
             relation = busy.key if isinstance(busy.key, int) else 0
             outcome = Outcome.SCHEMA_CONFLICT if relation else Outcome.CONFLICT
             raise self._error(Verdict(outcome, key=key, relation=relation)) from None
 
     def check_deferred(self) -> Generator[object, None, None]:
-        """Make the checks that were put off until COMMIT, against what has been committed by now; some between two yields.
+        """Run the deferred constraint checks against the latest visible data, yielding periodically.
 
         Raises:
-            SqlError: 23503, 23505; 40001, the transaction has lost.
-            KeyIsBusy: another transaction decides first. The checks are still to be made.
+            SqlError: 23503 or 23505 for a violation; 40001 if the transaction conflicts with one that has committed.
+            LockConflict: Another transaction must end first. The checks remain pending.
         """
-        self.look_again()
+        self.advance_snapshot()
         pending = self.deferred[:]
         try:
             yield from check_deferred(self.current(), self.context, self.deferred)
-        except KeyIsBusy:
+        except LockConflict:
             self.deferred[:] = pending
             raise
 
-    def testimony(self) -> tuple[Provenance, bytes]:
-        """What the journal is told of this session with what it commits: who, and the client's metadata."""
-        self._told_version, self._told_catalog = self._settings.version, self.newest.catalog
+    def commit_metadata(self) -> tuple[Provenance, bytes]:
+        """Return the provenance and client metadata (`boreal.metadata`) for this session's proposals."""
+        self._metadata_version, self._metadata_catalog = self._settings.version, self.newest.catalog
         self._provenance = self.context.provenance()
         self._metadata = (self._settings.get("boreal.metadata") or "").encode()
         return self._provenance, self._metadata
@@ -706,13 +752,13 @@ class TransactionBlock:
         if verdict.outcome == 0:
             self._gateway.commits.observe(monotonic() - self._proposed_at)
             if self.temporary is not None:
-                self._pour_on()
+                self._apply_temporary_rows()
                 return
             self._end(True)
             done(None)
         else:
             transaction = self.transaction
-            self.may_begin_again = transaction is not None and transaction.movable and verdict.outcome in _TRANSIENT
+            self.may_retry = transaction is not None and transaction.is_read_committed and verdict.outcome in _TRANSIENT
             done(self._error(verdict))
 
     def _error(self, verdict: Verdict) -> SqlError:
@@ -721,7 +767,7 @@ class TransactionBlock:
         txid = transaction.assigned_id if transaction is not None else 0
         lost = None
         if verdict.outcome == Outcome.CONFLICT:
-            lost = lost_key(verdict.key, catalog, view.store, view.snapshot)
+            lost = resolve_conflict_key(verdict.key, catalog, view.store, view.snapshot)
         if verdict.outcome in (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT):
             relation = lost.table.oid if lost is not None and lost.table is not None else verdict.relation
             isolation = self._settings.get("transaction_isolation") or ""
@@ -733,25 +779,29 @@ class TransactionBlock:
         return verdict_error(verdict, catalog, lost, self.context, txid)
 
     def rollback(self) -> None:
-        """Forget the transaction."""
+        """Roll back the transaction."""
         self._end(False)
 
     def fail(self) -> bool:
-        """A statement has failed, and the transaction with it: it waits for ROLLBACK. False: it was no block, or COMMIT has failed, so that
-        it is over."""
+        """Mark the transaction as failed after a statement error.
+
+        Return True if the block now waits for ROLLBACK. Return False if the transaction has ended, because it was
+        implicit or its COMMIT failed.
+        """
         if self.status == "I" or self.is_committing:
             self._end(False)
             return False
         self.status = "E"
         if self.transaction is not None:
-            # As in PostgreSQL, others go on at once with what this one cannot change any more. Behind a savepoint it still may.
+            # As in PostgreSQL, release locks immediately so that waiters can proceed. Locks taken before the last
+            # savepoint are kept, because the transaction can still continue from there.
             if not self.savepoints:
-                self._release_claims(0)
+                self._release_locks(0)
             elif not self.transaction.wrote_much_since(
                 self.savepoints[-1].writes
-            ):  # else ROLLBACK TO does it, which gives way
+            ):  # otherwise ROLLBACK TO does this incrementally
                 self.transaction.rollback_to(self.savepoints[-1].writes)
-                self._release_claims(self.savepoints[-1].claimed_count)
+                self._release_locks(self.savepoints[-1].lock_count)
         self._settings.rollback_to(self.savepoints[-1].settings if self.savepoints else 0)
         if self.has_participants:
             self._undo_participants(self.savepoints[-1].participants if self.savepoints else None)
@@ -759,19 +809,17 @@ class TransactionBlock:
 
     def _end(self, committed: bool) -> None:
         if self.has_ended:
-            self.has_ended = (
-                False  # COMMIT and ROLLBACK are counted; this ends what came after them in the same message: nothing
-            )
+            self.has_ended = False  # COMMIT or ROLLBACK was already counted; nothing followed it in the message
         elif committed:
             self.counts.committed += 1
         else:
             self.counts.rolled_back += 1
         if self.temporary is not None and committed:
-            let_go(self.temporary.keep(self.catalog))
+            free_temporary_rows(self.temporary.finish_commit(self.catalog))
         transaction, self.transaction = self.transaction, None
         if transaction is not None:
-            if transaction.claimed:
-                release_claims(self._gateway.claims, transaction)
+            if transaction.locked_keys:
+                release_locks(self._gateway.row_locks, transaction)
             if transaction.bytes > LARGE_BYTES:
                 Release(transaction)
         self.draft = None
@@ -785,19 +833,19 @@ class TransactionBlock:
             self.forget()
         self.ended(committed)
 
-    def _end_alone(self, error: SqlError | None) -> None:
+    def _end_abandoned(self, error: SqlError | None) -> None:
         if error is not None:
             self._end(False)
 
     def abandon(self) -> None:
-        """The client has gone. A proposal that is under way is decided without it, and others wait for that."""
-        self._done = self._end_alone
+        """Clean up after a disconnect. A pending proposal is still decided, and keeps its locks until then."""
+        self._done = self._end_abandoned
         transaction = self.transaction
         if transaction is None or not transaction.proposed:
             if transaction is not None:
-                release_claims(self._gateway.claims, transaction)
+                release_locks(self._gateway.row_locks, transaction)
             self.transaction = None
             self.draft = None
         if self.temporary is not None:
-            let_go(self.temporary.close())
+            free_temporary_rows(self.temporary.close())
             self.temporary = None

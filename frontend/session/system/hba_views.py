@@ -1,6 +1,7 @@
-"""The files that say who may come in, as pg_hba_file_rules and pg_ident_file_mappings show them: as they are at this moment, faults included.
+"""Rows of pg_hba_file_rules and pg_ident_file_mappings.
 
-The node goes by them once it has read them again.
+The rows show the current contents of the authentication files, including invalid lines. The node applies those contents
+only after it reloads the files.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from frontend.wire.auth.hba import AccessRule, FaultyLine, NameMapping
 
 
 def rule_rows(file: str, entries: Iterable[AccessRule | FaultyLine]) -> Iterator[AccessRuleRow]:
-    """`file`: "" where the rules are the node's own."""
+    """Yield the rows of pg_hba_file_rules. `file` is the file's path, or "" for the node's built-in rules."""
     number = 0
     for entry in entries:
         if isinstance(entry, FaultyLine):
@@ -35,7 +36,7 @@ def rule_rows(file: str, entries: Iterable[AccessRule | FaultyLine]) -> Iterator
 
 
 def mapping_rows(file: str, entries: Iterable[NameMapping | FaultyLine]) -> Iterator[NameMappingRow]:
-    """The same for the maps."""
+    """Yield the rows of pg_ident_file_mappings. An invalid line produces a row with an error and no number."""
     number = 0
     for entry in entries:
         if isinstance(entry, FaultyLine):

@@ -1,4 +1,4 @@
-"""What the system catalogue asks of a running session: its settings, statements and cursors, the node's sessions, sizes."""
+"""Live data for system views and functions: a session's settings, statements and cursors; node activity; sizes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
 from frontend.settings.settings import definitions, postgresql_fact, without_unit
-from frontend.stream.conflicts import losses
+from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import History
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.transaction import Transaction
@@ -55,13 +55,13 @@ if TYPE_CHECKING:
     from storage.catalog.objects import Sequence
 
 ALL_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * keys.PREFIX_LENGTH
-"""Who reads the journal reads all of them."""
+"""The key range of all user tables. Reading the journal counts as reading this range."""
 CHANNEL_BYTES_MAX = 64
 PAYLOAD_BYTES_MAX = 8000
-"""As in PostgreSQL, one byte more than there may be."""
+"""Exclusive limit, as in PostgreSQL: the longest allowed payload is one byte shorter."""
 STATUS_WAIT_SECONDS = 0.002
 STATUS_SECONDS_MAX = 30.0
-"""Longer than a strong read, a commit and the search may take."""
+"""Timeout of a status lookup. It exceeds the time allowed for a strong read, a commit and the search."""
 
 
 Result = TypeVar("Result")
@@ -71,7 +71,7 @@ Arguments = ParamSpec("Arguments")
 def _in_node(
     method: Callable[Concatenate[SessionInformation, Arguments], Steps[Result]],
 ) -> Callable[Concatenate[SessionInformation, Arguments], Steps[Result]]:
-    """Keep the statement from being forked while the method waits (`TaskRunner.in_node`)."""
+    """Decorate a method so that the statement is not forked while it waits (`TaskRunner.in_node`)."""
 
     @wraps(method)
     def steps(self: SessionInformation, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Steps[Result]:
@@ -81,7 +81,7 @@ def _in_node(
 
 
 class SessionInformation:
-    """See `frontend.evaluation.system_information.SystemInformation`."""
+    """The session's implementation of `frontend.evaluation.system_information.SystemInformation`."""
 
     __slots__ = ("_client",)
 
@@ -90,12 +90,15 @@ class SessionInformation:
 
     @_in_node
     def transaction_status(self, txid: int) -> Generator[float, None, str]:
-        """What became of a transaction. One that is open on this node is in progress; any other is decided by the question,
-        also one whose COMMIT waits here."""
+        """Return a transaction's status: "committed", "aborted", "in progress" or "unknown".
+
+        A transaction that is open on this node and has not been proposed is in progress. For any other, including one
+        whose COMMIT is pending on this node, the lookup itself forces a final outcome.
+        """
         gateway = self._client.gateway
         if txid <= 0:
-            return "unknown"  # nobody's
-        if (copy := self._client.replies.away) is not None:
+            return "unknown"  # not a valid transaction ID
+        if (copy := self._client.replies.worker_side) is not None:
             answer: str = copy.ask("wait", "transaction_status", txid)
             return answer
         for session in gateway.sessions:
@@ -113,8 +116,8 @@ class SessionInformation:
         return answers[0]
 
     def control(self) -> Control:
-        """About this node's journal."""
-        if (copy := self._client.replies.away) is not None:
+        """Return the system identifier and the latest LSN, commit time and timeline of this node's journal."""
+        if (copy := self._client.replies.worker_side) is not None:
             control: Control = copy.ask("system", "control")
             return control
         log = self._written_log()
@@ -126,8 +129,8 @@ class SessionInformation:
         )
 
     def oldest_position(self) -> int:
-        """The first transaction that this node's journal still has."""
-        if (copy := self._client.replies.away) is not None:
+        """Return the position of the oldest event that this node's journal retains."""
+        if (copy := self._client.replies.worker_side) is not None:
             position: int = copy.ask("system", "oldest_position")
             return position
         return self._client.slots.tail.log.first_position
@@ -135,7 +138,7 @@ class SessionInformation:
     def changes(
         self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
     ) -> Iterator[list[tuple[Any, ...]]]:
-        """Rows of sys.journal."""
+        """Return the rows of sys.journal, in batches."""
         client = self._client
         transaction = client.block.current()
         if transaction.serializable:
@@ -145,19 +148,19 @@ class SessionInformation:
         return history.batches(first, last, is_reversed=is_reversed)
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
-        """Rows of sys.conflicts."""
-        return losses(list(self._client.gateway.conflicts.latest), self._client.context, self.author_of)
+        """Return the rows of sys.conflicts, in batches."""
+        return conflict_rows(list(self._client.gateway.conflicts.latest), self._client.context, self.author_of)
 
     def author_of(self, txid: int, after: int, through: int) -> Generator[float, None, Provenance | None]:
-        """Who has committed a transaction between two commit timestamps."""
-        if (copy := self._client.replies.away) is not None:
+        """Return the provenance of a transaction committed between two commit timestamps, or None."""
+        if (copy := self._client.replies.worker_side) is not None:
             author: Provenance | None = copy.ask("wait", "author_of", txid, after, through)
             return author
         return (yield from author_of(self._written_log(), txid, (after, through)))
 
     def journal_span(self, wanted: JournalRange, snapshot: int) -> tuple[int, int]:
-        """The first and the last position that may have such changes, and that a snapshot sees."""
-        if (copy := self._client.replies.away) is not None:
+        """Return the first and last journal position that can match `wanted` and is visible at `snapshot`."""
+        if (copy := self._client.replies.worker_side) is not None:
             span: tuple[int, int] = copy.ask("system", "journal_span", wanted, snapshot)
             return span
         times = wanted.times[0], min(wanted.times[1], snapshot)
@@ -165,32 +168,39 @@ class SessionInformation:
         return max(first, wanted.positions[0]), min(last, wanted.positions[1])
 
     def journal_records(self, position: int, place: Place | None) -> list[Found]:
-        """Some records of the event log, from one that holds a position on, or from a place on. A copy of the node has the node read: there it goes
-        on, and here it may have been changed while the node was copied."""
-        if (copy := self._client.replies.away) is not None:
+        """Return a batch of event log records, starting at `place` or else at the one containing `position`.
+
+        A forked worker asks the node to read them, because the log keeps changing in the node, and the worker's copy
+        may have been mid-update at the fork.
+        """
+        if (copy := self._client.replies.worker_side) is not None:
             records: list[Found] = copy.ask("system", "journal_records", position, place)
             return records
         return some_records(self._written_log(), position, place)
 
     def _written_log(self) -> EventLog:
-        """The event log with all that was committed, as soon as no large event has to be written first."""
+        """Return the event log with all committed events written out, first waiting for any large event."""
         log = self._client.slots.tail.log
         while log.large_behind:
-            self._client.tasks.stand_still(STATUS_WAIT_SECONDS)
+            self._client.tasks.wait_for_wake(STATUS_WAIT_SECONDS)
         log.write_behind()
         return log
 
     @_in_node
     def end_lsn(self) -> Generator[float, None, int]:
-        """Where this node's journal ends."""
-        if (copy := self._client.replies.away) is not None:
+        """Return the LSN of the end of this node's journal."""
+        if (copy := self._client.replies.worker_side) is not None:
             lsn: int = copy.ask("wait", "end_lsn")
             return lsn
         return (yield from self._client.slots.end())
 
     @_in_node
     def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Generator[float, None, int]:
-        """A message for those who follow the journal."""
+        """Write a logical decoding message (pg_logical_emit_message), and return the journal's end LSN.
+
+        Raises:
+            SqlError: 42501 if the role may not write to the journal; 25006 for a transactional message under AS OF.
+        """
         client = self._client
         if not client.context.principal.may_grow_journal:
             raise SqlError(
@@ -201,31 +211,38 @@ class SessionInformation:
             )
         if is_transactional:
             if client.block.as_of is not None:
-                raise SqlError("25006", "cannot execute pg_logical_emit_message() in a transaction that reads the past")
-            client.block.current().tell(self._message(prefix, content))
-        elif (copy := client.replies.away) is not None:
+                raise SqlError(
+                    "25006",
+                    "cannot execute pg_logical_emit_message() in a transaction that reads a historical snapshot",
+                )
+            client.block.current().emit_message(self._message(prefix, content))
+        elif (copy := client.replies.worker_side) is not None:
             copy.ask("wait", "emit_message", False, prefix, content)
         else:
-            yield from client.slots.decided(partial(self._commit_message, prefix, content))
+            yield from client.slots.wait_for_verdict(partial(self._commit_message, prefix, content))
         return (yield from self.end_lsn())
 
     def _message(self, prefix: str, content: bytes) -> StoredMessage:
-        return StoredMessage(prefix, content, self._client.who.database)
+        return StoredMessage(prefix, content, self._client.login.database)
 
     def _commit_message(self, prefix: str, content: bytes, done: Done) -> None:
-        """A transaction of its own with one message."""
+        """Commit a message in a separate transaction."""
         client = self._client
         gateway = client.gateway
         transaction = Transaction(gateway.view.store, gateway.view.snapshot, gateway.next_transaction_id)
-        transaction.tell(self._message(prefix, content))
+        transaction.emit_message(self._message(prefix, content))
         gateway.propose(
             transaction,
-            *client.block.testimony(),
+            *client.block.commit_metadata(),
             lambda verdict: done(verdict if verdict.committed else refusal(verdict)),
         )
 
     def notify(self, channel: str, payload: str) -> None:
-        """Tell those who listen, with the COMMIT of this transaction."""
+        """Queue a notification, to be delivered when this transaction commits.
+
+        Raises:
+            SqlError: 22023 for an invalid channel name or an oversized payload; 25006 under AS OF.
+        """
         if not channel:
             raise SqlError("22023", "channel name cannot be empty")
         if len(channel.encode()) >= CHANNEL_BYTES_MAX:
@@ -234,21 +251,21 @@ class SessionInformation:
             raise SqlError("22023", "payload string too long")
         client = self._client
         if client.block.as_of is not None:
-            raise SqlError("25006", "cannot execute NOTIFY in a transaction that reads the past")
+            raise SqlError("25006", "cannot execute NOTIFY in a transaction that reads a historical snapshot")
         client.block.current().notify(
-            StoredNotification(channel, payload, client.connection.startup.process_id, client.who.database)
+            StoredNotification(channel, payload, client.connection.startup.process_id, client.login.database)
         )
 
     def channels(self) -> list[str]:
-        """What this session listens to."""
+        """Return the channels that this session listens to."""
         return list(self._client.inbox.channels)
 
     def notifications_used(self) -> float:
-        """How much of the room for notifications the session has used for which most wait, from 0 to 1."""
+        """Return the usage of the fullest notification queue on this node, from 0 to 1."""
         return self._client.gateway.notifications.used
 
     def database_activity(self, database: int) -> DatabaseActivity:
-        """What has happened in it."""
+        """Return the activity counters of the database with this OID (pg_stat_database)."""
         gateway = self._client.gateway
         catalog = gateway.view.catalogs.of(database)
         if catalog is None:
@@ -258,26 +275,26 @@ class SessionInformation:
             counts.committed,
             counts.rolled_back,
             counts.sessions,
-            gateway.claims.deadlocks[database],
+            gateway.row_locks.deadlocks[database],
             counts.temporary_files,
             counts.temporary_bytes,
             *gateway.view.row_writes_in(catalog),
         )
 
     def locks(self) -> Iterator[LockRow]:
-        """Whatever a session has locked, or waits for."""
+        """Return the rows of pg_locks: all granted and awaited locks."""
         return pg_locks.lock_rows(self._client.gateway)
 
     def blocking(self, process_id: int) -> list[int]:
-        """The sessions that one waits for."""
+        """Return the process IDs of the sessions that block the given one (pg_blocking_pids)."""
         return pg_locks.blocking(self._client.gateway, process_id)
 
     @_in_node
     def take_lock(
         self, key: AdvisoryKey, is_shared: bool, in_transaction: bool, waits: bool
     ) -> Generator[float, None, bool]:
-        """Take an advisory lock."""
-        if (copy := self._client.replies.away) is not None:
+        """Acquire an advisory lock. Return False if `waits` is false and the lock is not available."""
+        if (copy := self._client.replies.worker_side) is not None:
             answer: bool = copy.ask("wait", "take_lock", key, is_shared, in_transaction, waits)
             return answer
         return (
@@ -286,22 +303,22 @@ class SessionInformation:
 
     @_in_node
     def give_lock_back(self, key: AdvisoryKey, is_shared: bool) -> Generator[float, None, bool]:
-        """Once what was taken for the session."""
-        if (copy := self._client.replies.away) is not None:
+        """Release one session-level acquisition of an advisory lock. Return False if there is none."""
+        if (copy := self._client.replies.worker_side) is not None:
             answer: bool = copy.ask("wait", "give_lock_back", key, is_shared)
             return answer
-        return (yield from self._client.locks.give_back(key, is_shared=is_shared))
+        return (yield from self._client.locks.unlock(key, is_shared=is_shared))
 
     @_in_node
     def give_locks_back(self) -> Generator[float, None, None]:
-        """All that were taken for the session."""
-        if (copy := self._client.replies.away) is not None:
+        """Release all session-level advisory locks."""
+        if (copy := self._client.replies.worker_side) is not None:
             copy.ask("wait", "give_locks_back")
         else:
-            yield from self._client.locks.give_all_back()
+            yield from self._client.locks.unlock_all()
 
     def settings(self) -> Iterator[SettingRow]:
-        """All settings that the role may see, by name."""
+        """Yield the pg_settings rows that the role may see, ordered by name."""
         settings, principal = self._client.settings, self._client.context.principal
         table = definitions()
         for lowered in sorted(table):
@@ -328,21 +345,21 @@ class SessionInformation:
             )
 
     def access_rules(self) -> Iterator[AccessRuleRow]:
-        """What the file with the access rules says at this moment."""
+        """Return the rows of pg_hba_file_rules from the current contents of the file."""
         gateway = self._client.gateway
         return rule_rows(gateway.facts["hba_file"](), gateway.access_rules())
 
     def name_mappings(self) -> Iterator[NameMappingRow]:
-        """What the file with the maps says at this moment."""
+        """Return the rows of pg_ident_file_mappings from the current contents of the file."""
         gateway = self._client.gateway
         return mapping_rows(gateway.facts["ident_file"](), gateway.name_mappings())
 
     def sessions(self) -> Iterator[SessionRow]:
-        """The sessions of this node."""
+        """Return one pg_stat_activity row for each session of this node."""
         return (self._session_row(client) for client in clients_of(self._client.gateway))
 
     def other_nodes_in(self, database: int) -> int:
-        """As far as is known here."""
+        """Return the number of other nodes known to have sessions in the database with this OID."""
         return self._client.gateway.presence.others(database)
 
     def _session_row(self, client: Client) -> SessionRow:
@@ -356,7 +373,7 @@ class SessionInformation:
         return SessionRow(
             startup.process_id,
             client.context.login_role_oid,
-            client.who.database,
+            client.login.database,
             client.settings.get("application_name") or "",
             startup.client_address,
             startup.client_port,
@@ -370,11 +387,11 @@ class SessionInformation:
             bool(startup.replication),
             client.lock_wait.kind,
             startup.client_certificate,
-            client.copies.is_waiting(client.tasks),
+            client.workers.is_waiting(client.tasks),
         )
 
     def jobs(self) -> Iterator[JobRow]:
-        """Those of all databases."""
+        """Yield the index build jobs of all databases."""
         for job, commit_ts in self._client.gateway.index_builds.jobs():
             details = ": ".join(filter(None, (job.message, job.detail)))
             yield JobRow(
@@ -384,8 +401,8 @@ class SessionInformation:
 
     @_in_node
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
-        """As CREATE INDEX CONCURRENTLY waits."""
-        if (copy := self._client.replies.away) is not None:
+        """Wait for an index build job to end, as CREATE INDEX CONCURRENTLY does. Raise its error, if any."""
+        if (copy := self._client.replies.worker_side) is not None:
             copy.ask("wait", "wait_for_job", job_id)
             return
         jobs = self._client.gateway.index_builds.jobs
@@ -394,11 +411,11 @@ class SessionInformation:
         )
 
     def webhooks(self) -> webhook_functions.Rows:
-        """All of the database."""
+        """Return all webhooks that the session's transaction sees."""
         return webhook_functions.rows(self._client)
 
     def webhook_failures(self) -> webhook_functions.FailureRows:
-        """Of all of them."""
+        """Return the undelivered messages of all webhooks."""
         return webhook_functions.failure_rows(self._client)
 
     def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
@@ -411,8 +428,8 @@ class SessionInformation:
         return next((each for each in clients if each.connection.startup.process_id == process_id), None)
 
     def role_of(self, process_id: int) -> int | None:
-        """OID of the role that a session of this node logged in as; None where there is no such session."""
-        if (copy := self._client.replies.away) is not None:
+        """Return the login role's OID for a session or HTTP stream on this node, or None if there is none."""
+        if (copy := self._client.replies.worker_side) is not None:
             role: int | None = copy.ask("system", "role_of", process_id)
             return role
         if (stream := self._client.gateway.http_streams.get(process_id)) is not None:
@@ -421,8 +438,8 @@ class SessionInformation:
         return client.context.login_role_oid if client is not None else None
 
     def cancel(self, process_id: int) -> None:
-        """Stop what a session of this node runs."""
-        if (copy := self._client.replies.away) is not None:
+        """Cancel the current statement of a session, or an HTTP stream, on this node (pg_cancel_backend)."""
+        if (copy := self._client.replies.worker_side) is not None:
             copy.ask("system", "cancel", process_id)
             return
         client = self._client_of(process_id)
@@ -434,8 +451,8 @@ class SessionInformation:
             stream.cancel()
 
     def terminate(self, process_id: int) -> None:
-        """End a session of this node."""
-        if (copy := self._client.replies.away) is not None:
+        """Terminate a session or HTTP stream on this node (pg_terminate_backend)."""
+        if (copy := self._client.replies.worker_side) is not None:
             copy.ask("system", "terminate", process_id)
             return
         client = self._client_of(process_id)
@@ -449,13 +466,16 @@ class SessionInformation:
         return [stream.row() for stream in self._client.gateway.http_streams.values()]
 
     def senders(self) -> Iterator[SenderRow]:
-        """The replication connections of this node."""
+        """Yield one row for each replication connection of this node."""
         for client in clients_of(self._client.gateway):
             if client.connection.startup.replication:
                 yield _sender_row(self._session_row(client), client.sender)
 
     def replication_slots(self) -> Iterator[SlotRow]:
-        """All of the database. How far a consumer of this node is may be a second ahead of the slot's row."""
+        """Yield all replication slots.
+
+        For a consumer connected to this node, the reported LSN can be up to a second ahead of the slot's stored row.
+        """
         gateway = self._client.gateway
         slots, retention, now_us = gateway.slots, gateway.slot_retention, time.time_ns() // 1000
         streaming = {
@@ -483,15 +503,15 @@ class SessionInformation:
 
     @property
     def slots(self) -> SlotFunctions:
-        """For functions."""
+        """Return the implementation of the replication slot SQL functions for this session."""
         return SlotFunctions(self._client)
 
     def at_slots(self, method: str, arguments: tuple[Any, ...], named: dict[str, Any]) -> Steps[Any]:
-        """The same for those in a copy of the node."""
+        """Call a method of `slots` on behalf of a forked worker."""
         return (yield from getattr(self.slots, method)(*arguments, **named))
 
     def prepared_statements(self) -> Iterator[PreparedStatementRow]:
-        """Named prepared statements of this session."""
+        """Yield the named prepared statements of this session."""
         for statement in self._client.statements.by_name.values():
             if statement.name:
                 planned = statement.planned
@@ -505,7 +525,7 @@ class SessionInformation:
                 )
 
     def cursors(self) -> Iterator[CursorRow]:
-        """Open cursors and portals of this session."""
+        """Yield the open cursors and portals of this session."""
         for portal in self._client.portals.by_name.values():
             yield CursorRow(
                 portal.name,
@@ -517,34 +537,34 @@ class SessionInformation:
             )
 
     def started_us(self) -> int:
-        """See SystemInformation."""
+        """Return the node's start time in microseconds since 2000-01-01 UTC."""
         return self._client.gateway.started_us + UNIX_EPOCH_MICROSECONDS
 
     def current_query(self) -> str:
-        """Likewise."""
+        """Return the SQL text that the client sent last."""
         return self._client.current_sql
 
     def row_count(self, table: Table) -> float:
-        """Rows at the last ANALYZE, -1 where there was none."""
+        """Return the table's row count at the last ANALYZE, or -1 if it has never been analyzed."""
         counted = self._client.gateway.statistics.analyzed_rows(table)
         return -1.0 if counted is None else float(counted)
 
     def statements(self) -> Iterator[StatementRow]:
-        """See SystemInformation."""
+        """Return the rows of pg_stat_statements."""
         return self._client.gateway.statement_statistics.rows()
 
     def reset_statements(self, role: int, database: int, number: int) -> None:
-        """Likewise."""
-        if (copy := self._client.replies.away) is not None:
+        """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""
+        if (copy := self._client.replies.worker_side) is not None:
             copy.ask("system", "reset_statements", role, database, number)
         self._client.gateway.statement_statistics.reset(role, database, number)
 
     def table_activity(self, table: Table) -> TableActivity:
-        """What has happened to its rows."""
+        """Return the table's row activity counters."""
         return self._client.gateway.statistics.activity(table)
 
     def column_values(self, table: Table) -> Iterator[ColumnValues]:
-        """What the planner knows of them."""
+        """Yield the planner's statistics for each analyzed column of the table (pg_stats)."""
         analysis = self._client.gateway.statistics.analysis(table)
         for number, column in sorted(analysis.columns.items()) if analysis is not None else ():
             if number > len(table.columns) or table.columns[number - 1].dropped:
@@ -563,7 +583,7 @@ class SessionInformation:
             )
 
     def relation_bytes(self, storage_id: int, index_id: int | None) -> int:
-        """Approximate bytes of a table's rows, one index, or all of a storage id, as RocksDB estimates them."""
+        """Return RocksDB's size estimate for a table's rows, one index, or (`index_id` None) all of them."""
         if storage_id >= keys.FIRST_TEMPORARY_STORAGE_ID:
             return self._client.gateway.temporary.bytes_of(storage_id, index_id)
         low = keys.prefix(storage_id, index_id or 0)
@@ -571,22 +591,22 @@ class SessionInformation:
         return self._client.gateway.view.approximate_bytes(low, high)
 
     def database_bytes(self, database: int) -> int:
-        """The same for all tables of a database."""
+        """Return the estimated size in bytes of all tables in a database, including their indexes."""
         catalog = self._client.view.catalogs.of(database)
         tables = [] if catalog is None else [item for item in catalog.objects.values() if isinstance(item, Table)]
         return sum([self.relation_bytes(table.storage, None) for table in tables])
 
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
-        """last_value and is_called, as this node knows them."""
+        """Return the sequence's (last_value, is_called) as known on this node."""
         if is_temporary(sequence.oid):
-            if (copy := self._client.replies.away) is not None:
+            if (copy := self._client.replies.worker_side) is not None:
                 position: tuple[int, bool] = copy.ask("system", "sequence_position", sequence)
                 return position
             return self._client.context.sequences.state(sequence).position[:2]
         return self._client.gateway.sequences.position(sequence)[:2]
 
     def sequence_last_value(self, sequence: Sequence) -> int | None:
-        """The last value that any session may have been given; None before the first."""
+        """Return the last value that any session may have received, or None if the sequence is unused."""
         if is_temporary(sequence.oid):
             last, is_called = self.sequence_position(sequence)
             return last if is_called else None

@@ -1,4 +1,4 @@
-"""Who has what locked, and who waits for whom: advisory locks of the cluster, claims of this node's transactions (pg_locks, pg_blocking_pids)."""
+"""pg_locks and pg_blocking_pids(): the cluster's advisory locks, and the locks of this node's transactions."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ _OID_MAX = _XID_MASK = 0xFFFFFFFF
 
 
 def lock_rows(gateway: Gateway) -> Iterator[LockRow]:
-    """As in PostgreSQL, who waits for a row waits for the transaction that has it."""
+    """Yield the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
     yield from advisory_rows(gateway.locks)
-    claims = gateway.claims
+    claims = gateway.row_locks
     open_clients = {id(client.block.transaction): client for client in clients_of(gateway) if client.block.transaction}
     waited_for = set()
     for client in open_clients.values():
         transaction = client.block.transaction
         assert transaction is not None
         waiter = transaction.waiter
-        for key in dict.fromkeys(transaction.claimed):
-            if isinstance(key, int) and key <= _OID_MAX:  # others are advisory locks
+        for key in dict.fromkeys(transaction.locked_keys):
+            if isinstance(key, int) and key <= _OID_MAX:  # other keys are not relation OIDs
                 lock = transaction.table_locks.get(key) if transaction.table_locks else None
                 mode = _DEFINES if claims.held.get(key) is transaction else _WRITES
                 yield _relation(key, client, lock.mode if lock is not None else mode)
@@ -52,12 +52,12 @@ def _process(client: Client) -> int:
 
 
 def _relation(oid: int, client: Client, mode: str, waits_since: int | None = None) -> LockRow:
-    process_id, database, is_granted = _process(client), client.who.database, waits_since is None
+    process_id, database, is_granted = _process(client), client.login.database, waits_since is None
     return LockRow("relation", database, None, None, None, process_id, mode, is_granted, waits_since, relation=oid)
 
 
 def _transaction(holder: Client, client: Client, *, waits_since: int | None = None) -> LockRow:
-    """A lock on the holder's transaction id."""
+    """Return the pg_locks row for a lock that `client` holds or awaits on the holder's transaction ID."""
     transaction = holder.block.transaction
     assert transaction is not None
     process_id, is_granted = _process(client), waits_since is None
@@ -69,14 +69,14 @@ def _transaction(holder: Client, client: Client, *, waits_since: int | None = No
 
 
 def blocking(gateway: Gateway, process_id: int) -> list[int]:
-    """The sessions that one waits for."""
+    """Return the sorted process IDs of the sessions that block the given one."""
     queues = gateway.locks.queues()
     waiting = [ticket for ticket in queues if ticket.process_id == process_id]
-    found = {other.process_id for ticket in waiting for other in queues.before(ticket)}
+    found = {other.process_id for ticket in waiting for other in queues.blockers(ticket)}
     clients = clients_of(gateway)
     for client in clients:
         transaction = client.block.transaction
         if _process(client) == process_id and transaction is not None and transaction.waiter is not None:
-            ahead = {id(each) for each in gateway.claims.ahead_of(transaction.waiter)}
+            ahead = {id(each) for each in gateway.row_locks.ahead_of(transaction.waiter)}
             found |= {_process(each) for each in clients if id(each.block.transaction) in ahead}
     return sorted(found)

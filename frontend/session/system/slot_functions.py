@@ -1,6 +1,7 @@
-"""PostgreSQL's functions on replication slots, as a session runs them (`frontend.sql.functions.replication_slots` has their SQL side).
+"""The session side of PostgreSQL's replication slot functions.
 
-In a copy of the node they ask the node's session: what they do concerns everybody.
+Their SQL definitions are in `frontend.sql.functions.replication_slots`. A forked worker forwards these calls to the session
+in the node, because they affect shared state.
 """
 
 from __future__ import annotations
@@ -12,14 +13,14 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 from frontend.access.memberships import is_superuser
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import Steps
-from frontend.session.state.slots import LOOK_SECONDS
-from frontend.sql.executor.state import ELEMENT_BYTES, hold, size_of
+from frontend.session.state.slots import POLL_SECONDS
+from frontend.sql.executor.state import ELEMENT_BYTES, check_memory_limit, size_of
 from frontend.stream import pgoutput
 from frontend.stream.cursors import format_lsn
 from frontend.stream.output_options import Option, OutputOptions, output_of
 from frontend.stream.privileges import Permission
 from frontend.stream.slots import Slot, lost, removed, require_database, snapshot_name
-from journal.log.lookup import position_after, position_behind
+from journal.log.lookup import position_after, position_at_lsn
 from storage.before_images import HistoryRemoved
 from storage.catalog.objects import Role
 
@@ -28,22 +29,22 @@ if TYPE_CHECKING:
     from frontend.stream.slots import Slots
 
 EXPORTED_MAX = 100
-"""Snapshots that one transaction keeps open for import. Importing an older one counts as reading the past."""
+"""Number of snapshots that a transaction keeps exported. Importing an older one counts as a historical read."""
 
 Result = TypeVar("Result")
 Arguments = ParamSpec("Arguments")
 ChangeRow = tuple[int, int, bytes]
-"""As pg_logical_slot_get_binary_changes returns it: LSN, transaction id (32 bits), message."""
+"""A row of pg_logical_slot_get_binary_changes: LSN, 32-bit transaction ID, and message."""
 
 
 def _at_node(
     method: Callable[Concatenate[SlotFunctions, Arguments], Steps[Result]],
 ) -> Callable[Concatenate[SlotFunctions, Arguments], Steps[Result]]:
-    """In a copy of the node its session is asked."""
+    """Decorate a method so that a forked worker forwards the call to the session in the node."""
 
     @wraps(method)
     def steps(self: SlotFunctions, /, *arguments: Arguments.args, **named: Arguments.kwargs) -> Steps[Result]:
-        copy = self._client.replies.away
+        copy = self._client.replies.worker_side
         if copy is not None:
             result: Result = copy.ask("wait", "at_slots", method.__name__, arguments, named)
             return result
@@ -53,14 +54,14 @@ def _at_node(
 
 
 class SlotFunctions:
-    """Of one session; see `frontend.evaluation.system_information.ReplicationSlots`."""
+    """The session's implementation of `frontend.evaluation.system_information.ReplicationSlots`."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._session = client.slots
 
     def _require_permission(self) -> None:
-        """42501 unless the current role is for replication."""
+        """Raise 42501 unless the current role has the REPLICATION attribute or is a superuser."""
         context = self._client.context
         role = context.authority.objects.get(context.role_oid)
         if not (isinstance(role, Role) and (role.replication or is_superuser(context.authority, role.oid))):
@@ -75,7 +76,7 @@ class SlotFunctions:
         return self._client.gateway.slots
 
     def _awaited(self, work: Coroutine[Any, Any, Result]) -> Steps[Result]:
-        """The result of something asynchronous."""
+        """Run a coroutine from a statement's generator, and return its result."""
         tasks = self._client.tasks
         is_waiting = False
         task = self._client.connection.loop.create_task(work)
@@ -83,7 +84,7 @@ class SlotFunctions:
         try:
             while not task.done():
                 is_waiting = True
-                yield LOOK_SECONDS
+                yield POLL_SECONDS
                 is_waiting = False
         finally:
             is_waiting = False
@@ -91,7 +92,7 @@ class SlotFunctions:
         return task.result()
 
     def _usable(self, name: str) -> Slot:
-        """42704, 55000, 55006."""
+        """Return the slot. Raise 42704 if it does not exist, 55000 if it is lost, or 55006 if it is in use."""
         slot = self._slots.require(name)
         if slot.lost:
             raise lost(slot)
@@ -100,7 +101,7 @@ class SlotFunctions:
 
     @_at_node
     def create(self, name: str, plugin: str, *, temporary: bool) -> Steps[int]:
-        """See `ReplicationSlots`."""
+        """Create a logical slot and return its start LSN. Raise 25001 if the transaction has written."""
         self._require_permission()
         transaction = self._client.block.transaction
         if transaction is not None and transaction.must_propose:
@@ -109,13 +110,17 @@ class SlotFunctions:
 
     @_at_node
     def drop(self, name: str) -> Steps[None]:
-        """See `ReplicationSlots`."""
+        """Drop a slot, without waiting if it is in use."""
         self._require_permission()
         yield from self._session.drop(name)
 
     @_at_node
     def advance(self, name: str, lsn: int) -> Steps[int]:
-        """Skip everything before an LSN; returns where the slot is then."""
+        """Advance a slot to `lsn`, or at most to the end of the journal, and return its new LSN.
+
+        Raises:
+            SqlError: 55000 if the slot is lost or already past `lsn`; 55006 if it is in use.
+        """
         self._require_permission()
         slot = self._slots.require(name)
         if slot.lost:
@@ -127,13 +132,13 @@ class SlotFunctions:
         if wanted < slot.confirmed_lsn:
             minimum = format_lsn(slot.confirmed_lsn)
             raise SqlError("55000", f"cannot advance replication slot to {format_lsn(wanted)}, minimum is {minimum}")
-        yield from self._session.decided(partial(self._slots.move, slot, wanted, self._session.process_id))
+        yield from self._session.wait_for_verdict(partial(self._slots.move, slot, wanted, self._session.process_id))
         self._client.context.audit("slot advanced", slot=name, lsn=format_lsn(wanted))
         return wanted
 
     @_at_node
     def copy(self, source: str, name: str, plugin: str | None, temporary: bool | None) -> Steps[int]:
-        """A new slot where another one is; returns its LSN."""
+        """Create a slot at the position of `source` and return its LSN. None arguments default to the source's."""
         self._require_permission()
         slot = self._slots.require(source)
         if slot.lost:
@@ -148,7 +153,10 @@ class SlotFunctions:
     def changes(
         self, name: str, upto_lsn: int | None, count_max: int | None, options: Sequence[Option], *, consumes: bool
     ) -> Steps[list[ChangeRow]]:
-        """The next transactions as pgoutput has them, a row a message; `consumes`: the slot goes on behind them."""
+        """Return the slot's next transactions in pgoutput format, one row per message.
+
+        If `consumes` is true, the slot advances past them.
+        """
         self._require_permission()
         slot = self._usable(name)
         require_database(slot, self._session.database)
@@ -162,13 +170,18 @@ class SlotFunctions:
         except (IndexError, HistoryRemoved) as error:
             raise removed(slot.confirmed_lsn, f"{error}.") from None
         if consumes and reached > slot.confirmed_lsn:
-            yield from self._session.decided(partial(self._slots.move, slot, reached, self._session.process_id))
+            yield from self._session.wait_for_verdict(
+                partial(self._slots.move, slot, reached, self._session.process_id)
+            )
         return rows
 
     async def _read(
         self, slot: Slot, end: int, upto_lsn: int | None, count_max: int, options: OutputOptions
     ) -> tuple[list[ChangeRow], int]:
-        """The rows, and the LSN behind the last transaction that was read; the slot's own if there was none but others' progress."""
+        """Return the change rows and the end LSN of the last transaction read.
+
+        If all those transactions were only slot progress updates, the slot's own LSN is returned instead.
+        """
         tail = self._session.tail
         context = self._client.context
         permission = Permission(tail.view, slot.database, lambda: context.role_oid)
@@ -182,11 +195,11 @@ class SlotFunctions:
         rows: list[ChangeRow] = []
         counters = self._slots.counters[slot.name]
         reached, is_silent, used = slot.confirmed_lsn, True, 0
-        last = position_behind(tail.log, end) - 1
-        follower = tail.follow(position_behind(tail.log, slot.confirmed_lsn), slot.database, before_images=True)
+        last = position_at_lsn(tail.log, end) - 1
+        follower = tail.follow(position_at_lsn(tail.log, slot.confirmed_lsn), slot.database, before_images=True)
         try:
             while follower.position <= last:
-                for part in await follower.next(LOOK_SECONDS):
+                for part in await follower.next(POLL_SECONDS):
                     if part.position > last or (
                         not part.number and upto_lsn is not None and part.commit_lsn >= upto_lsn
                     ):
@@ -196,7 +209,7 @@ class SlotFunctions:
                     for row in pgoutput.messages_of(data, part.txid & 0xFFFFFFFF):
                         rows.append(row)
                         used += size_of(row) + ELEMENT_BYTES
-                    hold(used)
+                    check_memory_limit(used)
                     is_silent = is_silent and part.is_silent
                     if part.more:
                         continue
@@ -210,13 +223,17 @@ class SlotFunctions:
 
     @_at_node
     def export_snapshot(self) -> Steps[str]:
-        """A name of what this transaction reads, for SET TRANSACTION SNAPSHOT at any node."""
+        """Return a name for this transaction's snapshot, usable in SET TRANSACTION SNAPSHOT on any node.
+
+        Raises:
+            SqlError: 25001 inside a subtransaction.
+        """
         yield from self._session.end()
         block = self._client.block
         if block.savepoints:
             raise SqlError("25001", "cannot export a snapshot from a subtransaction")
         position = position_after(self._session.tail.log, block.current().snapshot) - 1
         exported = self._session.database, position
-        if not block.is_past and exported not in block.exported:
+        if not block.is_historical and exported not in block.exported:
             block.exported, block.is_used = (*block.exported[-EXPORTED_MAX:], exported), True
         return snapshot_name(position)

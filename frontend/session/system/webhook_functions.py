@@ -1,8 +1,9 @@
 """Creating, dropping and listing webhooks (`frontend.stream.webhooks`) in a session.
 
-A change is a set of writes of the session's transaction, so it commits and rolls back with that transaction and its
-savepoints. The webhook sender updates the slot's row about once a second, which must not abort the transaction. So the
-row is overwritten unchecked, and conflicts are detected on the slot's guard key (`frontend.stream.slots.guard_key`).
+A change is a set of writes in the session's transaction, so it commits and rolls back with that transaction and its
+savepoints. The webhook sender updates the slot's row about once per second, which must not abort the transaction. The
+row is therefore overwritten without a conflict check, and conflicts are detected on the slot's guard key
+(`frontend.stream.slots.guard_key`).
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from frontend.stream.webhooks import (
     failures_prefix,
     new_secret,
 )
-from frontend.transaction.locks import KeyIsBusy
+from frontend.transaction.locks import LockConflict
 from frontend.transaction.transaction import DELETE, INSERT, UNCHECKED, UPDATE, Transaction
 from storage.catalog.objects import Table
 from storage.encoding import keys
@@ -64,11 +65,11 @@ def change(client: Client, function: str, lsn: int, name: str, *arguments: str |
         raise SqlError("25006", f"cannot execute sys.{function}() in a read-only transaction")
     if not client.context.is_superuser:
         raise SqlError("42501", "permission denied to use webhooks", hint="Only superusers may.")
-    transaction.told = True  # a SELECT sends its rows as it goes, so it must not be retried
+    transaction.results_sent = True  # a SELECT sends its rows as it goes, so it must not be retried
     try:
         transaction.put(guard_key(name), b"", DELETE)
         result = _FUNCTIONS[function](client, transaction, lsn, name, *arguments)
-    except KeyIsBusy:
+    except LockConflict:
         hint = "Try again when that transaction has ended."
         raise SqlError("55006", f'webhook "{name}" is being changed by another transaction', hint=hint) from None
     # A URL's path, query and user name may be secrets.
@@ -106,7 +107,7 @@ def _create(
         client.context.role_oid,
         time.time_ns() // 1000,
         definition=encode_webhook(webhook),
-        database=client.who.database,
+        database=client.login.database,
     )
     _delete_failures(transaction, name)  # the sender may have recorded one while an earlier webhook was being dropped
     transaction.put(key, encode_slot(slot), UNCHECKED if replaces else INSERT)
@@ -180,7 +181,7 @@ def _values(transaction: Transaction, prefix: bytes) -> Iterator[bytes]:
         yield from [value for _, value in scan.fetch(FAILURES_MAX)]
 
 
-# ── what there is ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── listing ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def rows(client: Client) -> Rows:

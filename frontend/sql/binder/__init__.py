@@ -1,28 +1,36 @@
-"""The binder: syntax tree → bound plan. It knows what every name and operator means, and every type.
+"""The binder: resolves the names, operators and types of a syntax tree and produces a bound logical plan.
 
     parser ──syntax tree──▶ bind(…) ──▶ BoundStatement (logical.py) ──▶ planner
 
-PostgreSQL's parse analysis is the specification: the same names are found, the same overloads chosen, the same conversions
-put in, and the same errors raised with their SQLSTATE, message and position. The modules follow its chapters:
+PostgreSQL's parse analysis is the specification. The binder resolves the same names, chooses the same overloads,
+inserts the same conversions, and raises the same errors with the same SQLSTATE, message and position. The modules
+follow the structure of PostgreSQL's parse analysis:
 
-    statement      StatementBinding, Query: what is known and collected while a statement is bound
-    scopes         what a name means: FROM items, columns, outer levels
-    types          type facts and type names, row types of tables included
-    coercion       conversions, common types              resolution, polymorphism   which function or operator
-    expressions    dispatch, literals, CASE, arrays …     predicates                 IN, LIKE, BETWEEN, rows, ANY
-    calls          functions      aggregates  GROUP BY    windows   OVER             operations  building calls
-    targets        select lists   labels      AS-less     sorting   ORDER BY         clauses     what may stand where
-    queries        SELECT, VALUES, UNION                  grouping_sets              ROLLUP, CUBE
-    from_items     tables, views, joins                   function_items             f() in FROM
-    common_tables  WITH           locking     FOR UPDATE
-    write_targets  what writing a table's rows needs      modification, assignments, conflicts, updatable_views
+- `statement`: the state collected while a statement is bound (StatementBinding, Query).
+- `scopes`: name resolution for FROM items, columns and outer query levels.
+- `types`: type properties and type names, including the row types of tables.
+- `coercion`: conversions and common types.
+- `resolution`, `polymorphism`: function and operator overload resolution.
+- `expressions`: dispatch by node type, literals, CASE, arrays and so on.
+- `predicates`: IN, LIKE, BETWEEN, row comparisons, ANY.
+- `calls`, `aggregates`, `windows`: function calls, GROUP BY, OVER.
+- `operations`: construction of call nodes.
+- `targets`, `frontend.sql.binder.column_names`: select lists, and the names of columns without AS.
+- `sorting`: ORDER BY.
+- `clauses`: the kinds of expression that each clause may contain.
+- `queries`, `grouping_sets`: SELECT, VALUES, UNION; ROLLUP, CUBE.
+- `from_items`, `function_items`: tables, views, joins; functions in FROM.
+- `frontend.sql.binder.ctes`, `locking`: WITH; FOR UPDATE.
+- `write_targets`: the information needed to write the rows of a table.
+- `frontend.sql.binder.dml`, `assignments`, `frontend.sql.binder.on_conflict`, `updatable_views`: DML.
 
-Binding has no side effects and reads nothing but the catalog, so a plan may be cached by (text, parameter types, catalog
+Binding has no side effects and reads only the catalog, so a plan can be cached by (text, parameter types, catalog
 version, search_path, settings that literals depend on). Binding a point SELECT takes about 0.1 ms.
 
-**Lifted literals.** A statement whose literals were lifted (`lifted=True`) binds as its original would, except where a tree
-must know a literal's value or two literals must be equal (`SELECT a + 1 … GROUP BY a + 1`). Such statements raise an
-SqlError; so on any SqlError a caller binds the original text once more, which also gives errors their right positions.
+**Lifted literals.** A statement whose literals were replaced by parameters (`lifted=True`) binds like the original,
+unless the binder needs the value of a literal or two literals must be equal (`SELECT a + 1 … GROUP BY a + 1`). Such a
+statement raises SqlError. After any SqlError the caller must therefore bind the original text, which also gives errors
+their correct positions.
 """
 
 from __future__ import annotations
@@ -56,12 +64,12 @@ __all__ = [
     "bind_expression",
 ]
 
-# Importing these enters their rules into the table of expressions.
+# Importing these modules registers their binding functions in the expression dispatch table.
 _RULES = (calls, json_syntax, predicates)
 
 
-def _as_told(column: logical.Column, types: Types) -> logical.Column:
-    """Clients are told of what a domain is over, as by PostgreSQL."""
+def _with_base_type(column: logical.Column, types: Types) -> logical.Column:
+    """Replace a domain type by its base type, which is the type that PostgreSQL reports to clients."""
     base, typmod = types.base(column.type, column.typmod)
     return column if base == column.type else replace(column, type=base, typmod=typmod)
 
@@ -79,15 +87,16 @@ def bind(
     """Bind a SELECT, VALUES, INSERT, UPDATE, DELETE or MERGE.
 
     Args:
-        search_path: existing schemas in the order of look-up; pg_catalog is searched first unless it is named.
-        parameter_types: declared OIDs of $1…; 0 is unspecified, and the list may be short.
-        system: finds virtual relations (`frontend.sql.system_catalog.registry`).
-        context: for literals, whose meaning may depend on settings (DateStyle, TimeZone).
-        lifted: the statement's Parameters are lifted literals.
-        stored: the catalog keeps the statement, which was checked when it was made: names in it need no right to their schemas.
+        search_path: Existing schemas in lookup order. pg_catalog is searched first unless it is listed.
+        parameter_types: Declared type OIDs of $1, $2, and so on. 0 means unspecified; the list may be incomplete.
+        system: Resolves virtual relations (`frontend.sql.system_catalog.registry`).
+        context: Used to parse literals, whose values may depend on settings (DateStyle, TimeZone).
+        lifted: Whether the statement's Parameter nodes are lifted literals.
+        stored: Whether the statement comes from the catalog. Such a statement was checked when it was created, so its
+            names require no schema privileges.
 
     Raises:
-        SqlError: as PostgreSQL's parse analysis does; 0A000 for what Boreal does not do.
+        SqlError: The errors of PostgreSQL's parse analysis, or 0A000 for a feature that Boreal does not support.
     """
     binding = StatementBinding(catalog, search_path, system, context, parameter_types, lifted)
     binding.view_depth = int(stored)
@@ -114,14 +123,14 @@ def bind(
         raise unsupported(type(statement).__name__.upper(), position=statement.position or None)
     return logical.BoundStatement(
         plan=plan,
-        columns=tuple([_as_told(column, binding.types) for column in columns]),
+        columns=tuple([_with_base_type(column, binding.types) for column in columns]),
         command=command,
         parameters=binding.finished_parameters(),
         relations=tuple(binding.relations.items()),
         writes=binding.writes,
         volatile=binding.volatile,
         notices=tuple(binding.notices),
-        rights=tuple(binding.rights),
+        required_privileges=tuple(binding.privileges),
         functions=frozenset(binding.functions),
-        momentary=binding.literal_context.is_momentary,
+        depends_on_bind_time=binding.literal_context.is_time_dependent,
     )

@@ -1,8 +1,9 @@
-"""Aggregates, and what grouping demands of the expressions above it.
+"""Binding of aggregate calls, and validation of the expressions evaluated after grouping.
 
-While a level is bound, each aggregate is entered in `Query.aggregates` and stands in its expression as the column that it
-becomes. When everything is bound, `Grouping` replaces what equals a GROUP BY expression by that key's column and refuses
-what is neither a key, nor inside an aggregate, nor decided by a grouped primary key (42803).
+While a query level is bound, each aggregate is registered in `Query.aggregates` and replaced by a reference to its
+result column. Afterwards, `Grouping` replaces each subexpression that equals a GROUP BY expression by that key's
+column. It raises 42803 for a column that is not a key, not inside an aggregate, and not functionally dependent on a
+grouped primary key.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ Node = TypeVar("Node")
 def bind_aggregate(
     query: Query, node: syntax.FunctionCall, proc: Proc, arguments: Sequence[logical.Expression], result: int
 ) -> logical.Expression:
-    """An ordinary aggregate call, entered at its level; the expression is the column it becomes."""
+    """Bind an ordinary aggregate call and return a reference to its result column."""
     order_by = bind_sort_items(query, node.order_by)
     if node.distinct:
         require_distinct_support(query, arguments)
@@ -56,11 +57,11 @@ def bind_aggregate(
         order_by=order_by,
         star=node.star,
     )
-    return enter(query, call, node)
+    return register_aggregate(query, call, node)
 
 
 def _without_casts(expression: logical.Expression) -> logical.Expression:
-    """An argument as it was written: what the function's types made of it does not count."""
+    """Strip the implicit casts that overload resolution added, giving the argument as written."""
     while isinstance(expression, logical.Cast) and expression.implicit:
         expression = expression.operand
     return expression
@@ -75,7 +76,10 @@ def bind_ordered_set(
     declared: Sequence[int],
     result: int,
 ) -> logical.Expression:
-    """percentile_cont(…) WITHIN GROUP (ORDER BY …), rank(…) WITHIN GROUP (…)."""
+    """Bind an ordered-set or hypothetical-set aggregate and return a reference to its result column.
+
+    Examples are `percentile_cont(…) WITHIN GROUP (ORDER BY …)` and `rank(…) WITHIN GROUP (…)`.
+    """
     binding = query.binding
     facts = aggregate_by_oid(proc.oid)
     position = node.position or None
@@ -128,11 +132,14 @@ def bind_ordered_set(
         direct=tuple(direct_values),
         within_group=True,
     )
-    return enter(query, call, node)
+    return register_aggregate(query, call, node)
 
 
-def enter(query: Query, call: logical.AggregateCall, node: syntax.FunctionCall) -> logical.Expression:
-    """Put the aggregate at its level and give the column that stands for it; equal calls share one."""
+def register_aggregate(query: Query, call: logical.AggregateCall, node: syntax.FunctionCall) -> logical.Expression:
+    """Register an aggregate at its query level and return a reference to its result column.
+
+    Equal calls share one column. Raises 42803 if the aggregate is nested or not allowed in the current clause.
+    """
     inner = (call.arguments, call.filter, call.order_by, call.direct)
     owner = level_of(query, (call.arguments, call.filter, call.order_by))
     for item in walk(call.direct):
@@ -166,10 +173,11 @@ def _check_nesting(owner: Query, inner: object) -> None:
 
 
 class Grouping:
-    """The keys of one grouped level, and the rewriting of expressions above them.
+    """The grouping keys of one query level. Rewrites the expressions evaluated after grouping.
 
     Args:
-        keys: the GROUP BY expressions without duplicates; `sets` are indices into them (None: plain GROUP BY).
+        keys: The GROUP BY expressions, without duplicates.
+        sets: The grouping sets as indexes into `keys`, or None for a plain GROUP BY.
     """
 
     def __init__(
@@ -185,12 +193,15 @@ class Grouping:
         self._kept.update(column.id for window in query.windows for _, column in window.calls)
         self._kept.update(column.id for _, column in query.set_returning)
 
-    def keep_no_more(self, identifiers: Sequence[int]) -> None:
-        """Columns that are made below the grouping after all, and so must be keys to be seen above it."""
+    def require_grouped(self, identifiers: Sequence[int]) -> None:
+        """Mark columns as computed before grouping, so that they are visible after it only as keys."""
         self._kept.difference_update(identifiers)
 
     def above(self, node: Node) -> Node:
-        """An expression (or part or tuple of them) over the input, as one over the grouped rows."""
+        """Rewrite an expression over the input rows into one over the grouped rows.
+
+        `node` may also be a part of an expression or a tuple of expressions. Raises 42803 for an ungrouped column.
+        """
         by_key: dict[logical.Expression, logical.Column] = {}
         for key, column in zip(self.keys, self.columns, strict=True):
             if has_hash(key):
@@ -224,7 +235,7 @@ class Grouping:
         return {column.id for column in (*self.columns, *self._added.values())}
 
     def _dependent(self, expression: logical.ColumnRef) -> logical.Column | None:
-        """The extra key for a column of a table whose primary key is grouped by."""
+        """Return the extra key for a column whose table is grouped by its primary key, otherwise None."""
         known = self._added.get(expression.id)
         if known is not None:
             return known
@@ -264,7 +275,7 @@ class Grouping:
         )
 
     def _direct(self, call: logical.AggregateCall) -> tuple[logical.Expression, ...]:
-        """The arguments before WITHIN GROUP belong to the group, not to its rows."""
+        """Rewrite the direct arguments (before WITHIN GROUP), which are evaluated once per group."""
         try:
             return self.above(call.direct)
         except SqlError as error:
@@ -276,7 +287,10 @@ class Grouping:
             ) from error
 
     def groupings(self) -> tuple[tuple[int, ...], ...]:
-        """For each GROUPING call, the indices of its arguments among the keys. 42803 where one is no key."""
+        """Return, for each GROUPING call, the indexes of its arguments among the keys.
+
+        Raises 42803 if an argument is not a grouping key.
+        """
         result = []
         for arguments, _, position in self.query.groupings:
             places = []
@@ -292,7 +306,7 @@ class Grouping:
         return tuple(result)
 
     def plan(self, source: logical.Plan) -> logical.Plan:
-        """The Aggregate node; after every expression above went through `above`."""
+        """Build the Aggregate node. Call this only after rewriting all expressions with `above`."""
         groupings = self.groupings()
         calls = [replace(call, direct=self._direct(call)) for call, _ in self.query.aggregates]
         columns = [

@@ -23,7 +23,12 @@ from storage.catalog.objects import Column, Table
 
 @dataclass(slots=True)
 class Assigned:
-    """(attribute number, value) of each column set; `records` are the rows of sub-SELECTs, to be computed once a row."""
+    """A bound SET list.
+
+    Attributes:
+        values: (attribute number, value) for each assigned column.
+        records: (column, subquery) for each multi-column sub-SELECT, to be evaluated once per row.
+    """
 
     values: tuple[tuple[int, logical.Expression], ...] = ()
     records: list[tuple[logical.Column, logical.Expression]] = field(default_factory=list)
@@ -32,11 +37,14 @@ class Assigned:
 def bind_assignments(
     query: Query, table: Table, alias: str, nodes: Sequence[syntax.Assignment], *, in_view: bool = False
 ) -> Assigned:
-    """Bind a SET list over the target's row. Raises 42703, 42804, 42601, 428C9 as PostgreSQL does.
+    """Bind a SET list against the target row.
 
     Args:
-        alias: what the statement calls the target; other ranges may have columns of the same names.
-        in_view: the columns are a view's: DEFAULT is its default or NULL, and never what the table has.
+        alias: The statement's name for the target. Needed because other FROM items may have the same column names.
+        in_view: Whether the target is a view. DEFAULT is then the view's default or NULL, never the base table's.
+
+    Raises:
+        SqlError: 42703, 42804, 42601 or 428C9, as in PostgreSQL.
     """
     result = Assigned()
     values: dict[int, logical.Expression] = {}
@@ -72,7 +80,7 @@ def _column(table: Table, written: syntax.InsertColumn) -> Column:
 def _split_multiple(
     query: Query, node: syntax.Assignment, result: Assigned
 ) -> list[tuple[syntax.InsertColumn, syntax.Expression | logical.Expression]]:
-    """(columns) = ROW or (SELECT …), as one pair a column."""
+    """Split `(columns) = ROW(…)` or `(columns) = (SELECT …)` into one (column, value) pair per column."""
     value = node.value
     wanted = len(node.columns)
     mismatch = SqlError("42601", "number of columns does not match number of values", position=value.position or None)
@@ -156,7 +164,10 @@ def _value(
 
 
 def part_type(binding: StatementBinding, column: Column, written: syntax.InsertColumn) -> tuple[int, int]:
-    """(type, typmod) of the values that `assign_part` puts there; the column's own where it will refuse them."""
+    """Return the (type, typmod) of the field, element or slice that `written` assigns to.
+
+    If `assign_part` will reject the assignment, return the type of the column itself.
+    """
     types = binding.types
     indexes = _indexes(written)
     if not indexes:
@@ -170,7 +181,7 @@ def part_type(binding: StatementBinding, column: Column, written: syntax.InsertC
 
 
 def _indexes(written: syntax.InsertColumn) -> list[syntax.Index]:
-    """The subscripts of a part; none where it is a field."""
+    """Return the subscripts of an assignment target, or an empty list if the target is a field."""
     indexes = [step for step in written.steps if isinstance(step, syntax.Index)]
     if len(indexes) != len(written.steps) and len(written.steps) > 1:
         raise unsupported("assignment to a part of a field of a composite column", position=written.position or None)
@@ -185,10 +196,11 @@ def assign_part(
     value: logical.Expression,
     before: logical.Expression | None,
 ) -> logical.Expression:
-    """column[…] = value, column.field = value: the column with a part replaced.
+    """Bind `column[…] = value` or `column.field = value` and return the new value of the whole column.
 
     Args:
-        before: what it has from an earlier assignment of the same statement, or a new row; None: what the row of `alias` has.
+        before: The column's value from an earlier assignment in the statement, or its initial value in a new row. None
+            means the current value in the row of `alias`.
     """
     binding = query.binding
     types = binding.types
@@ -196,9 +208,9 @@ def assign_part(
     indexes = _indexes(written)
     whole = before
     while isinstance(whole, logical.Cast) and whole.path.method == "domain":
-        whole = whole.operand  # a domain is asked when all parts are there
+        whole = whole.operand  # check the domain only after all parts are assigned
     if whole is None:
-        with binding.reading_nothing():
+        with binding.without_select_privilege():
             whole = bind(query, syntax.ColumnReference(names=[alias, column.name], position=written.position))
     if not indexes:
         return _assign_field(binding, column, whole, written, value)
@@ -242,7 +254,7 @@ def _assign_field(
     written: syntax.InsertColumn,
     value: logical.Expression,
 ) -> logical.Expression:
-    """SET column.field = value: a row of the other fields and this one."""
+    """Bind `SET column.field = value` as a row constructor that keeps the other fields."""
     types, name = binding.types, str(written.steps[0])
     fields = types.fields(column.type)
     if fields is None:

@@ -1,8 +1,9 @@
-"""Function calls: plain functions, casts written as functions, aggregates, set-returning functions.
+"""Binding of function calls: plain functions, function-style casts, aggregates and set-returning functions.
 
-PostgreSQL's ParseFuncOrColumn: the arguments are bound, the pg_proc entry is chosen (`resolution.py`), then its kind says
-what the call is. An aggregate is not computed where it stands: it is entered at the query level that its arguments belong
-to, and the expression sees the column that it becomes. A set-returning function in a select list does the same.
+This follows PostgreSQL's ParseFuncOrColumn: bind the arguments, choose the pg_proc entry (`resolution.py`), then
+proceed according to the entry's kind. An aggregate is not evaluated in place. It is registered at the query level that
+its arguments belong to and replaced by a reference to its result column. A set-returning function in a select list is
+handled in the same way.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ ARGUMENTS_MAX = 100
 
 @binds(syntax.FunctionCall)
 def bind_call(query: Query, node: syntax.FunctionCall) -> logical.Expression:
-    """A call in an expression; a set-returning one becomes a column of the level's ProjectSet."""
+    """Bind a call in an expression. A set-returning call becomes a column of the level's ProjectSet."""
     bound = bind_any_call(query, node)
     if isinstance(bound, logical.SetReturningCall):
         check_set_returning(query, node.position)
@@ -43,7 +44,10 @@ def bind_call(query: Query, node: syntax.FunctionCall) -> logical.Expression:
 
 
 def place_set_returning(query: Query, bound: logical.SetReturningCall, name: str) -> logical.Expression:
-    """The column that a set-returning call in a select list becomes; equal calls share one."""
+    """Register a set-returning call of a select list and return a reference to its result column.
+
+    Equal calls share one column.
+    """
     for existing, column in query.set_returning:
         if existing == bound:
             return reference(column, bound.position)
@@ -55,7 +59,11 @@ def place_set_returning(query: Query, bound: logical.SetReturningCall, name: str
 def bind_any_call(
     query: Query, node: syntax.FunctionCall, named_by: Callable[[Sequence[int]], str] | None = None
 ) -> logical.Expression:
-    """A call as it is, also one that returns a set (`SetReturningCall`). `named_by`: the types of its arguments say which function is meant."""
+    """Bind a function call, leaving a set-returning call as a `SetReturningCall`.
+
+    Args:
+        named_by: Optional callback that chooses the name of a pg_catalog function from the argument types.
+    """
     binding = query.binding
     position = node.position
     name = node.names[-1]
@@ -66,7 +74,7 @@ def bind_any_call(
     sets_before = len(query.set_returning)
     arguments, argument_names = _bind_arguments(query, node.arguments)
     if not argument_names:
-        # JDBC's {? = call f(?)} sends its OUT parameter along; PostgreSQL passes over it, too.
+        # JDBC's {? = call f(?)} passes its OUT parameter as a void argument. PostgreSQL also ignores it.
         arguments = [item for item in arguments if item.type != oids.VOID or not isinstance(item, logical.ParameterRef)]
     sort_arguments = [bind(query, item.expression) for item in node.within_group]
     given = [item.type for item in (*arguments, *sort_arguments)]
@@ -150,7 +158,10 @@ def _constructed_range(
 
 
 def output_columns(types: Types, proc: Proc, declared: Sequence[int]) -> tuple[logical.Column, ...]:
-    """The columns of a function with OUT arguments (ids are 0), polymorphic ones made concrete; () without."""
+    """Return the result columns of a function with several OUT arguments, otherwise ().
+
+    Polymorphic types are resolved to concrete types. All column ids are 0.
+    """
     columns = proc.output_columns
     if len(columns) < 2:
         return ()
@@ -163,7 +174,7 @@ def output_columns(types: Types, proc: Proc, declared: Sequence[int]) -> tuple[l
 def _outside_of_catalog(
     query: Query, node: syntax.FunctionCall, names: Sequence[str], given: Sequence[int], argument_names: Sequence[str]
 ) -> Sequence[str]:
-    """The names to look a function up by, where it may be an extension's."""
+    """Return the lookup name for a function that may belong to an extension."""
     binding = query.binding
     if names[-2:-1] == ["pg_catalog"]:
         return names
@@ -172,7 +183,7 @@ def _outside_of_catalog(
         return names
     key = extension_function(binding.catalog, binding.search_path, names)
     if is_known and (key is None or not any(set(given) & set(proc.argument_types) for proc in procs_by_name(key))):
-        return names  # an extension's function of this name, if there is one, is for its own types
+        return names  # an extension's overload of this name, if any, applies only to its own types
     if key is not None:
         if binding.spelling is not None and not binding.view_depth:
             binding.spelling.functions[node.position] = schema_of(binding.catalog, key)
@@ -210,7 +221,11 @@ def _bind_arguments(query: Query, nodes: Sequence[syntax.Expression]) -> tuple[l
 def _function_style_cast(
     binding: StatementBinding, name: str, argument: logical.Expression, position: int
 ) -> logical.Expression | None:
-    """type(value) where there is no such function but a cast that needs no function, or a literal."""
+    """Bind `type(value)` as a cast, or return None if the call is not one.
+
+    The call is a cast if no function matches exactly, and the argument is an untyped literal or converts without a cast
+    function.
+    """
     if exact_function(name, (argument.type,)):
         return None
     target = binding.types.lookup([name], ("pg_catalog",))
@@ -236,7 +251,7 @@ def _field_of(query: Query, argument: logical.Expression, name: str, position: i
 
 
 def call_on_value(query: Query, name: str, operand: logical.Expression, position: int) -> logical.Expression | None:
-    """(value).name as the function name(value), or None where there is none."""
+    """Bind `(value).name` as the call `name(value)`, or return None if there is no such function."""
     binding = query.binding
     if not procs_by_name(name):
         return None
@@ -251,7 +266,7 @@ def call_on_value(query: Query, name: str, operand: logical.Expression, position
 def call_resolved(
     query: Query, names: Sequence[str], arguments: Sequence[logical.Expression], position: int
 ) -> logical.Expression:
-    """A plain function found by overload resolution, for syntax that stands for a call. 42883 where none fits."""
+    """Bind a plain function call for SQL syntax that stands for one. Raise 42883 if no overload fits."""
     binding = query.binding
     given = [item.type for item in arguments]
     candidate = find_function(binding, names, given, position=position)
@@ -263,7 +278,7 @@ def call_resolved(
 
 
 def _check_decoration(node: syntax.FunctionCall, proc: Proc, name: str) -> None:
-    """Refuse what only aggregates or window functions may have."""
+    """Raise an error if the call's clauses (DISTINCT, FILTER, OVER, …) do not suit the function's kind."""
     position = node.position or None
     shown = ".".join(node.names[-1:]) if node.syntax or len(node.names) == 1 else ".".join(node.names)
     if proc.kind == "p":
@@ -320,7 +335,7 @@ def _convert(
     explicit_variadic: bool,
     given: Sequence[int],
 ) -> list[logical.Expression]:
-    """The arguments in the function's order with its types: converted, variadic ones gathered, defaults filled in."""
+    """Coerce and order the arguments, collect variadic ones into an array, and fill in defaults."""
     proc = candidate.proc
     if explicit_variadic and proc.variadic == oids.ANY and not binding.types.element(given[-1]):
         raise SqlError("42804", "VARIADIC argument must be an array", position=arguments[-1].position or None)
@@ -361,7 +376,7 @@ def _parsed_defaults(text: str) -> tuple[syntax.Expression, ...]:
 
 
 def default_argument(binding: StatementBinding, proc: Proc, place: int) -> logical.Expression:
-    """The default of the place-th argument that has one."""
+    """Bind a default argument. `place` is a 0-based index among the arguments that have defaults."""
     assert proc.default_expressions is not None
     wanted = proc.argument_types[proc.argument_count - proc.default_count + place]
     value = bind(Query(binding), _parsed_defaults(proc.default_expressions)[place])
@@ -379,7 +394,7 @@ _VALUE_FUNCTIONS: dict[str, str] = {
     "current_catalog": "current_database",
     "current_schema": "current_schema",
 }
-# What now() is converted to.
+# The type to which each of these functions casts now().
 _TIME_FUNCTIONS: dict[str, int] = {
     "current_date": oids.DATE,
     "current_time": oids.TIMETZ,
@@ -391,7 +406,7 @@ _TIME_FUNCTIONS: dict[str, int] = {
 
 @binds(syntax.SqlValue)
 def bind_sql_value(query: Query, node: syntax.SqlValue) -> logical.Expression:
-    """current_date, current_user …: calls of the functions that give the same value."""
+    """Bind current_date, current_user and the like as calls of the equivalent functions."""
     binding = query.binding
     if node.name in _VALUE_FUNCTIONS:
         return call_by_name(binding, _VALUE_FUNCTIONS[node.name], (), [], node.position)
@@ -408,7 +423,7 @@ def bind_sql_value(query: Query, node: syntax.SqlValue) -> logical.Expression:
 
 @binds(syntax.Grouping)
 def bind_grouping(query: Query, node: syntax.Grouping) -> logical.Expression:
-    """GROUPING(…): resolved against the keys when the whole level is bound."""
+    """Bind GROUPING(…). Its arguments are matched to the keys after the whole query level is bound."""
     if len(node.arguments) > 31:
         raise SqlError("54023", "GROUPING must have fewer than 32 arguments", position=node.position or None)
     arguments = tuple([bind(query, item) for item in node.arguments])
@@ -420,7 +435,10 @@ def bind_grouping(query: Query, node: syntax.Grouping) -> logical.Expression:
 
 
 def level_of(query: Query, parts: object) -> Query:
-    """The query level an aggregate belongs to: the innermost whose columns its arguments use, else where it stands."""
+    """Return the query level that an aggregate belongs to.
+
+    This is the innermost level whose columns `parts` references, or `query` if it references none.
+    """
     best: Query | None = None
     for identifier in free_columns(parts):
         owner = query.binding.owners.get(identifier)
@@ -430,7 +448,7 @@ def level_of(query: Query, parts: object) -> Query:
 
 
 def bind_filter(query: Query, node: syntax.FunctionCall) -> logical.Expression | None:
-    """FILTER (WHERE …) of an aggregate."""
+    """Bind the FILTER (WHERE …) clause of an aggregate, or return None if it has none."""
     if node.filter is None:
         return None
     with query.clause("FILTER"):
@@ -438,6 +456,6 @@ def bind_filter(query: Query, node: syntax.FunctionCall) -> logical.Expression |
 
 
 def require_distinct_support(query: Query, arguments: Sequence[logical.Expression]) -> None:
-    """DISTINCT over arguments needs their equality."""
+    """Raise an error unless every argument type has the equality operator that DISTINCT needs."""
     for argument in arguments:
         require_equality(query.binding, argument.type, argument.position)

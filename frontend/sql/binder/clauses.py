@@ -1,6 +1,7 @@
-"""What each clause of a statement may contain, as a table: aggregates, window functions, set-returning functions, subqueries.
+"""Rules for the clauses in which aggregates, window functions, set-returning functions and subqueries may appear.
 
-The clause names are those of PostgreSQL's messages; a missing entry means allowed, a text is what the message ends in.
+Clause names are those of PostgreSQL's error messages. A construct is allowed in a clause that its table does not list.
+The values of the dictionaries are the endings of the error messages.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from frontend.errors import SqlError
 if TYPE_CHECKING:
     from frontend.sql.binder.statement import Query
 
-# Clauses that PostgreSQL's messages describe in other words than their names.
+# Clauses that PostgreSQL's messages refer to by a description instead of by name.
 _DESCRIBED: dict[str, str] = {
     "JOIN/ON": "JOIN conditions",
     "JOIN/USING": "JOIN conditions",
@@ -50,7 +51,7 @@ LATERAL_HINT = "You might be able to move the set-returning function into a LATE
 
 
 def check_aggregate(query: Query, position: int, what: str = "aggregate functions") -> None:
-    """42803 where this clause may not contain an aggregate (or GROUPING)."""
+    """Raise 42803 if the current clause may not contain an aggregate (or GROUPING)."""
     kind = query.kind
     if kind == "sub-SELECT in FROM":
         raise SqlError(
@@ -61,7 +62,7 @@ def check_aggregate(query: Query, position: int, what: str = "aggregate function
 
 
 def check_window(query: Query, position: int) -> None:
-    """42P20 where this clause may not contain a window function."""
+    """Raise 42P20 if the current clause may not contain a window function."""
     kind = query.kind
     if kind in _WINDOW_PARTS or kind in _WINDOW_FRAMES:
         raise SqlError("42P20", "window functions are not allowed in window definitions", position=position or None)
@@ -71,7 +72,7 @@ def check_window(query: Query, position: int) -> None:
 
 
 def check_set_returning(query: Query, position: int) -> None:
-    """0A000 where this clause may not contain a set-returning function."""
+    """Raise 0A000 if the current clause may not contain a set-returning function."""
     kind = query.kind
     if query.inside_set_returning is not None:
         raise SqlError(
@@ -90,7 +91,7 @@ def check_set_returning(query: Query, position: int) -> None:
 
 
 def check_subquery(query: Query, position: int) -> None:
-    """0A000 where this clause may not contain a subquery."""
+    """Raise 0A000 if the current clause may not contain a subquery."""
     described = _SUBQUERIES_REFUSED.get(query.kind)
     if described is not None:
         raise SqlError("0A000", f"cannot use subquery in {described}", position=position or None)

@@ -1,8 +1,9 @@
-"""Conversions that the binder puts in: PostgreSQL's rules of parse_coerce.c.
+"""Type conversions inserted by the binder, following PostgreSQL's parse_coerce.c.
 
-Three contexts, each allowing more: "i" implicit (operands and arguments), "a" assignment (INSERT, UPDATE), "e" explicit
-(CAST). A literal of unknown type becomes a constant of the wanted type here and now, so that its input error is the
-statement's error with the literal's position; an untyped parameter takes the type on (`resolve_parameter`).
+There are three coercion contexts, each more permissive than the last: "i" for implicit (operands and arguments), "a"
+for assignment (INSERT, UPDATE) and "e" for explicit (CAST). A literal of unknown type is converted to a constant of the
+target type at bind time, so invalid input fails the statement with the literal's position. An untyped parameter adopts
+the target type (`resolve_parameter`).
 """
 
 from __future__ import annotations
@@ -28,12 +29,14 @@ CoercionContext = Literal["i", "a", "e"]
 _POLYMORPHIC_SCALARS = frozenset(
     {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}
 )
-_TOLD_LENGTH = frozenset({"bit(int4,int4)", "bit(int8,int4)"})
-"""Conversions that depend on the modifier: bit(n) gets an integer's last n bits, but the first ones of a longer bit string."""
+_TYPMOD_DEPENDENT_CASTS = frozenset({"bit(int4,int4)", "bit(int8,int4)"})
+"""Casts whose result depends on the typmod: bit(n) takes the last n bits of an integer, but the first n bits of a
+longer bit string.
+"""
 
 
 def cast_path(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> CastPath | None:
-    """How values get from one type to another in this context; None where they may not."""
+    """Return the conversion from `source` to `target`, or None if `context` allows none."""
     facts = type_facts()
     if source in facts and target in facts:
         return find_cast(source, target, context)
@@ -59,7 +62,10 @@ def cast_path(binding: StatementBinding, source: int, target: int, context: Coer
 
 
 def _through_domains(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> CastPath | None:
-    """From or to a domain, or an array of one, with the same values; None where more than that is to be done, which takes several steps."""
+    """Return the cast between a domain and its base type, or between arrays of them.
+
+    Return None if the conversion involves anything more, and therefore takes several steps.
+    """
     types = binding.types
     if types.plain(source) == target:
         return CastPath(source, target, "binary", "i")
@@ -72,7 +78,7 @@ def _through_domains(binding: StatementBinding, source: int, target: int, contex
 
 
 def can_coerce(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> bool:
-    """Whether one type converts to another; polymorphic targets are checked by `resolution`."""
+    """Check whether `source` converts to `target`. `resolution` checks polymorphic targets."""
     if source == target or target == oids.ANY or target in POLYMORPHIC or source == oids.UNKNOWN:
         return True
     if cast_path(binding, source, target, context) is not None:
@@ -98,9 +104,10 @@ def coerce(
     typmod: int = -1,
     position: int = 0,
 ) -> logical.Expression:
-    """The expression as a value of `target` (without applying the typmod); only after `can_coerce`.
+    """Convert an expression to type `target`, without applying the typmod. Check `can_coerce` first.
 
-    `position`: where an explicit cast stands; an implicit one is blamed on its operand.
+    Args:
+        position: The text position of an explicit cast. An implicit cast uses the position of its operand.
     """
     source = expression.type
     if source == target or target in _POLYMORPHIC_SCALARS:
@@ -112,14 +119,14 @@ def coerce(
     is_read = source == oids.UNKNOWN and isinstance(expression, logical.Constant | logical.ParameterRef)
     if (
         plain not in (target, source) and types.plain(source) != target and not (is_read and element_of(target))
-    ):  # arrays read their elements as of the domain
-        # What it is over first, with its modifier; the constraints come last.
+    ):  # array input already parses the elements as values of the domain
+        # Convert to the base type and its typmod first, then check the domain's constraints.
         base_typmod = types.base(element_of(target) or target)[1]
         inner = coerce(binding, expression, plain, context, base_typmod, position)
         return coerce(binding, apply_typmod(inner, base_typmod, context == "e"), target, context, -1, position)
     if source == oids.UNKNOWN:
         return _typed(binding, expression, target, typmod)
-    if source == plain:  # the type is right already, but the length or precision may not be
+    if source == plain:  # the type already matches, but the length or precision may not
         expression = apply_typmod(expression, types.base(element_of(target) or target)[1], context == "e")
     if source != plain and types.plain(source) not in (source, target):
         return coerce(
@@ -135,7 +142,7 @@ def coerce(
         if (path.element or path).method == "domain":
             _depend_on_domain(binding, element_of(target) or target)
         binding.functions.update(_functions_of(path))
-        if path.signature in _TOLD_LENGTH:
+        if path.signature in _TYPMOD_DEPENDENT_CASTS:
             return logical.Call(
                 type=target,
                 typmod=typmod,
@@ -167,7 +174,7 @@ def coerce(
 
 
 def _depend_on_domain(binding: StatementBinding, oid: int) -> None:
-    """The statement knows what a domain demands, and all that it is over."""
+    """Record that the statement depends on a domain and on all domains that it is based on."""
     record = binding.catalog.user_type(oid)
     while isinstance(record, Domain):
         binding.use_relation(record.oid, record.version)
@@ -176,7 +183,7 @@ def _depend_on_domain(binding: StatementBinding, oid: int) -> None:
 
 @cache
 def _functions_of(path: CastPath) -> tuple[int, ...]:
-    """The pg_proc OIDs of what a conversion calls."""
+    """Return the pg_proc OIDs of the functions that a conversion calls."""
     while path.element is not None:
         path = path.element
     proc = None if path.signature is None else proc_by_signature(path.signature)
@@ -199,9 +206,9 @@ def _typed(binding: StatementBinding, expression: logical.Expression, target: in
         return logical.Constant(type=target, value=value, position=expression.position)
     if isinstance(expression, logical.ParameterRef):
         if target == oids.INTERVAL and typmod >= 0:
-            binding.need_literals()  # '5' is five days as an interval day, and a parameter is read without that
+            binding.need_literals()  # '5' as INTERVAL DAY is five days, but parameter input ignores the typmod
         return binding.resolve_parameter(expression, target, -1)
-    # Some other expression of unknown type holds a str, as text does.
+    # Any other expression of unknown type evaluates to a str, like text.
     as_text = replace(expression, type=oids.TEXT)
     return as_text if target == oids.TEXT else coerce(binding, as_text, target, "e")
 
@@ -246,7 +253,7 @@ def _cannot_cast(binding: StatementBinding, source: int, target: int, position: 
 
 
 def apply_typmod(expression: logical.Expression, typmod: int, explicit: bool) -> logical.Expression:
-    """The value cut, padded or rounded to the modifier, where it is not known to be so already."""
+    """Truncate, pad or round a value to `typmod`, unless it is already known to conform."""
     if typmod < 0 or expression.typmod == typmod:
         return expression
     fact = type_facts().get(expression.type)
@@ -265,21 +272,21 @@ def coerce_to(
     context: CoercionContext,
     position: int = 0,
 ) -> logical.Expression | None:
-    """The expression as a value of type and modifier; None where the context does not allow it."""
+    """Convert an expression to a type and typmod, or return None if `context` does not allow it."""
     if not can_coerce(binding, expression.type, target, context):
         return None
     return apply_typmod(coerce(binding, expression, target, context, typmod, position), typmod, context == "e")
 
 
 def to_boolean(binding: StatementBinding, expression: logical.Expression, construct: str) -> logical.Expression:
-    """The expression as a condition. 42804 where it is none."""
+    """Convert a condition to boolean. Raise 42804 if that is not possible."""
     return to_specific(binding, expression, oids.BOOL, construct)
 
 
 def to_specific(
     binding: StatementBinding, expression: logical.Expression, target: int, construct: str
 ) -> logical.Expression:
-    """The expression as a value of the one type that a construct takes. 42804 where it is not of that type."""
+    """Convert an expression to the type that `construct` requires. Raise 42804 if that is not possible."""
     if expression.type == target:
         return expression
     result = coerce_to(binding, expression, target, -1, "a")
@@ -296,9 +303,9 @@ def to_specific(
 def common_type(
     binding: StatementBinding, expressions: Sequence[logical.Expression], construct: str | None
 ) -> int | None:
-    """The type that the alternatives of a construct (CASE, UNION, ARRAY …) share, by PostgreSQL's rules.
+    """Return the common type of the inputs of CASE, UNION, ARRAY or similar, by PostgreSQL's rules.
 
-    42804 where they do not match; with `construct` None the answer is None then.
+    If the types cannot be matched, raise 42804, or return None if `construct` is None.
     """
     types = binding.types
     chosen = expressions[0]
@@ -330,7 +337,7 @@ def common_type(
 def to_common(
     binding: StatementBinding, expression: logical.Expression, target: int, construct: str
 ) -> logical.Expression:
-    """One alternative as a value of the common type. 42846 where there is no implicit conversion."""
+    """Convert one input of `construct` to the common type. Raise 42846 if there is no implicit cast."""
     if expression.type == target:
         return expression
     if not can_coerce(binding, expression.type, target, "i"):
@@ -344,7 +351,7 @@ def to_common(
 
 
 def common_typmod(expressions: Sequence[logical.Expression], target: int) -> int:
-    """The modifier that all the alternatives share, else -1."""
+    """Return the typmod shared by all expressions if they all have type `target`, otherwise -1."""
     first = expressions[0]
     if all(item.type == target and item.typmod == first.typmod for item in expressions):
         return first.typmod

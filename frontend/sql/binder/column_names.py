@@ -1,4 +1,4 @@
-"""What an output column is called when no AS says so: PostgreSQL's FigureColname."""
+"""Default names of output columns that have no AS, following PostgreSQL's FigureColname."""
 
 from __future__ import annotations
 
@@ -8,15 +8,19 @@ NO_NAME = "?column?"
 
 
 def label(node: syntax.Expression, subquery_labels: dict[int, str]) -> str:
-    """The name of a select list item; `subquery_labels` has the first column's name by id() of each scalar subquery."""
+    """Return the default name of a select list item.
+
+    Args:
+        subquery_labels: The name of the first column of each scalar subquery, by id() of its syntax node.
+    """
     name, _ = _name(node, subquery_labels)
     return name or NO_NAME
 
 
 def _name(node: syntax.Expression, subqueries: dict[int, str]) -> tuple[str, int]:
-    """(name, strength): 2 for a name as good as an alias, 1 for a type's or CASE's, 0 for none."""
+    """Return (name, strength). Strength is 2 for a real name, 1 for a type name or "case", 0 for none."""
     match node:
-        case syntax.ColumnReference(names=[*_, name]):  # also of `(a.*)::text`
+        case syntax.ColumnReference(names=[*_, name]):  # also matches the operand of `(a.*)::text`
             return name, 2
         case syntax.FunctionCall(names=names):
             return names[-1], 2

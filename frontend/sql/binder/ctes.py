@@ -1,7 +1,8 @@
-"""WITH: common table expressions, recursive ones and those that modify data.
+"""Binding of common table expressions (WITH queries), including recursive and data-modifying ones.
 
-An entry is bound when WITH is read; under RECURSIVE, when it is first referred to, so that forward references work. A
-recursive query's base term is bound first, its columns are what the recursive term sees of it.
+Entries are bound in the order written. Under RECURSIVE an entry is bound at its first reference, so that forward
+references work. The non-recursive term of a recursive query is bound first, and defines the columns that the recursive
+term sees.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def bind_with(query: Query, node: syntax.With) -> None:
-    """Enter and bind the WITH queries of a level."""
+    """Register and bind the WITH queries of one query level."""
     for table in node.tables:
         if table.name in query.common_tables:
             raise SqlError(
@@ -52,7 +53,7 @@ def bind_with(query: Query, node: syntax.With) -> None:
 
 
 def wrap_with(query: Query, plan: logical.Plan) -> logical.Plan:
-    """The level's plan inside a With node, where it has WITH queries."""
+    """Wrap `plan` in a With node if the query level has WITH queries."""
     entries = sorted(
         [entry for entry in query.common_tables.values() if entry.definition is not None], key=lambda item: item.order
     )
@@ -63,7 +64,7 @@ def wrap_with(query: Query, plan: logical.Plan) -> logical.Plan:
         assert entry.definition is not None
         definitions.append(entry.definition)
         if not entry.references and not entry.definition.modifies:
-            query.binding.forget_rights(entry.rights)  # it never runs
+            query.binding.discard_privileges(entry.privileges)  # an unreferenced query never runs
     return logical.With(columns=plan.columns, ctes=tuple(definitions), body=plan)
 
 
@@ -76,7 +77,7 @@ def _bind_entry(query: Query, entry: CommonTableEntry) -> None:
     binding = query.binding
     entry.state = "binding"
     modifies = False
-    start = len(binding.rights)
+    start = len(binding.privileges)
     if isinstance(table.query, syntax.Select):
         plan = bind_query(binding, table.query, query).finish()
     elif isinstance(table.query, syntax.Insert | syntax.Update | syntax.Delete):
@@ -86,7 +87,7 @@ def _bind_entry(query: Query, entry: CommonTableEntry) -> None:
     else:
         what = type(table.query).__name__.upper()
         raise SqlError("0A000", f"{what} not supported in WITH query", position=table.position or None)
-    entry.rights = tuple(binding.rights[start:])
+    entry.privileges = tuple(binding.privileges[start:])
     _finish_entry(query, entry, plan.columns)
     entry.definition = logical.CteDefinition(
         id=entry.id, name=entry.name, plan=plan, materialized=table.materialized, modifies=modifies
@@ -100,7 +101,7 @@ def _finish_entry(query: Query, entry: CommonTableEntry, columns: Sequence[logic
 
 
 def _renamed(entry: CommonTableEntry, columns: Sequence[logical.Column]) -> tuple[logical.Column, ...]:
-    """The columns under the names that WITH gives them; it may name fewer than there are."""
+    """Apply the WITH query's column name list, which may be shorter than `columns`."""
     names = entry.node.columns
     if len(names) > len(columns):
         raise SqlError(
@@ -114,7 +115,7 @@ def _renamed(entry: CommonTableEntry, columns: Sequence[logical.Column]) -> tupl
 
 
 def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
-    """Bind a WITH RECURSIVE entry: as a plain one where it does not name itself."""
+    """Bind a WITH RECURSIVE entry. An entry that does not refer to itself is bound as a plain one."""
     from frontend.sql.binder.queries import bind_query, projected
 
     select = entry.node.query
@@ -145,7 +146,7 @@ def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
     columns = _unite(query, entry, base.columns, positions, step)
     recursive_step = projected(step)
     if outer is not query:
-        # WITH inside the recursive query: its own WITH queries are evaluated with the base term.
+        # The recursive query has its own WITH clause, which both terms need.
         inner = tuple([item.definition for item in outer.common_tables.values() if item.definition is not None])
         base = logical.With(columns=base.columns, ctes=inner, body=base)
         recursive_step = logical.With(columns=recursive_step.columns, ctes=inner, body=recursive_step)
@@ -166,7 +167,10 @@ def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
 def _unite(
     query: Query, entry: CommonTableEntry, base: Sequence[logical.Column], positions: Sequence[int], step: Body
 ) -> tuple[logical.Column, ...]:
-    """The recursive query's columns. Its base term has decided their types; the step's targets are converted to them."""
+    """Return the columns of a recursive query, and convert the recursive term's targets to their types.
+
+    The non-recursive term determines the types.
+    """
     if step.query.aggregates and isinstance(step.node, syntax.Select) and step.node.operation is None:
         raise SqlError(
             "42P19",
@@ -239,7 +243,10 @@ def _misplaced(entry: CommonTableEntry, where: str, within: object) -> SqlError:
 
 
 def _check_terms(entry: CommonTableEntry, term: syntax.Select) -> None:
-    """The recursive term may name the query once, in FROM, outside subqueries of expressions and outer joins' far sides."""
+    """Raise 42P19 if the recursive term refers to the query in a place where that is not allowed.
+
+    The single self-reference must be in FROM, outside expression subqueries and the nullable sides of outer joins.
+    """
     if term.operation is not None:
         assert term.left is not None
         assert term.right is not None
@@ -278,7 +285,7 @@ def _mentions(node: object, name: str) -> bool:
 
 
 def _references(node: object, name: str) -> Iterator[syntax.RelationName]:
-    """Unqualified mentions of a relation name in FROM, not looking through WITH queries of the same name."""
+    """Yield the unqualified references to `name` in FROM, except where an inner WITH query shadows it."""
     stack = [node]
     while stack:
         item = stack.pop()
@@ -300,7 +307,7 @@ def _references(node: object, name: str) -> Iterator[syntax.RelationName]:
 def bind_reference(
     query: Query, entry: CommonTableEntry, owner: Query, item: syntax.TableItem
 ) -> tuple[Source, list[NamespaceItem]]:
-    """A WITH query in FROM."""
+    """Bind a reference to a WITH query in FROM. `owner` is the query level that defines the entry."""
     from frontend.sql.binder.from_items import rename
 
     position = item.relation.position or item.position

@@ -1,7 +1,8 @@
-"""INSERT, UPDATE and DELETE.
+"""Binding of INSERT, UPDATE and DELETE.
 
-INSERT computes one expression a column from its source's columns; VALUES with one row needs no source at all. UPDATE and
-DELETE scan their target (joined with FROM or USING) for the key and the stored row of each row they change.
+INSERT computes one expression per table column from the columns of its source. A single-row VALUES needs no source.
+UPDATE and DELETE scan their target, joined with FROM or USING, for the key and the stored contents of each row to
+change.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from frontend.sql.binder.write_targets import (
 )
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_privileges import RequiredRights
+from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.types import oids
 from storage.catalog.objects import Column, Table, View
 
@@ -50,7 +51,7 @@ Modification = syntax.Insert | syntax.Update | syntax.Delete
 
 
 def bind_modification(binding: StatementBinding, node: Modification, parent: Query | None) -> logical.Plan:
-    """The plan of a data-modifying statement; its columns are those of RETURNING."""
+    """Bind an INSERT, UPDATE or DELETE and return its plan, whose columns are those of RETURNING."""
     binding.writes = True
     query = Query(binding, parent)
     if node.with_ is not None:
@@ -68,7 +69,10 @@ def bind_modification(binding: StatementBinding, node: Modification, parent: Que
 def bind_returning(
     query: Query, targets: Sequence[syntax.Target], view: View | None = None, written: WrittenView | None = None
 ) -> tuple[tuple[logical.Column, ...], tuple[logical.Expression, ...]]:
-    """(columns, expressions) of RETURNING; of a written view, clients are told the view's columns."""
+    """Bind RETURNING and return (columns, expressions).
+
+    If the target is a view, clients see the view's columns as the origin of the results.
+    """
     bound: list[Target] = bind_targets(query, targets, "RETURNING")
     if view is not None and written is not None:
         shown = [column.value() for column in written.item.columns]
@@ -100,7 +104,7 @@ def _written_name(node: syntax.RelationName, alias: syntax.Alias | None) -> str:
 
 
 class InsertBinding:
-    """One INSERT while it is bound, or that of a MERGE."""
+    """The state of binding one INSERT statement or one INSERT action of MERGE."""
 
     def __init__(self, query: Query, node: syntax.Insert) -> None:
         self.query = query
@@ -109,7 +113,7 @@ class InsertBinding:
         relation, self.schema = find_target(self.binding, node.relation)
         self.view = relation if isinstance(relation, View) else None
         self.table = base_table(self.binding, relation, "INSERT") if isinstance(relation, View) else relation
-        self.rights = self.binding.require(relation, "a", query)
+        self.privileges = self.binding.require(relation, "a", query)
         self.row_ids = new_row_ids(query, self.table)
         self.written: WrittenView | None = None
         if self.view is not None:
@@ -123,21 +127,22 @@ class InsertBinding:
                 "INSERT",
                 self.row_ids,
                 self._row_item,
-                self.rights,
+                self.privileges,
             )
         self.columns = self._target_columns()
-        # Hidden until RETURNING: naming the table in VALUES is an «invalid reference», not a missing table.
+        # The target is hidden until RETURNING, but registered so that naming it in VALUES reports "invalid reference"
+        # instead of a missing table.
         RowSource(query, _written_name(node.relation, node.alias), self.table.columns, self.table)
 
-    def _row_item(self, table: Table, alias: str, above: RequiredRights) -> NamespaceItem:
-        rights = self.binding.require(table, "", self.query, above)
-        return row_namespace(self.query, alias, table.columns, by_number(table, self.row_ids), None, table, rights)
+    def _row_item(self, table: Table, alias: str, above: RequiredPrivileges) -> NamespaceItem:
+        privileges = self.binding.require(table, "", self.query, above)
+        return row_namespace(self.query, alias, table.columns, by_number(table, self.row_ids), None, table, privileges)
 
     def _default(self, column: Column) -> logical.Expression:
-        """The default of a column of the table; that of a view's column goes first, the uppermost before all."""
-        for rights, own in self.written.levels if self.written is not None else ():
-            if isinstance(rights.relation, View) and column.number in own:
-                default = rights.relation.columns[own[column.number] - 1].default
+        """Bind a column's default. View defaults override the table's, and the outermost view wins."""
+        for privileges, own in self.written.levels if self.written is not None else ():
+            if isinstance(privileges.relation, View) and column.number in own:
+                default = privileges.relation.columns[own[column.number] - 1].default
                 if default is not None:
                     self._check_override(column, column.generated)
                     column = msgspec.structs.replace(column, default=default)
@@ -148,7 +153,7 @@ class InsertBinding:
         live = {column.name: column for column in self.table.columns if not column.dropped}
         if self.view is not None and self.written is not None:
             columns, attributes = self.table.columns, self.written.attributes
-            # Columns of the view that are none of the table's keep their place; `_check_width` refuses values for them.
+            # View columns that are not table columns keep their position; `_check_width` rejects values for them.
             live = {
                 column.name: columns[attributes[column.name] - 1] if column.name in attributes else column
                 for column in self.view.columns
@@ -173,7 +178,10 @@ class InsertBinding:
         return chosen
 
     def row_values(self) -> tuple[logical.Plan, tuple[logical.Expression | None, ...]]:
-        """The source, and for each attribute number what it is computed by; None for what is not stored from it."""
+        """Bind the inserted values and return (source plan, one expression per table attribute).
+
+        The expression is None for dropped and generated columns.
+        """
         binding, query, node = self.binding, self.query, self.node
         values: dict[int, logical.Expression] = {}
         source: logical.Plan = logical.OneRow(columns=())
@@ -197,7 +205,7 @@ class InsertBinding:
         return source, tuple(computed)
 
     def plan(self) -> logical.Plan:
-        """The Insert node."""
+        """Bind the statement and build the Insert node."""
         binding, query, node = self.binding, self.query, self.node
         select = node.query
         query.single_row_insert = select is not None and len(select.values or ()) == 1 and not select.repeated
@@ -209,12 +217,20 @@ class InsertBinding:
         shown_schema = self.schema if node.alias is None else None
         on_conflict = None
         if node.on_conflict is not None:
-            on_conflict = bind_on_conflict(query, node.on_conflict, self.table, name, shown_schema, target, self.rights)
+            on_conflict = bind_on_conflict(
+                query, node.on_conflict, self.table, name, shown_schema, target, self.privileges
+            )
         query.namespace = [
             self.written.item
             if self.written is not None
             else row_namespace(
-                query, name, self.table.columns, by_number(self.table, row_ids), shown_schema, self.table, self.rights
+                query,
+                name,
+                self.table.columns,
+                by_number(self.table, row_ids),
+                shown_schema,
+                self.table,
+                self.privileges,
             )
         ]
         xmax = logical.Column(id=binding.new_id(), name="xmax", type=oids.XID)
@@ -223,10 +239,10 @@ class InsertBinding:
             if isinstance(item.source, RowSource):
                 item.source.xmax = xmax
         columns, returning = bind_returning(query, node.returning, self.view, self.written)
-        rights = self.rights if self.written is None else self.written.levels[-1][0]
-        target = replace(target, policies=row_checks(query, rights, row_ids, "a"))
+        privileges = self.privileges if self.written is None else self.written.levels[-1][0]
+        target = replace(target, policies=row_checks(query, privileges, row_ids, "a"))
         if on_conflict is not None and on_conflict.assignments is not None:
-            existing, updated = conflict_checks(query, rights, on_conflict.existing_ids, row_ids)
+            existing, updated = conflict_checks(query, privileges, on_conflict.existing_ids, row_ids)
             on_conflict = replace(on_conflict, existing_policies=existing, updated_policies=updated)
         return logical.Insert(
             columns=columns,
@@ -253,13 +269,13 @@ class InsertBinding:
                 position=(missing.position or None) if missing is not None else None,
             )
         if self.view is None or self.written is None:
-            self.rights.inserted.update([column.number for column, _ in self.columns[:width]])
+            self.privileges.inserted.update([column.number for column, _ in self.columns[:width]])
             return
         names = [item.name for item in self.node.columns] or [column.name for column in self.view.columns]
         for name in names[:width]:
             check_writable(self.view, self.written, name, "INSERT")
         check_distinct(self.table, self.written, names[:width])
-        self.written.require_columns(names[:width], lambda rights: rights.inserted)
+        self.written.require_columns(names[:width], lambda privileges: privileges.inserted)
 
     def _from_values(
         self, rows: Sequence[Sequence[syntax.Expression]], repeated: bool
@@ -307,7 +323,8 @@ class InsertBinding:
         plan = logical.Values(columns=tuple(outputs), rows=listed, repeated=repeated)
         return plan, self._whole([reference(output) for output in outputs])
 
-    # Values go to columns, or to parts of them: INSERT INTO t (a[1], a[2], b.x). What a part gets has a type of its own, its slot's.
+    # An INSERT target is a column or part of one: INSERT INTO t (a[1], a[2], b.x). Each target is a slot with its own
+    # type.
 
     def _slot(self, place: int) -> tuple[int, int]:
         column, written = self.columns[place]
@@ -316,12 +333,12 @@ class InsertBinding:
         return part_type(self.binding, column, written)
 
     def _converted(self, place: int, value: logical.Expression) -> logical.Expression:
-        """A value as its slot has it."""
+        """Convert a value to the type of target slot `place`."""
         column, written = self.columns[place]
         if written is None or not written.steps:
             return assign(self.binding, value, column.name, column.type, column.typmod)
         converted = coerce_to(self.binding, value, *self._slot(place), "a")
-        return converted or self._with_part(place, value, None)  # which tells what is wrong
+        return converted or self._with_part(place, value, None)  # `_with_part` raises the specific error
 
     def _default_of(self, place: int) -> logical.Expression:
         column, written = self.columns[place]
@@ -333,14 +350,14 @@ class InsertBinding:
     def _with_part(
         self, place: int, value: logical.Expression, before: logical.Expression | None
     ) -> logical.Expression:
-        """A column with a part that a value is put into; `before` has the other ones."""
+        """Return the column's value with `value` assigned to one part. `before` supplies the other parts."""
         column, written = self.columns[place]
         assert written is not None
         nothing = logical.Constant(type=column.type, typmod=column.typmod, value=None)
         return assign_part(self.query, column, "", written, value, before or nothing)
 
     def _whole(self, given: Sequence[logical.Expression]) -> dict[int, logical.Expression]:
-        """By attribute number, what each column gets of the values of all slots."""
+        """Combine the values of all slots into whole column values, by attribute number."""
         values: dict[int, logical.Expression] = {}
         for place, value in enumerate(given):
             column, written = self.columns[place]
@@ -350,7 +367,10 @@ class InsertBinding:
         return values
 
     def _check_override(self, column: Column, given: bool) -> bool:
-        """Whether given values are ignored (OVERRIDING USER VALUE). 428C9 where the column takes none."""
+        """Check whether explicit values for a column are ignored (OVERRIDING USER VALUE).
+
+        Raises 428C9 if the column does not accept explicit values.
+        """
         if not given:
             return False
         if column.generated:
@@ -392,7 +412,7 @@ class InsertBinding:
 
 
 def _is_general(select: syntax.Select) -> bool:
-    """Whether VALUES has clauses that make it a query of its own."""
+    """Check whether VALUES has clauses that require binding it as a general query."""
     return bool(select.order_by or select.limit is not None or select.offset is not None or select.locking)
 
 
@@ -401,44 +421,46 @@ def _is_general(select: syntax.Select) -> bool:
 
 @dataclass(slots=True)
 class _Target:
-    """What an UPDATE or DELETE writes; `names` has the columns as the statement calls them."""
+    """The target of an UPDATE or DELETE. `names` is the table with the column names that the statement uses."""
 
     table: Table
     names: Table
     source: TableSource
     row_ids: tuple[int, ...]
-    rights: RequiredRights
+    privileges: RequiredPrivileges
     view: View | None = None
     written: WrittenView | None = None
 
 
 def _bind_target_item(query: Query, item: syntax.TableItem, command: str) -> _Target:
     relation, schema = find_target(query.binding, item.relation)
-    letters = "w" if command == "UPDATE" else "d"
+    privilege_codes = "w" if command == "UPDATE" else "d"
     alias = _written_name(item.relation, item.alias)
     shown_schema = schema if item.alias is None else None
     if isinstance(relation, Table):
         row_ids = new_row_ids(query, relation)
-        source, names = table_item(query, relation, alias, shown_schema, item.alias, item.position, letters, row_ids)
-        assert source.rights is not None
+        source, names = table_item(
+            query, relation, alias, shown_schema, item.alias, item.position, privilege_codes, row_ids
+        )
+        assert source.privileges is not None
         set_lateral(names, True, False)
         query.namespace.extend(names)
-        return _Target(relation, relation, source, row_ids, source.rights)
+        return _Target(relation, relation, source, row_ids, source.privileges)
     table = base_table(query.binding, relation, command)
     row_ids = new_row_ids(query, table)
-    rights = query.binding.require(relation, letters, query)
+    privileges = query.binding.require(relation, privilege_codes, query)
     made: list[TableSource] = []
 
-    def make(base: Table, base_alias: str, above: RequiredRights) -> NamespaceItem:
+    def make(base: Table, base_alias: str, above: RequiredPrivileges) -> NamespaceItem:
         source, names = table_item(query, base, base_alias, None, None, 0, "", row_ids, above)
         made.append(source)
         return names[0]
 
-    written = view_target(query, relation, alias, shown_schema, command, row_ids, make, rights)
+    written = view_target(query, relation, alias, shown_schema, command, row_ids, make, privileges)
     set_lateral([written.item], True, False)
     query.namespace.append(written.item)
     names_of = as_named_table(table, relation, written)
-    return _Target(table, names_of, made[0], row_ids, rights, relation, written)
+    return _Target(table, names_of, made[0], row_ids, privileges, relation, written)
 
 
 def _bind_sources(
@@ -490,18 +512,18 @@ def _bind_update(query: Query, node: syntax.Update) -> logical.Plan:
         in_view=target.written is not None,
     )
     if target.written is None:
-        target.rights.updated.update([number for number, _ in assigned.values])
+        target.privileges.updated.update([number for number, _ in assigned.values])
     else:
         names = [column.name for item in node.assignments for column in item.columns]
-        target.written.require_columns(names, lambda rights: rights.updated)
+        target.written.require_columns(names, lambda privileges: privileges.updated)
     key = source.use(logical.ROW_KEY)
     row = source.use(logical.WHOLE_ROW)
     source.close()
-    source.written_xmax = logical.Constant(type=oids.XID, value=0)  # nobody has deleted the new row
+    source.written_xmax = logical.Constant(type=oids.XID, value=0)  # the new row version has not been deleted
     columns, returning = bind_returning(query, node.returning, target.view, target.written)
     plan = _source_plan(sources, condition)
     if assigned.records:
-        # The records of (a, b) = (SELECT …) are computed once a row.
+        # Evaluate the subquery of (a, b) = (SELECT …) once per row.
         plan = logical.Project(
             columns=plan.columns + tuple([column for column, _ in assigned.records]),
             input=plan,
@@ -509,10 +531,10 @@ def _bind_update(query: Query, node: syntax.Update) -> logical.Plan:
             + tuple([record for _, record in assigned.records]),
         )
     write_target = bind_write_target(query.binding, target.table, target.row_ids)
-    assert source.rights is not None
+    assert source.privileges is not None
     return logical.Update(
         columns=columns,
-        target=replace(write_target, policies=row_checks(query, source.rights, target.row_ids, "w")),
+        target=replace(write_target, policies=row_checks(query, source.privileges, target.row_ids, "w")),
         source=plan,
         key_id=key.id,
         row_id=row.id,

@@ -1,8 +1,8 @@
-"""Scalar expressions: each syntax node's rule, found by its class in one table.
+"""Binding of scalar expressions, dispatched by syntax node class through one table of rules.
 
-`bind` gives the bound expression for a node at a query level. Rules for predicates are in `predicates.py`, for calls in
-`calls.py`, for queries in `queries.py`; they enter the same table with `@binds`. An expression's `position` is where it
-begins in the text, as PostgreSQL's exprLocation has it, because errors found later point there.
+`bind` returns the bound expression for a node at a query level. The rules for predicates are in `predicates.py`, for
+calls in `calls.py` and for queries in `queries.py`; they register in the same table with `@binds`. An expression's
+`position` is its start in the SQL text, as in PostgreSQL's exprLocation, so that errors found later can point to it.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ RULES: dict[type, Rule] = {}
 
 INT4_MAX = 2**31 - 1
 INT8_MAX = 2**63 - 1
-_VECTORS = (oids.INT2VECTOR, oids.OIDVECTOR)  # lists, so that a list of them would be an array of two dimensions
+_VECTORS = (oids.INT2VECTOR, oids.OIDVECTOR)  # stored as lists, so an array of them would look two-dimensional
 
 
 def binds(*kinds: type) -> Callable[[RuleFunction], RuleFunction]:
-    """Enter the decorated function as the rule for these syntax nodes."""
+    """Return a decorator that registers a function as the binding rule for these syntax node classes."""
 
     def enter(function: RuleFunction) -> RuleFunction:
         for kind in kinds:
@@ -53,7 +53,7 @@ def binds(*kinds: type) -> Callable[[RuleFunction], RuleFunction]:
 
 
 def bind(query: Query, node: syntax.Expression) -> logical.Expression:
-    """The bound form of an expression. Raises SqlError as PostgreSQL's parse analysis does."""
+    """Bind an expression. Raise the same SqlErrors as PostgreSQL's parse analysis."""
     rule = RULES.get(type(node))
     if rule is None:
         raise unsupported(f"{type(node).__name__} here", position=node.position or None)
@@ -62,7 +62,7 @@ def bind(query: Query, node: syntax.Expression) -> logical.Expression:
 
 @contextmanager
 def without_sets(query: Query, construct: str) -> Iterator[None]:
-    """Refuse set-returning functions in the arguments of a construct that may skip them."""
+    """Reject set-returning functions inside a construct that may skip evaluating its arguments."""
     before = query.inside_set_returning
     query.inside_set_returning = construct
     try:
@@ -76,7 +76,7 @@ def without_sets(query: Query, construct: str) -> Iterator[None]:
 
 @binds(syntax.ColumnReference)
 def bind_column(query: Query, node: syntax.ColumnReference) -> logical.Expression:
-    """A dotted name: a column, a column of a table, a whole row."""
+    """Bind a possibly qualified name as a column or a whole-row reference."""
     if query.kind == "DEFAULT":
         raise SqlError("0A000", "cannot use column reference in DEFAULT expression", position=node.position or None)
     names = node.names
@@ -132,7 +132,7 @@ def _bind_star(query: Query, node: syntax.ColumnReference) -> logical.Expression
 
 @binds(syntax.Constant)
 def bind_constant(query: Query, node: syntax.Constant) -> logical.Expression:
-    """A literal; strings and NULL are of unknown type until something wants one of them."""
+    """Bind a literal. Strings and NULL have type unknown until their context requires a type."""
     kind, text, position = node.kind, node.value, node.position
     if kind == "string":
         return logical.Constant(type=oids.UNKNOWN, value=text, position=position)
@@ -167,25 +167,25 @@ def _parsed(query: Query, type_oid: int, text: str, position: int) -> logical.Co
 
 @binds(syntax.Parameter)
 def bind_parameter(query: Query, node: syntax.Parameter) -> logical.Expression:
-    """$n or a lifted literal."""
+    """Bind $n or a lifted literal."""
     return query.binding.parameter(node)
 
 
 @binds(syntax.SetToDefault)
 def bind_default(query: Query, node: syntax.SetToDefault) -> logical.Expression:
-    """DEFAULT outside the places that INSERT and UPDATE handle themselves."""
+    """Reject DEFAULT (42601). INSERT and UPDATE handle it themselves where it is allowed."""
     raise SqlError("42601", "DEFAULT is not allowed in this context", position=node.position or None)
 
 
 @binds(syntax.CurrentOf)
 def bind_current_of(query: Query, node: syntax.CurrentOf) -> logical.Expression:
-    """WHERE CURRENT OF: cursors hold no row locks here."""
+    """Reject WHERE CURRENT OF (0A000), because cursors hold no row locks in Boreal."""
     raise unsupported("WHERE CURRENT OF", position=node.position or None)
 
 
 @binds(syntax.NamedArgument)
 def bind_named_argument(query: Query, node: syntax.NamedArgument) -> logical.Expression:
-    """name => value outside a function call's arguments."""
+    """Reject `name => value` outside the arguments of a function call (42601)."""
     raise SqlError("42601", "named arguments are only allowed in function calls", position=node.position or None)
 
 
@@ -193,7 +193,10 @@ def bind_named_argument(query: Query, node: syntax.NamedArgument) -> logical.Exp
 
 
 def signed_constant(node: syntax.Expression) -> syntax.Constant | None:
-    """The number that a literal with any minus signs in front of it is, as the grammar has it; None for all else."""
+    """Fold leading minus signs into a numeric literal, as PostgreSQL's grammar does.
+
+    Return None if `node` is not a numeric literal with optional minus signs.
+    """
     if isinstance(node, syntax.Constant):
         return node if node.kind in ("integer", "decimal") else None
     if not isinstance(node, syntax.Operator) or node.name != "-" or node.left is not None or node.schema is not None:
@@ -207,7 +210,7 @@ def signed_constant(node: syntax.Expression) -> syntax.Constant | None:
 
 @binds(syntax.Operator)
 def bind_operator(query: Query, node: syntax.Operator) -> logical.Expression:
-    """An operator; a minus sign before a number makes a negative constant, as the grammar has it."""
+    """Bind an operator. A minus sign before a number gives a negative constant, as in PostgreSQL."""
     if node.left is None and (constant := signed_constant(node)) is not None:
         return _number(query, constant.value, node.position)
     if isinstance(node.left, syntax.Row):
@@ -221,7 +224,7 @@ def bind_operator(query: Query, node: syntax.Operator) -> logical.Expression:
 
 @binds(syntax.BooleanExpression)
 def bind_boolean(query: Query, node: syntax.BooleanExpression) -> logical.Expression:
-    """AND, OR, NOT."""
+    """Bind AND, OR or NOT."""
     construct = node.kind.upper()
     arguments = tuple([to_boolean(query.binding, bind(query, item), construct) for item in node.arguments])
     position = leftmost(node.position, arguments)
@@ -232,7 +235,7 @@ def bind_boolean(query: Query, node: syntax.BooleanExpression) -> logical.Expres
 
 @binds(syntax.Collate)
 def bind_collate(query: Query, node: syntax.Collate) -> logical.Expression:
-    """COLLATE: there is one collation, under its several names."""
+    """Validate COLLATE and return its operand. Boreal has one collation, which has several names."""
     operand = bind(query, node.operand)
     binding = query.binding
     if operand.type == oids.UNKNOWN:
@@ -249,11 +252,14 @@ def bind_collate(query: Query, node: syntax.Collate) -> logical.Expression:
 
 
 _LOCALE_COLLATION = re.compile(r"unicode|C\.(?i:utf-?8)|.+-x-icu|[a-z]{2,3}_[A-Z]{2}([.@].+)?")
-"""Collations that PostgreSQL has from ICU or from the locales of its operating system."""
+"""Matches the collation names that PostgreSQL gets from ICU or from the operating system's locales."""
 
 
 def check_collation(names: Sequence[str], position: int) -> None:
-    """Accept the collation C under any of its names. Raises 0A000 for the collation of a locale, 42704 for others."""
+    """Accept the C collation under any of its names.
+
+    Raises 0A000 for a locale-based collation and 42704 for any other name.
+    """
     if len(names) == 1 or names[-2] == "pg_catalog":
         if names[-1] in ("C", "POSIX", "default", "ucs_basic"):
             return
@@ -268,7 +274,7 @@ def check_collation(names: Sequence[str], position: int) -> None:
 
 @binds(syntax.Cast)
 def bind_cast(query: Query, node: syntax.Cast) -> logical.Expression:
-    """An explicit conversion; of a literal it is the typed constant."""
+    """Bind an explicit cast. A cast of an untyped literal becomes a typed constant."""
     binding = query.binding
     target, typmod = binding.types.resolve(node.type, binding.search_path)
     operand_node = node.operand
@@ -294,7 +300,7 @@ def bind_cast(query: Query, node: syntax.Cast) -> logical.Expression:
 
 @binds(syntax.Case)
 def bind_case(query: Query, node: syntax.Case) -> logical.Expression:
-    """CASE; with an operand each WHEN is compared to it by =."""
+    """Bind CASE. If it has an operand, each WHEN value is compared with the operand using =."""
     binding = query.binding
     with without_sets(query, "CASE"):
         operand = None
@@ -332,7 +338,7 @@ def bind_case(query: Query, node: syntax.Case) -> logical.Expression:
 def _alternatives(
     query: Query, nodes: Sequence[syntax.Expression], construct: str
 ) -> tuple[tuple[logical.Expression, ...], int, int]:
-    """(values converted to their common type, that type, its modifier)."""
+    """Bind the inputs of `construct` and return (converted values, common type, common typmod)."""
     with without_sets(query, construct):
         values = [bind(query, item) for item in nodes]
     target = common_type(query.binding, values, construct)
@@ -343,14 +349,14 @@ def _alternatives(
 
 @binds(syntax.Coalesce)
 def bind_coalesce(query: Query, node: syntax.Coalesce) -> logical.Expression:
-    """COALESCE."""
+    """Bind COALESCE."""
     values, target, typmod = _alternatives(query, node.arguments, "COALESCE")
     return logical.Coalesce(type=target, typmod=typmod, arguments=values, position=node.position)
 
 
 @binds(syntax.MinMax)
 def bind_min_max(query: Query, node: syntax.MinMax) -> logical.Expression:
-    """GREATEST and LEAST."""
+    """Bind GREATEST or LEAST."""
     values = [bind(query, item) for item in node.arguments]
     target = common_type(query.binding, values, node.kind.upper())
     assert target is not None
@@ -366,7 +372,7 @@ def bind_min_max(query: Query, node: syntax.MinMax) -> logical.Expression:
 
 @binds(syntax.NullIf)
 def bind_null_if(query: Query, node: syntax.NullIf) -> logical.Expression:
-    """NULLIF; the result has the type that the comparison gives its left side."""
+    """Bind NULLIF. The result has the type to which the comparison converts its left operand."""
     left, right = bind(query, node.left), bind(query, node.right)
     left, right, equality = comparison_between(query.binding, "=", left, right, node.position)
     if equality.type != oids.BOOL:
@@ -380,7 +386,7 @@ def bind_null_if(query: Query, node: syntax.NullIf) -> logical.Expression:
 
 
 def bind_elements(query: Query, nodes: Sequence[syntax.Expression]) -> list[logical.Expression]:
-    """A list of expressions in which t.* and (row).* stand for their columns."""
+    """Bind a list of expressions, expanding `t.*` and `(row).*` into their columns."""
     values: list[logical.Expression] = []
     for node in nodes:
         if isinstance(node, syntax.ColumnReference) and node.star:
@@ -398,7 +404,7 @@ def bind_elements(query: Query, nodes: Sequence[syntax.Expression]) -> list[logi
 
 @binds(syntax.Row)
 def bind_row(query: Query, node: syntax.Row) -> logical.Expression:
-    """ROW(…): an anonymous record with fields f1, f2 …"""
+    """Bind ROW(…) as an anonymous record with fields f1, f2, and so on."""
     fields = bind_elements(query, node.elements)
     if len(fields) > 1664:
         raise SqlError("54011", "ROW expressions can have at most 1664 entries", position=node.position or None)
@@ -408,12 +414,12 @@ def bind_row(query: Query, node: syntax.Row) -> logical.Expression:
 
 @binds(syntax.ArrayConstructor)
 def bind_array_constructor(query: Query, node: syntax.ArrayConstructor) -> logical.Expression:
-    """ARRAY[…] without a type around it."""
+    """Bind an ARRAY[…] that is not the operand of a cast to an array type."""
     return bind_array(query, node, 0, -1)
 
 
 def bind_array(query: Query, node: syntax.ArrayConstructor, wanted: int, typmod: int) -> logical.Expression:
-    """ARRAY[…] as an array of type `wanted` (0: find out)."""
+    """Bind ARRAY[…] as array type `wanted`, or infer the type from the elements if `wanted` is 0."""
     binding = query.binding
     types = binding.types
     values: list[logical.Expression] = []
@@ -470,7 +476,7 @@ def bind_array(query: Query, node: syntax.ArrayConstructor, wanted: int, typmod:
 
 @binds(syntax.Subscript)
 def bind_subscript(query: Query, node: syntax.Subscript) -> logical.Expression:
-    """operand[…]: an array's element or slice; a member of jsonb."""
+    """Bind a subscript: an array element, an array slice or a jsonb member."""
     operand = bind(query, node.operand)
     binding = query.binding
     types = binding.types
@@ -478,7 +484,7 @@ def bind_subscript(query: Query, node: syntax.Subscript) -> logical.Expression:
         return _jsonb_member(query, operand, node)
     element = types.element(operand.type)
     if operand.type == oids.NAME and len(node.indexes) == 1 and not node.indexes[0].slice:
-        element = oids.CHAR  # name is an array of its characters, counted from 0: pg_dump asks for typname[0]
+        element = oids.CHAR  # name is a 0-based array of characters; pg_dump uses typname[0]
     if not element:
         raise SqlError(
             "42804",
@@ -503,7 +509,7 @@ def bind_subscript(query: Query, node: syntax.Subscript) -> logical.Expression:
 def bind_index(
     query: Query, index: syntax.Index, is_slice: bool
 ) -> tuple[logical.Expression | None, logical.Expression | None]:
-    """(lower, upper) of one pair of brackets; among slices a plain [n] means [1:n]."""
+    """Bind one array subscript and return (lower, upper). In a slice, a plain [n] means [1:n]."""
     lower = None if index.lower is None else _subscript_value(query, index.lower)
     upper = None if index.upper is None else _subscript_value(query, index.upper)
     if is_slice and not index.slice:
@@ -519,7 +525,7 @@ def _subscript_value(query: Query, node: syntax.Expression) -> logical.Expressio
 
 
 def bind_jsonb_index(query: Query, index: syntax.Index) -> logical.Expression:
-    """One pair of brackets behind a jsonb value: an integer or a text."""
+    """Bind one jsonb subscript as an integer or text value."""
     binding = query.binding
     if index.slice or index.upper is None:
         bound = index.upper if index.upper is not None else index.lower
@@ -555,7 +561,7 @@ def _jsonb_member(query: Query, operand: logical.Expression, node: syntax.Subscr
 
 @binds(syntax.FieldSelection)
 def bind_field(query: Query, node: syntax.FieldSelection) -> logical.Expression:
-    """(row).name."""
+    """Bind `(row).name`."""
     operand = bind(query, node.operand)
     if node.name is None:
         raise SqlError("42601", 'row expansion via "*" is not supported here', position=node.position or None)
@@ -563,7 +569,7 @@ def bind_field(query: Query, node: syntax.FieldSelection) -> logical.Expression:
 
 
 def select_field(query: Query, operand: logical.Expression, name: str, position: int) -> logical.Expression:
-    """The field of a row value by name, or the function of that name applied to it."""
+    """Select the field `name` of a row value, or else call the function `name` on the value."""
     types = query.binding.types
     shape = types.shape_of(operand, query.binding.shapes)
     if shape is not None:
@@ -595,7 +601,7 @@ def select_field(query: Query, operand: logical.Expression, name: str, position:
 
 
 def field_at(operand: logical.Expression, place: int, column: logical.Column, position: int) -> logical.Expression:
-    """The field at an index of a row value; of a visible ROW(…) it is the field itself."""
+    """Select a field of a row value by 0-based index. For ROW(…), return the field's own expression."""
     if isinstance(operand, logical.RowConstructor):
         return operand.fields[place]
     return logical.FieldSelect(
@@ -616,7 +622,7 @@ def _field_as_function(
 
 @binds(syntax.SubqueryExpression)
 def bind_subquery(query: Query, node: syntax.SubqueryExpression) -> logical.Expression:
-    """(SELECT …), EXISTS (SELECT …), ARRAY(SELECT …)."""
+    """Bind (SELECT …), EXISTS (SELECT …) or ARRAY(SELECT …)."""
     from frontend.sql.binder.queries import bind_inner_query
 
     check_subquery(query, node.position)

@@ -1,7 +1,8 @@
-"""FROM: tables, views, virtual relations, WITH queries, subqueries, functions and joins.
+"""Binding of FROM items: tables, views, virtual relations, WITH queries, subqueries, functions and joins.
 
-Each item gives its source (what will yield the rows) and its namespace items (how it can be named). Views are bound from
-their stored text in place, so what follows sees one plan. Visibility between items follows transformFromClause.
+Each item produces a source, which will supply its rows, and namespace items, which define how it can be named. Views
+are expanded inline from their stored text, so later stages see a single plan. Visibility between items follows
+PostgreSQL's transformFromClause.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from frontend.sql.binder.scopes import (
 from frontend.sql.binder.statement import CommonTableEntry, Query, StatementBinding, has_option, reference
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_privileges import RequiredRights
+from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.types import oids
 from storage.catalog.objects import Column, Index, Table, View
@@ -39,7 +40,7 @@ Bound = tuple[Source, list[NamespaceItem]]
 
 
 def bind_from(query: Query, items: Sequence[syntax.FromItem]) -> list[Source]:
-    """Bind FROM's items into the query's namespace; their sources in order."""
+    """Bind the FROM items, add them to the query's namespace, and return their sources in order."""
     sources = []
     for item in items:
         source, names = bind_item(query, item)
@@ -52,7 +53,7 @@ def bind_from(query: Query, items: Sequence[syntax.FromItem]) -> list[Source]:
 
 
 def join_sources(sources: Sequence[Source]) -> logical.Plan:
-    """The plan of FROM: the items side by side; a single empty row where there are none."""
+    """Build the cross join of the sources, or a single empty row if there are none."""
     if not sources:
         return logical.OneRow(columns=())
     plan = sources[0].build()
@@ -62,7 +63,7 @@ def join_sources(sources: Sequence[Source]) -> logical.Plan:
 
 
 def bind_item(query: Query, item: syntax.FromItem) -> Bound:
-    """One item of FROM."""
+    """Bind one FROM item and return (source, namespace items)."""
     match item:
         case syntax.TableItem():
             return _bind_table_item(query, item)
@@ -83,7 +84,10 @@ def bind_item(query: Query, item: syntax.FromItem) -> Bound:
 def find_relation(
     binding: StatementBinding, node: syntax.RelationName
 ) -> tuple[Table | View | SequenceRecord | Index | VirtualRelation, str]:
-    """The relation that a name means along the search path, with its schema's name. 42P01 where there is none."""
+    """Resolve a relation name along the search path and return (relation, schema name).
+
+    Raises 42P01 if the relation does not exist.
+    """
     if node.catalog is not None and node.catalog != binding.context.database_name:
         raise SqlError(
             "0A000",
@@ -106,7 +110,7 @@ def find_relation(
 
 
 def find_common_table(query: Query, name: str) -> tuple[CommonTableEntry, Query] | None:
-    """The WITH query of this name that is visible, with the level that defines it."""
+    """Return the visible WITH query called `name` and the level that defines it, or None."""
     level: Query | None = query
     while level is not None:
         entry = level.common_tables.get(name)
@@ -142,14 +146,14 @@ def _bind_table_item(query: Query, item: syntax.TableItem) -> Bound:
             detail="This operation is not supported for indexes.",
             position=position or None,
         )
-    rights = binding.require(relation, "r", query)
+    privileges = binding.require(relation, "r", query)
     if isinstance(relation, SequenceRecord):
         binding.use_relation(relation.oid, relation.version)
         relation = binding.system.sequence_relation(shown_schema or "", relation)
     source = VirtualSource(query, alias, relation)
-    source.rights = rights
+    source.privileges = privileges
     columns = [
-        ScopeColumn(name, type_oid, typmod, source, number, rights=rights)
+        ScopeColumn(name, type_oid, typmod, source, number, privileges=privileges)
         for number, (name, type_oid, typmod) in enumerate(relation.columns, 1)
     ]
     names = NamespaceItem(
@@ -165,17 +169,20 @@ def table_item(
     schema: str | None,
     written: syntax.Alias | None,
     position: int,
-    letters: str,
+    privilege_codes: str,
     row_ids: Sequence[int] = (),
-    written_through: RequiredRights | None = None,
+    written_through: RequiredPrivileges | None = None,
 ) -> tuple[TableSource, list[NamespaceItem]]:
-    """A table under an alias, as FROM and as the target of a modification see it; `letters`, `written_through`: as
-    `StatementBinding.require` has them. `TableSource.rights.acting_role` is who reads it."""
+    """Bind a table as a FROM item or DML target and return (source, namespace items).
+
+    `privilege_codes` and `written_through` are passed to `StatementBinding.require`. The source's
+    `privileges.acting_role` is the role that reads the table.
+    """
     query.binding.use_relation(table.oid, table.version)
     source = TableSource(query, alias, table, row_ids)
-    rights = source.rights = query.binding.require(table, letters, query, written_through)
+    privileges = source.privileges = query.binding.require(table, privilege_codes, query, written_through)
     columns = [
-        ScopeColumn(column.name, column.type, column.typmod, source, column.number, rights=rights)
+        ScopeColumn(column.name, column.type, column.typmod, source, column.number, privileges=privileges)
         for column in table.columns
         if not column.dropped
     ]
@@ -184,7 +191,7 @@ def table_item(
 
 
 def rename(columns: list[ScopeColumn], alias: syntax.Alias | None, position: int) -> list[ScopeColumn]:
-    """The columns under the names of an alias's column list. 42P10 where the list is too long."""
+    """Apply the column name list of an alias. Raise 42P10 if the list is too long."""
     if alias is None or not alias.columns:
         return columns
     if len(alias.columns) > len(columns):
@@ -200,7 +207,7 @@ def rename(columns: list[ScopeColumn], alias: syntax.Alias | None, position: int
 
 @lru_cache(maxsize=1000)
 def parse_view(text: str) -> syntax.Select:
-    """The syntax tree of a view's stored text. The tree is shared: binding never changes one."""
+    """Parse a view's stored text. The tree is cached and shared, so the binder must not modify it."""
     from frontend.sql.parser.statements import parse
 
     statement = parse(text)[0].statement
@@ -216,7 +223,7 @@ def _bind_view(
     binding = query.binding
     binding.use_relation(view.oid, view.version)
     binding.check_unrestricted(view)
-    rights = binding.require(view, "r", query)
+    privileges = binding.require(view, "r", query)
     select = parse_view(view.query)
     with binding.inside_view(view.name, view):
         plan = bind_query(binding, with_locking(query, select, alias), None).finish()
@@ -226,10 +233,10 @@ def _bind_view(
         nothing = logical.Constant(type=oids.BOOL, value=True)
         plan = logical.Filter(columns=plan.columns, input=plan, condition=nothing, security=True)
     source = PlanSource(query, alias, plan, view.oid)
-    source.rights = rights
+    source.privileges = privileges
     source.keeps_locks = bool(select.locking)
     columns = [
-        ScopeColumn(column.name, column.type, column.typmod, None, declared.number, reference(column), rights)
+        ScopeColumn(column.name, column.type, column.typmod, None, declared.number, reference(column), privileges)
         for column, declared in zip(plan.columns, live, strict=True)
     ]
     item = NamespaceItem(alias, rename(columns, written, position), source, schema=schema, relation_oid=view.oid)
@@ -237,7 +244,7 @@ def _bind_view(
 
 
 def _as_declared(query: Query, plan: logical.Plan, declared: Sequence[Column]) -> logical.Plan:
-    """The view's query under the column names and types that the view was made with."""
+    """Project a view's query onto the column names and types that the view was created with."""
     columns = []
     expressions: list[logical.Expression] = []
     for actual, column in zip(plan.columns, declared, strict=True):
@@ -309,7 +316,7 @@ def _bind_join(query: Query, item: syntax.JoinItem) -> Bound:
     columns = [*merged, *left_rest, *right_rest]
     inner = [*left_names, *right_names]
     extra = []
-    if item.using_alias is not None and item.alias is None:  # the outer alias hides it
+    if item.using_alias is not None and item.alias is None:  # a join alias hides the USING alias
         merged_item = NamespaceItem(item.using_alias, list(merged), None)
         merged_item.columns_visible = False
         check_conflicts(inner, [merged_item])

@@ -1,4 +1,4 @@
-"""Functions in FROM: one call or ROWS FROM several, their result columns and WITH ORDINALITY."""
+"""Binding of functions in FROM: single calls, ROWS FROM, their result columns and WITH ORDINALITY."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ Shape = list[tuple[str, int, int]]  # (name, type, typmod)
 
 
 def bind_function_item(query: Query, item: syntax.FunctionItem) -> tuple[Source, list[NamespaceItem]]:
-    """f(…), or ROWS FROM (f(…), g(…)), as rows. Functions see the items to their left without LATERAL being written."""
+    """Bind `f(…)` or `ROWS FROM (f(…), g(…))` in FROM and return (source, namespace items).
+
+    Functions are implicitly LATERAL: they can refer to the FROM items on their left.
+    """
     calls: list[logical.Expression] = []
     shapes: list[Shape] = []
     is_scalar = True
@@ -62,7 +65,7 @@ def bind_function_item(query: Query, item: syntax.FunctionItem) -> tuple[Source,
 
 
 def _expanded(item: syntax.FunctionItem) -> list[syntax.FunctionItemCall]:
-    """The calls, unnest(a, b) taken apart into unnest(a), unnest(b) as PostgreSQL does."""
+    """Return the item's calls, splitting unnest(a, b) into unnest(a), unnest(b) as PostgreSQL does."""
     result: list[syntax.FunctionItemCall] = []
     for part in item.calls:
         call = part.call
@@ -92,7 +95,7 @@ def _bind_one(
     definitions: Sequence[syntax.RecordColumn],
     alias: syntax.Alias | None,
 ) -> tuple[logical.Expression, Shape, bool]:
-    """(call, its columns, whether it returns plain values)."""
+    """Bind one function in FROM and return (call, result columns, whether the result is scalar)."""
     binding = query.binding
     sets_before = len(query.set_returning)
     bound = bind_any_call(query, node) if isinstance(node, syntax.FunctionCall) else bind(query, node)
@@ -175,7 +178,7 @@ def _with_definitions(
 
 
 def _check_record(query: Query, bound: logical.Expression, columns: Sequence[logical.Column]) -> None:
-    """42804 where a record that is no function's result has other fields than the list of columns says."""
+    """Raise 42804 if a record that is not a function result differs from the column definition list."""
     value = bound.arguments[0] if isinstance(bound, logical.Coalesce) else bound
     types = query.binding.types
     fields = types.shape_of(value, query.binding.shapes)
@@ -198,7 +201,7 @@ def _check_record(query: Query, bound: logical.Expression, columns: Sequence[log
 
 
 def _as_rows(bound: logical.Expression, columns: Sequence[logical.Column]) -> logical.Expression:
-    """A call that gives rows of these columns; a plain function that returns one record gives one."""
+    """Convert a call to one that yields rows of `columns`. A plain function yields exactly one row."""
     if isinstance(bound, logical.SetReturningCall):
         return replace(bound, columns=tuple(columns))
     if isinstance(bound, logical.Call):

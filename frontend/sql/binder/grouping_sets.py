@@ -1,4 +1,4 @@
-"""GROUP BY: plain keys, and ROLLUP, CUBE and GROUPING SETS as the list of sets that they stand for."""
+"""Binding of GROUP BY: plain keys, and the expansion of ROLLUP, CUBE and GROUPING SETS into a list of sets."""
 
 from __future__ import annotations
 
@@ -22,12 +22,13 @@ def bind_group_by(
     node: syntax.Select,
     bind_key: Callable[[syntax.Expression], tuple[int | None, logical.Expression]],
 ) -> tuple[list[logical.Expression], tuple[Members, ...] | None, dict[int, int]]:
-    """(distinct keys, grouping sets as indices into them or None for a plain GROUP BY, the key that an output column is).
+    """Bind GROUP BY and return (distinct keys, grouping sets, key index by output column index).
 
-    Two output columns with the same expression are two keys where there are sets: one may be NULL where the other is not.
+    Each grouping set is a tuple of indexes into the keys; the sets are None for a plain GROUP BY. With grouping sets,
+    two output columns with the same expression are separate keys, because one may be NULL while the other is not.
 
     Args:
-        bind_key: gives (index of the output column that is meant or None, expression).
+        bind_key: Binds one item and returns (index of the output column it refers to or None, expression).
     """
     keys: list[logical.Expression] = []
     targets: dict[int, int] = {}
@@ -71,7 +72,7 @@ def _without_repeats(places: Sequence[int]) -> Members:
 
 
 def _sets_of(item: syntax.Expression, key: Callable[[syntax.Expression], int]) -> list[Members]:
-    """The grouping sets that one item of GROUP BY stands for; a plain key is one set of itself."""
+    """Expand one GROUP BY item into grouping sets. A plain key gives one set that contains only that key."""
     if isinstance(item, syntax.Row) and not item.explicit:
         return [tuple([key(element) for element in item.elements])]
     if not isinstance(item, syntax.GroupingSet):

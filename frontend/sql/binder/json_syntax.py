@@ -1,7 +1,8 @@
-"""SQL/JSON: JSON_OBJECT, JSON_ARRAY, their aggregates, and IS JSON.
+"""Binding of SQL/JSON syntax: JSON_OBJECT, JSON_ARRAY, their aggregates, and IS JSON.
 
-The aggregates are pg_proc's json_agg and its like under other names. What makes one value has no entry there that leaves NULLs out or
-looks for keys given twice, and is `logical.JsonBuild`. The result is jsonb where that is asked for, or where an argument is.
+The aggregates map to json_agg and related pg_proc entries. The scalar constructors become `logical.JsonBuild`, because
+pg_proc has no equivalent that omits NULLs or detects duplicate keys. The result is jsonb if RETURNING requests it or,
+without RETURNING, if any argument is jsonb.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _AGGREGATES = ("json_arrayagg", "json_objectagg")
 
 @binds(syntax.JsonConstructor)
 def bind_constructor(query: Query, node: syntax.JsonConstructor) -> logical.Expression:
-    """Of type json or jsonb; RETURNING another type is a cast of that."""
+    """Bind a JSON constructor as json or jsonb. RETURNING any other type adds a cast."""
     binary = False
     if node.returning is not None:
         target, _ = query.binding.types.resolve(node.returning, query.binding.search_path)
@@ -58,7 +59,7 @@ def _typed(query: Query, value: logical.Expression) -> logical.Expression:
 
 
 def _document(query: Query, node: syntax.Expression) -> logical.Expression:
-    """A value that is to be read as JSON; bytes are text in UTF-8."""
+    """Bind a value that will be parsed as JSON, decoding bytea as UTF-8 text."""
     value = _typed(query, bind(query, node))
     if value.type != oids.BYTEA:
         return value
@@ -86,7 +87,7 @@ def _bind_aggregate(query: Query, node: syntax.JsonConstructor, binary: bool) ->
 
 @binds(syntax.JsonFormat)
 def bind_format(query: Query, node: syntax.JsonFormat) -> logical.Expression:
-    """value FORMAT JSON: text that is a document already."""
+    """Bind `value FORMAT JSON`, which declares that a string already contains a JSON document."""
     value = _document(query, node.operand)
     if value.type in (oids.JSON, oids.JSONB):
         return value
@@ -102,7 +103,7 @@ def bind_format(query: Query, node: syntax.JsonFormat) -> logical.Expression:
 
 @binds(syntax.JsonTest)
 def bind_is_json(query: Query, node: syntax.JsonTest) -> logical.Expression:
-    """value IS JSON, for text, bytea, json and jsonb."""
+    """Bind `value IS JSON` for a string, bytea, json or jsonb value."""
     value = _document(query, node.operand)
     if value.type not in oids.STRING_TYPES and value.type not in (oids.JSON, oids.JSONB):
         raise SqlError("42804", f"cannot use type {query.binding.types.name(value.type)} in IS JSON predicate")

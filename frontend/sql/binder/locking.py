@@ -1,7 +1,8 @@
-"""FOR UPDATE and its kin: which rows of a query are locked, and how strongly (`frontend.transaction.locks`).
+"""Binding of FOR UPDATE and the other locking clauses: which rows are locked, and in which mode.
 
-A locked row's key is also a check of the transaction's proposal, so that of two transactions on different nodes that lock the same row the
-second to commit is refused (40001).
+The row locks are implemented in `frontend.transaction.locks`. The key of a locked row is also added to the conflict
+checks of the transaction's proposal. If two transactions on different nodes lock the same row, the second to commit
+therefore fails with 40001.
 """
 
 from __future__ import annotations
@@ -21,11 +22,14 @@ Locks = tuple[logical.RowLock, ...]
 
 _STRENGTHS = ("key share", "share", "no key update", "update")
 _WAITS = ("block", "skip locked", "nowait")
-"""Where several clauses name a relation, the strongest lock counts, and the least patient way to wait."""
+"""If several clauses name a relation, the strongest lock mode wins, as does the wait policy that is last here."""
 
 
 def with_locking(query: Query, select: syntax.Select, alias: str | None) -> syntax.Select:
-    """Return a subquery or view in FROM with the locking clauses of `query` that name it, or name nothing."""
+    """Push the locking clauses of `query` down into a subquery or view in FROM, and return the result.
+
+    A clause applies if it names `alias` or has no OF list.
+    """
     down = [
         syntax.Locking(strength=clause.strength, wait=clause.wait, position=clause.position)
         for clause in query.locking
@@ -37,9 +41,10 @@ def with_locking(query: Query, select: syntax.Select, alias: str | None) -> synt
 
 
 def _lifted(plan: logical.Plan) -> tuple[logical.Plan, Locks]:
-    """Take the locks out of a subquery that only filters, joins and projects, and make it return the row keys.
+    """Pull the locks up out of a subquery that only filters, joins and projects.
 
-    As in PostgreSQL, only the rows that contribute to the outer query's result are locked then.
+    Return (plan that also outputs the row keys, locks). As in PostgreSQL, only the rows that contribute to the outer
+    query's result are then locked.
     """
     if isinstance(plan, logical.LockRows) and not isinstance(plan.input, logical.Sort):
         return plan.input, plan.targets
@@ -52,7 +57,10 @@ def _lifted(plan: logical.Plan) -> tuple[logical.Plan, Locks]:
 
 
 def bind_locking(query: Query, node: syntax.Select) -> Locks:
-    """The rows to lock, each relation once. 0A000 where rows cannot be told from the result."""
+    """Bind the locking clauses and return one lock per relation.
+
+    Raises 0A000 if the result rows cannot be traced to individual table rows.
+    """
     found: dict[int, logical.RowLock] = {}
     for clause in node.locking:
         name = f"FOR {clause.strength.upper()}"
@@ -77,9 +85,9 @@ def bind_locking(query: Query, node: syntax.Select) -> Locks:
 
 
 def _locks_of(source: Source, clause: syntax.Locking) -> Locks:
-    """Return what a clause locks of one item of FROM at this query level. Locking requires the UPDATE privilege."""
-    if source.rights is not None:
-        source.rights.letters.add("w")
+    """Return the locks that a clause takes on one FROM item at this level, and require UPDATE on it."""
+    if source.privileges is not None:
+        source.privileges.privilege_codes.add("w")
     if isinstance(source, PlanSource) and not source.keeps_locks:
         source.plan, locks = _lifted(source.plan)
         return locks

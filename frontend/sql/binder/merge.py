@@ -1,10 +1,10 @@
-"""MERGE: the source's rows, each with the row of the target that it matches, and what is to be done with it.
+"""Binding of MERGE: joins each source row to the matching target row and selects an action for it.
 
-    source ─left join─ target        ON condition; an inner join where nothing is inserted
+    source ─left join─ target        ON condition; an inner join if there is no INSERT action
        └─ for each row: the first WHEN whose condition holds
 
-An action for matched rows sees both, one for the others sees the source alone. Each kind of action has the rights and the policies of the statement
-that it stands for.
+WHEN MATCHED actions see both rows; WHEN NOT MATCHED actions see only the source. Each action requires the same
+privileges and applies the same policies as the corresponding INSERT, UPDATE or DELETE statement.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from frontend.sql.plan import logical
 from storage.catalog.objects import Table
 
 if TYPE_CHECKING:
-    from frontend.sql.plan.required_privileges import RequiredRights
+    from frontend.sql.plan.required_privileges import RequiredPrivileges
 
 
 def bind_merge(binding: StatementBinding, node: syntax.Merge) -> logical.Plan:
-    """The plan of a MERGE; it has no columns."""
+    """Bind a MERGE and return its plan, which has no output columns."""
     binding.writes = True
     query = Query(binding)
     if node.with_ is not None:
@@ -54,7 +54,7 @@ def _check_reachable(whens: Sequence[syntax.MergeWhen]) -> None:
 
 
 class _Merge:
-    """One MERGE while it is bound."""
+    """The state of binding one MERGE statement."""
 
     def __init__(self, query: Query, node: syntax.Merge) -> None:
         self.query = query
@@ -74,10 +74,10 @@ class _Merge:
         self.target, self.target_names = table_item(
             query, relation, self.name, shown_schema, written.alias, written.position, "", self.row_ids
         )
-        self.rights: list[RequiredRights] = []  # of the actions; what is read belongs to `target`
+        self.privileges: list[RequiredPrivileges] = []  # of the actions; reads are recorded in `target`
 
     def plan(self) -> logical.Plan:
-        """The Merge node."""
+        """Bind the source and the actions, and build the Merge node."""
         query, node = self.query, self.node
         sources = bind_from(query, [node.source])
         source_names = list(query.namespace)
@@ -94,13 +94,13 @@ class _Merge:
             query.namespace = everything if when.matched else source_names
             actions.append(self._action(when))
         self.target.close()
-        assert self.target.rights is not None
+        assert self.target.privileges is not None
         if any(when.action == "nothing" for when in node.whens):
-            self.target.rights.letters.add("r")
-        for rights in self.rights:
-            rights.selected.update(self.target.rights.selected)
-            if "w" in rights.letters:  # what UPDATE makes of a row has to be readable, too
-                rights.letters |= self.target.rights.letters
+            self.target.privileges.privilege_codes.add("r")
+        for privileges in self.privileges:
+            privileges.selected.update(self.target.privileges.selected)
+            if "w" in privileges.privilege_codes:  # the updated row must also be readable
+                privileges.privilege_codes |= self.target.privileges.privilege_codes
         inserts = any(when.action == "insert" for when in node.whens)
         return logical.Merge(
             columns=(),
@@ -108,7 +108,7 @@ class _Merge:
             source=make_join("left" if inserts else "inner", join_sources(sources), self.target.build(), condition),
             key_id=key.id,
             row_id=row.id,
-            actions=tuple([self._with_policies(action, rights) for action, rights in actions]),
+            actions=tuple([self._with_policies(action, privileges) for action, privileges in actions]),
         )
 
     def _check_names(self, source_names: Sequence[NamespaceItem]) -> None:
@@ -120,7 +120,7 @@ class _Merge:
                     detail="The name is used both as MERGE target table and data source.",
                 )
 
-    def _action(self, when: syntax.MergeWhen) -> tuple[logical.MergeAction, RequiredRights | None]:
+    def _action(self, when: syntax.MergeWhen) -> tuple[logical.MergeAction, RequiredPrivileges | None]:
         query = self.query
         condition = None
         if when.condition is not None:
@@ -131,18 +131,18 @@ class _Merge:
             return action, None
         if when.action == "insert":
             return self._insert(when, action)
-        rights = query.binding.require(self.table, "w" if when.action == "update" else "d", query)
-        self.rights.append(rights)
+        privileges = query.binding.require(self.table, "w" if when.action == "update" else "d", query)
+        self.privileges.append(privileges)
         if when.action == "update":
             assigned = bind_assignments(query, self.table, self.name, when.assignments)
-            rights.updated.update([number for number, _ in assigned.values])
+            privileges.updated.update([number for number, _ in assigned.values])
             action = replace(action, assignments=assigned.values, records=tuple(assigned.records))
-        return action, rights
+        return action, privileges
 
     def _insert(
         self, when: syntax.MergeWhen, action: logical.MergeAction
-    ) -> tuple[logical.MergeAction, RequiredRights]:
-        """INSERT (columns) VALUES (…) over the source's columns."""
+    ) -> tuple[logical.MergeAction, RequiredPrivileges]:
+        """Bind the action INSERT (columns) VALUES (…) over the source's columns."""
         written = syntax.Insert(
             relation=self.node.target.relation,
             columns=when.columns,
@@ -150,16 +150,16 @@ class _Merge:
             overriding=when.overriding,
         )
         inserting = InsertBinding(self.query, written)
-        self.rights.append(inserting.rights)
+        self.privileges.append(inserting.privileges)
         _, values = inserting.row_values()
-        return replace(action, values=values), inserting.rights
+        return replace(action, values=values), inserting.privileges
 
-    def _with_policies(self, action: logical.MergeAction, rights: RequiredRights | None) -> logical.MergeAction:
-        """Row level security, which is asked when all that the statement needs is known."""
-        if rights is None:
+    def _with_policies(self, action: logical.MergeAction, privileges: RequiredPrivileges | None) -> logical.MergeAction:
+        """Add the row-level security checks to an action, once all required privileges are known."""
+        if privileges is None:
             return action
         query, ids = self.query, self.row_ids
-        letter = {"insert": "a", "update": "w", "delete": "d"}[action.kind]
-        existing = () if action.kind == "insert" else existing_checks(query, rights, ids, letter)
-        new = () if action.kind == "delete" else row_checks(query, rights, ids, letter)
+        privilege_code = {"insert": "a", "update": "w", "delete": "d"}[action.kind]
+        existing = () if action.kind == "insert" else existing_checks(query, privileges, ids, privilege_code)
+        new = () if action.kind == "delete" else row_checks(query, privileges, ids, privilege_code)
         return replace(action, existing_policies=existing, policies=new)

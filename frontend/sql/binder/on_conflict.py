@@ -1,4 +1,4 @@
-"""ON CONFLICT: which unique indexes are meant, and what DO UPDATE computes."""
+"""Binding of ON CONFLICT: inference of the arbiter indexes, and the DO UPDATE expressions."""
 
 from __future__ import annotations
 
@@ -15,11 +15,14 @@ from frontend.sql.binder.write_targets import by_number, new_row_ids
 from frontend.sql.executor.dml_errors import no_arbiter
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_privileges import RequiredRights
+from frontend.sql.plan.required_privileges import RequiredPrivileges
 from storage.catalog.objects import Constraint, Table
 
-Promises = tuple[tuple[logical.Expression, logical.Expression], ...]
-"""Pairs that must be equal when the statement runs: PostgreSQL infers the index then, when it knows the parameters."""
+RequiredEqualities = tuple[tuple[logical.Expression, logical.Expression], ...]
+"""(parameter expression, constant) pairs that must be equal at execution time for the inferred index to apply.
+
+PostgreSQL infers the index at execution time, when the parameter values are known.
+"""
 
 
 def bind_on_conflict(
@@ -29,16 +32,17 @@ def bind_on_conflict(
     name: str,
     schema: str | None,
     target: logical.WriteTarget,
-    rights: RequiredRights,
+    privileges: RequiredPrivileges,
 ) -> logical.OnConflict:
-    """The clause over the existing row (under the table's name or alias) and the proposed one (excluded).
+    """Bind ON CONFLICT over the existing row (named `name`) and the proposed row (`excluded`).
 
     Args:
-        schema: the table's, where the statement may name it by that; None with an alias.
-        rights: what the INSERT needs of the table; inferring an index reads its columns, DO UPDATE updates.
+        schema: The table's schema, or None if the table has an alias and so cannot be schema-qualified.
+        privileges: The privileges that the INSERT requires on the table. Index inference adds SELECT on the index's
+            columns, and DO UPDATE adds UPDATE.
     """
     binding = query.binding
-    arbiters, promised = _infer(query, node, table, name, schema, target, rights)
+    arbiters, promised = _infer(query, node, table, name, schema, target, privileges)
     existing = new_row_ids(query, table)
     excluded = new_row_ids(query, table)
     if node.assignments is None:
@@ -48,15 +52,15 @@ def bind_on_conflict(
             where=None,
             existing_ids=existing,
             excluded_ids=excluded,
-            promised=promised,
+            assumed_parameters=promised,
         )
     query.namespace = [
-        row_namespace(query, "excluded", table.columns, by_number(table, excluded), rights=rights),
-        row_namespace(query, name, table.columns, by_number(table, existing), schema, table, rights),
+        row_namespace(query, "excluded", table.columns, by_number(table, excluded), privileges=privileges),
+        row_namespace(query, name, table.columns, by_number(table, existing), schema, table, privileges),
     ]
     assigned = bind_assignments(query, table, name, node.assignments)
-    rights.letters.add("w")
-    rights.updated.update([number for number, _ in assigned.values])
+    privileges.privilege_codes.add("w")
+    privileges.updated.update([number for number, _ in assigned.values])
     if assigned.records:
         raise unsupported("assignment of several columns from a sub-SELECT in ON CONFLICT DO UPDATE")
     where = None
@@ -69,7 +73,7 @@ def bind_on_conflict(
         where=where,
         existing_ids=existing,
         excluded_ids=excluded,
-        promised=promised,
+        assumed_parameters=promised,
     )
 
 
@@ -80,9 +84,12 @@ def _infer(
     name: str,
     schema: str | None,
     target: logical.WriteTarget,
-    rights: RequiredRights,
-) -> tuple[tuple[int, ...], Promises]:
-    """OIDs of the indexes that the conflict target means, () for any; and what must hold of parameters for it. 42P10 where none fits."""
+    privileges: RequiredPrivileges,
+) -> tuple[tuple[int, ...], RequiredEqualities]:
+    """Infer the arbiter indexes and return (index OIDs, equalities to check at execution time).
+
+    An empty tuple of OIDs means any unique index. Raises 42P10 if no index matches the conflict target.
+    """
     position = node.position or None
     wanted = node.target
     if wanted is None:
@@ -97,10 +104,10 @@ def _infer(
     if wanted.constraint is not None:
         constraint = _unique_constraint(table, wanted.constraint)
         for number in constraint.columns:
-            rights.select(number)
+            privileges.select(number)
         return (constraint.index,), ()
     ids = by_number(table, target.row_ids)
-    query.namespace = [row_namespace(query, name, table.columns, ids, schema, table, rights)]
+    query.namespace = [row_namespace(query, name, table.columns, ids, schema, table, privileges)]
     keys: list[logical.Expression] = []
     for element in wanted.elements:
         if element.collation:
@@ -153,8 +160,11 @@ def _unique_constraint(table: Table, name: str) -> Constraint:
     raise SqlError("42704", f'constraint "{name}" for table "{table.name}" does not exist')
 
 
-def _implies(given: logical.Expression | None, needed: logical.Expression | None) -> Promises | None:
-    """What must hold so that every conjunct of the index's predicate is a conjunct of the one given; None if that cannot be."""
+def _implies(given: logical.Expression | None, needed: logical.Expression | None) -> RequiredEqualities | None:
+    """Return the equalities under which `given` implies the index predicate `needed`.
+
+    Every conjunct of `needed` must match a conjunct of `given`. Return None if no parameter values can achieve that.
+    """
     if needed is None:
         return ()
     if given is None:
@@ -173,7 +183,10 @@ def _implies(given: logical.Expression | None, needed: logical.Expression | None
 
 
 def _agree(given: Any, needed: Any, pairs: list[tuple[logical.Expression, logical.Expression]]) -> bool:
-    """Whether two parts of expressions are the same, given what is put into `pairs`: (expression of parameters, constant)."""
+    """Check whether two expression fragments are equal, assuming suitable parameter values.
+
+    Each assumption is appended to `pairs` as (parameter expression, constant).
+    """
     if given == needed:
         return True
     if isinstance(given, tuple) and isinstance(needed, tuple):

@@ -1,4 +1,4 @@
-"""Making bound calls: operators and functions over operands that are bound already."""
+"""Construction of operator and function calls from operands that are already bound."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Volatility = Literal["i", "s", "v"]
 
 @cache
 def signature(oid: int) -> str:
-    """The registry's key of a pg_proc entry."""
+    """Return the function registry's key for a pg_proc OID."""
     return signature_of(proc_by_oid(oid))
 
 
@@ -35,7 +35,7 @@ def call(
     position: int = 0,
     typmod: int = -1,
 ) -> logical.Call:
-    """The call of a pg_proc entry whose arguments have their declared types."""
+    """Build a call of `proc`. The arguments must already have the declared types."""
     binding.functions.add(proc.oid)
     if proc.volatility == "v":
         binding.volatile = True
@@ -60,7 +60,7 @@ def call_by_name(
     arguments: Sequence[logical.Expression],
     position: int = 0,
 ) -> logical.Call:
-    """The call of the pg_proc entry with exactly this name and these declared types."""
+    """Build a call of the pg_proc entry with exactly this name and these argument types."""
     for proc in procs_by_name(name):
         if proc.argument_types == argument_types:
             return call(binding, proc, proc.result_type, arguments, position=position)
@@ -68,7 +68,7 @@ def call_by_name(
 
 
 def leftmost(position: int, expressions: Sequence[logical.Expression]) -> int:
-    """Where a construct begins: the smallest known position of it and its operands."""
+    """Return the smallest known text position of a construct and its operands, or 0 if none is known."""
     known = [place for place in (position, *[item.position for item in expressions]) if place > 0]
     return min(known) if known else 0
 
@@ -81,7 +81,7 @@ def make_operator(
     position: int,
     schema: str | None = None,
 ) -> logical.Call:
-    """`left name right` (or prefix), operands converted as the chosen operator wants them."""
+    """Resolve an operator and build its call, converting the operands. `left` is None for prefix."""
     resolved = resolve_operator(binding, name, 0 if left is None else left.type, right.type, position, schema)
     operands = [right] if left is None else [left, right]
     return apply_operator(binding, resolved, operands, position)
@@ -90,11 +90,11 @@ def make_operator(
 def apply_operator(
     binding: StatementBinding, resolved: ResolvedOperator, operands: Sequence[logical.Expression], position: int
 ) -> logical.Call:
-    """The call of a resolved operator over unconverted operands."""
+    """Build the call of a resolved operator, converting the operands to its argument types."""
     converted = [
         coerce(binding, operand, wanted, "i") for operand, wanted in zip(operands, resolved.arguments, strict=True)
     ]
-    if resolved.proc.name == "nameregexeq":  # the planner turns psql's '^(name)$' into a look-up
+    if resolved.proc.name == "nameregexeq":  # the planner turns psql's '^(name)$' into a lookup
         binding.compare_as_written(converted[1])
     if resolved.proc.returns_set:
         raise SqlError("0A000", f"operator {resolved.operator.name} must not return a set", position=position or None)
@@ -117,7 +117,10 @@ def comparison_between(
     slots: tuple[int, int] = (0, 1),
     schema: str | None = None,
 ) -> tuple[logical.Expression, logical.Expression, logical.Expression]:
-    """(left, right, comparison): operands converted for the operator, and it as a call over two CaseValue placeholders."""
+    """Resolve a comparison and return (converted left, converted right, comparison).
+
+    The comparison is a call over two CaseValue placeholders, numbered by `slots`.
+    """
     resolved = resolve_operator(binding, name, left.type, right.type, position, schema)
     new_left = coerce(binding, left, resolved.arguments[0], "i")
     new_right = coerce(binding, right, resolved.arguments[1], "i")
@@ -127,7 +130,7 @@ def comparison_between(
 def over_placeholders(
     binding: StatementBinding, resolved: ResolvedOperator, slots: tuple[int, int], position: int
 ) -> logical.Call:
-    """A resolved binary operator as a call over CaseValue placeholders."""
+    """Build the call of a resolved binary operator over two CaseValue placeholders."""
     return call(
         binding,
         resolved.proc,
@@ -142,7 +145,7 @@ def over_placeholders(
 
 
 def require_ordering(binding: StatementBinding, oid: int, position: int) -> None:
-    """42883 where values of the type cannot be sorted."""
+    """Raise 42883 if the type has no ordering operator."""
     if oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid):
         return
     if find_operator(binding, "<", oid, oid) is None or not has_ordering(binding, oid):
@@ -155,7 +158,7 @@ def require_ordering(binding: StatementBinding, oid: int, position: int) -> None
 
 
 def has_ordering(binding: StatementBinding, oid: int) -> bool:
-    """Whether the type has a default B-tree order."""
+    """Check whether the type has a default B-tree ordering."""
     types = binding.types
     element = types.element(oid)
     if element and types.fact(oid).length == -1 and oid not in (oids.INT2VECTOR, oids.OIDVECTOR):
@@ -164,7 +167,7 @@ def has_ordering(binding: StatementBinding, oid: int) -> bool:
 
 
 def require_equality(binding: StatementBinding, oid: int, position: int) -> None:
-    """42883 where values of the type cannot be compared for equality."""
+    """Raise 42883 if the type has no equality operator."""
     if oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid):
         return
     types = binding.types

@@ -1,8 +1,8 @@
-"""Polymorphic arguments: what anyelement, anyarray, anyrange, anycompatible … stand for in one call.
+"""Resolution of polymorphic types (anyelement, anyarray, anyrange, anycompatible, …) for one call.
 
-`unify` is PostgreSQL's enforce_generic_type_consistency: it finds the concrete types from the actual ones or says, in
-PostgreSQL's words, why they do not go together. There are two families. In that of anyelement types are the same; in that of
-anycompatible they have a common type.
+`unify` corresponds to PostgreSQL's enforce_generic_type_consistency: it derives the concrete types from the actual
+argument types, or raises PostgreSQL's error if they are inconsistent. There are two families. Arguments in the
+anyelement family must have the same type; those in the anycompatible family need only have a common type.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _SAME = {
     oids.ANYRANGE: oids.ANYRANGE,
     oids.ANYMULTIRANGE: oids.ANYMULTIRANGE,
 }
-"""The family of anyelement: what each stands for the same type as."""
+"""Maps each type of the anyelement family to the pseudo-type that must resolve to the same concrete type."""
 _NAMES = {
     oids.ANYELEMENT: "anyelement",
     oids.ANYARRAY: "anyarray",
@@ -36,7 +36,7 @@ _COMPATIBLE_RANGES = {
 }
 
 Known = dict[int, int]
-"""What polymorphic types stand for, by OID."""
+"""The concrete type OID for each polymorphic type OID resolved so far."""
 
 
 def _refuse(message: str, detail: str | None = None) -> SqlError:
@@ -46,7 +46,11 @@ def _refuse(message: str, detail: str | None = None) -> SqlError:
 def unify(
     binding: StatementBinding, actual: Sequence[int], declared: Sequence[int], result: int, deciding: bool = False
 ) -> tuple[list[int], int]:
-    """(argument types to convert to, result type). With `deciding`, an undecidable type is no error yet."""
+    """Resolve the polymorphic types of a call and return (concrete argument types, result type).
+
+    Raises 42804 if the types are inconsistent or cannot be determined. With `deciding`, which is used while choosing
+    among overloads, a type may remain undetermined.
+    """
     if not any(oid in POLYMORPHIC for oid in declared):
         return list(declared), result
     types = binding.types
@@ -69,9 +73,9 @@ def unify(
     if deciding and oids.ANYENUM in declared and oids.ANYELEMENT not in known:
         raise _refuse("could not determine polymorphic type because input has type unknown")
     if not _SAME.keys().isdisjoint(declared):
-        _settle_same(types, known, wanted_types, any_unknown, deciding)
+        _resolve_anyelement_family(types, known, wanted_types, any_unknown, deciding)
     if not (POLYMORPHIC - _SAME.keys()).isdisjoint(declared):
-        _settle_compatible(binding, known, wanted_types, compatible, deciding)
+        _resolve_anycompatible_family(binding, known, wanted_types, compatible, deciding)
     return [known.get(oid, oid) or oid for oid in declared], known.get(result, result) or result
 
 
@@ -86,8 +90,8 @@ def _note(types: Types, known: Known, kind: int, given: int) -> None:
 # ── the family of anyelement ────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _settle_same(types: Types, known: Known, wanted: set[int], any_unknown: bool, deciding: bool) -> None:
-    """Find the element type from arrays and ranges, and these from it where they are not given."""
+def _resolve_anyelement_family(types: Types, known: Known, wanted: set[int], any_unknown: bool, deciding: bool) -> None:
+    """Derive the element type from the array and range types, and missing ones of those from it."""
     array = known.get(oids.ANYARRAY, 0)
     if array == oids.ANYARRAY:  # a column of pg_statistic
         known.setdefault(oids.ANYELEMENT, oids.ANYELEMENT)
@@ -99,7 +103,7 @@ def _settle_same(types: Types, known: Known, wanted: set[int], any_unknown: bool
         _derive(types, known, oids.ANYMULTIRANGE, "a multirange type", member.oid if member else 0, oids.ANYRANGE)
     if oids.ANYRANGE in known:
         kind = types.range_type(known[oids.ANYRANGE])
-        subtype = types.plain(kind.subtype) if kind else 0  # arguments are values of what their domains are over
+        subtype = types.plain(kind.subtype) if kind else 0  # domain arguments are treated as their base type
         _derive(types, known, oids.ANYRANGE, "a range type", subtype, oids.ANYELEMENT)
         if kind:
             known.setdefault(oids.ANYMULTIRANGE, kind.multirange)
@@ -119,12 +123,12 @@ def _settle_same(types: Types, known: Known, wanted: set[int], any_unknown: bool
     if oids.ANYARRAY in wanted and not array:
         raise _refuse(f"could not find array type for data type {types.name(element)}")
     for kind_oid in (oids.ANYRANGE, oids.ANYMULTIRANGE):
-        if kind_oid in wanted and kind_oid not in known:  # several range types may have these bounds
+        if kind_oid in wanted and kind_oid not in known:  # several range types may share this subtype
             raise _refuse(f"could not determine polymorphic type {_NAMES[kind_oid]} because input has type unknown")
 
 
 def _derive(types: Types, known: Known, kind: int, what: str, part: int, part_kind: int) -> None:
-    """Note the type of what an array, range or multirange is made of."""
+    """Record the component type of an array, range or multirange. Raise 42804 if it is inconsistent."""
     if not part:
         raise _refuse(f"argument declared {_NAMES[kind]} is not {what} but type {types.name(known[kind])}")
     if known.setdefault(part_kind, part) != part:
@@ -138,7 +142,7 @@ def _derive(types: Types, known: Known, kind: int, what: str, part: int, part_ki
 
 
 def _compatible_with(types: Types, known: Known, wanted: int, given: int) -> int:
-    """The type that an argument brings into the choice of the common one."""
+    """Return the type that an argument contributes to the choice of the common type."""
     if wanted in _COMPATIBLE:
         return given
     if wanted == oids.ANYCOMPATIBLEARRAY:
@@ -160,7 +164,7 @@ def _compatible_with(types: Types, known: Known, wanted: int, given: int) -> int
     return kind.subtype
 
 
-def _settle_compatible(
+def _resolve_anycompatible_family(
     binding: StatementBinding, known: Known, wanted: set[int], compatible: Sequence[int], deciding: bool
 ) -> None:
     types = binding.types

@@ -1,7 +1,8 @@
-"""Predicates: IS tests, BETWEEN, IN, LIKE, ANY and ALL, and comparisons of rows.
+"""Binding of predicates: IS tests, BETWEEN, IN, LIKE, ANY, ALL and row comparisons.
 
-Each becomes what PostgreSQL's grammar and parse_expr.c make of it: BETWEEN is two comparisons, a row is compared field by
-field, IN over constants is one membership test with a common type, IN over a single item or over columns is equality.
+Each is transformed as in PostgreSQL's grammar and parse_expr.c. BETWEEN becomes two comparisons, and rows are compared
+field by field. IN over constants becomes one membership test with a common type; IN over a single item or over columns
+becomes equality comparisons.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from frontend.types import oids
 
 @binds(syntax.IsTest)
 def bind_is(query: Query, node: syntax.IsTest) -> logical.Expression:
-    """IS NULL, IS TRUE, IS DISTINCT FROM and their negations."""
+    """Bind IS NULL, IS TRUE, IS DISTINCT FROM and the other IS tests, including their negations."""
     if node.kind == "distinct":
         assert node.other is not None
         return _bind_distinct(query, node, node.other)
@@ -71,7 +72,7 @@ def _bind_distinct(query: Query, node: syntax.IsTest, other: syntax.Expression) 
 def make_distinct(
     query: Query, left: logical.Expression, right: logical.Expression, position: int, negated: bool
 ) -> logical.Expression:
-    """left IS [NOT] DISTINCT FROM right; against a bare NULL it is a NULL test."""
+    """Build `left IS [NOT] DISTINCT FROM right`. With an untyped NULL operand, build a NULL test."""
     for value, tested in ((right, left), (left, right)):
         if isinstance(value, logical.Constant) and value.value is None and value.type == oids.UNKNOWN:
             return logical.NullTest(type=oids.BOOL, operand=tested, negated=not negated, position=position)
@@ -90,7 +91,7 @@ def make_distinct(
 
 @binds(syntax.Between)
 def bind_between(query: Query, node: syntax.Between) -> logical.Expression:
-    """BETWEEN: the operand is bound once for each comparison, as PostgreSQL copies it."""
+    """Bind BETWEEN. The operand is bound once per comparison, because PostgreSQL also duplicates it."""
 
     def compare(name: str, bound: syntax.Expression) -> logical.Expression:
         comparison = syntax.Operator(name=name, left=node.operand, right=bound, position=node.position)
@@ -118,7 +119,7 @@ def _combine(operator: Literal["and", "or"], parts: Sequence[logical.Expression]
 
 @binds(syntax.Like)
 def bind_like(query: Query, node: syntax.Like) -> logical.Expression:
-    """LIKE, ILIKE and SIMILAR TO as operators over a pattern that an ESCAPE has been worked into."""
+    """Bind LIKE, ILIKE or SIMILAR TO as an operator, applying any ESCAPE to the pattern first."""
     operand, pattern = bind(query, node.operand), bind(query, node.pattern)
     escape = [] if node.escape is None else [bind(query, node.escape)]
     if node.kind == "similar" or escape:
@@ -132,7 +133,7 @@ def bind_like(query: Query, node: syntax.Like) -> logical.Expression:
 
 @binds(syntax.In)
 def bind_in(query: Query, node: syntax.In) -> logical.Expression:
-    """[NOT] IN a list or a query."""
+    """Bind [NOT] IN with a list or a subquery."""
     if node.query is not None:
         result = _quantified_query(query, "=", node.operand, node.query, False, node.position)
         if node.negated:
@@ -190,7 +191,7 @@ def _bind_in_list(query: Query, node: syntax.In) -> logical.Expression:
 
 
 def _has_columns(query: Query, value: logical.Expression) -> bool:
-    if isinstance(value, logical.Constant):  # as most of a long list's
+    if isinstance(value, logical.Constant):  # fast path: most items of a long list are constants
         return False
     owners = query.binding.owners
     return any(isinstance(item, logical.ColumnRef) and owners.get(item.id) is query for item in walk_local(value))
@@ -198,7 +199,7 @@ def _has_columns(query: Query, value: logical.Expression) -> bool:
 
 @binds(syntax.Quantified)
 def bind_quantified(query: Query, node: syntax.Quantified) -> logical.Expression:
-    """left op ANY|ALL (array) or (query)."""
+    """Bind `left op ANY|ALL (…)` with an array or a subquery."""
     every = node.kind == "all"
     if node.query is not None:
         return _quantified_query(query, node.name, node.left, node.query, every, node.position, node.schema)
@@ -251,7 +252,7 @@ def _quantified_query(
     count = len(operands)
     converted: list[logical.Expression] = []
     lefts: list[logical.Expression] = []
-    rights: list[logical.Expression] = []
+    privileges: list[logical.Expression] = []
     members: list[logical.Expression] = []
     for place, (operand, column) in enumerate(zip(operands, plan.columns, strict=True)):
         resolved = resolve_operator(binding, operator, operand.type, column.type, position, schema)
@@ -266,12 +267,12 @@ def _quantified_query(
         lefts.append(logical.CaseValue(type=value.type, typmod=value.typmod, slot=place))
         member = coerce(binding, reference(column), resolved.arguments[1], "i")
         members.append(member)
-        rights.append(logical.CaseValue(type=member.type, typmod=member.typmod, slot=count + place))
+        privileges.append(logical.CaseValue(type=member.type, typmod=member.typmod, slot=count + place))
     if not all(isinstance(member, logical.ColumnRef) for member in members):
-        # The subquery converts its columns once, so that they can be hashed, and not for each comparison.
+        # Convert the columns once inside the subquery instead of in each comparison, so that they can be hashed.
         columns = [query.new_column(column.name, member) for column, member in zip(plan.columns, members, strict=True)]
         plan = logical.Project(columns=tuple(columns), input=plan, expressions=tuple(members))
-    comparison = compare_rows(query, operator, lefts, rights, position, schema)
+    comparison = compare_rows(query, operator, lefts, privileges, position, schema)
     return logical.QuantifiedSubquery(
         type=oids.BOOL,
         operands=tuple(converted),
@@ -286,7 +287,7 @@ def _quantified_query(
 
 
 def bind_row_operator(query: Query, node: syntax.Operator) -> logical.Expression:
-    """ROW(…) op ROW(…), ROW(…) op (SELECT …), or ROW(…) op any record."""
+    """Bind an operator between ROW(…) and another ROW(…), a subquery or any record value."""
     assert isinstance(node.left, syntax.Row)
     if isinstance(node.right, syntax.Row):
         left = bind_elements(query, node.left.elements)
@@ -301,7 +302,10 @@ def bind_row_operator(query: Query, node: syntax.Operator) -> logical.Expression
 def _compare_row_with_query(
     query: Query, node: syntax.Operator, row: syntax.Row, subquery: syntax.SubqueryExpression
 ) -> logical.Expression:
-    """The query's one row is made a record, looked at once (CASE's operand), and compared field by field."""
+    """Compare a row with a single-row subquery, field by field.
+
+    The subquery's row is packed into a record and used as the operand of a CASE, so that it is evaluated only once.
+    """
     from frontend.sql.binder.queries import bind_inner_query
 
     check_subquery(query, subquery.position)
@@ -342,7 +346,7 @@ def compare_rows(
     position: int,
     schema: str | None = None,
 ) -> logical.Expression:
-    """Two lists of fields compared: = is AND of the parts, <> is OR, an ordering is lexicographic."""
+    """Build a row comparison: AND of the fields for =, OR for <>, and lexicographic order otherwise."""
     binding = query.binding
     if len(left) != len(right):
         raise SqlError("42601", "unequal number of entries in row expressions", position=position or None)
@@ -375,9 +379,9 @@ def compare_rows(
             position=position or None,
         )
     lefts = [coerce(binding, one, item.arguments[0], "i") for one, item in zip(left, resolved, strict=True)]
-    rights = [coerce(binding, two, item.arguments[1], "i") for two, item in zip(right, resolved, strict=True)]
+    privileges = [coerce(binding, two, item.arguments[1], "i") for two, item in zip(right, resolved, strict=True)]
     pairs = []
-    for one, two in zip(lefts, rights, strict=True):
+    for one, two in zip(lefts, privileges, strict=True):
         less = resolve_operator(binding, "<", one.type, two.type, position)
         equal = resolve_operator(binding, "=", one.type, two.type, position)
         pairs.append(
@@ -387,7 +391,7 @@ def compare_rows(
         type=oids.BOOL,
         operator=cast(Literal["<", "<=", ">", ">="], operator),
         left=tuple(lefts),
-        right=tuple(rights),
+        right=tuple(privileges),
         parts=tuple(pairs),
         position=leftmost(position, [*left, *right]),
     )

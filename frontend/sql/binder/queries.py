@@ -1,11 +1,11 @@
-"""Queries: SELECT, VALUES and set operations, as levels that are bound first and built into plans after.
+"""Binding of SELECT, VALUES and set operations, in two phases: bind the query level, then build its plan.
 
-`bind_query` gives a body whose output columns are known but may still be unknown literals, which a UNION or an INSERT around
-it gives a type; `finish` then builds the plan. A plain SELECT is built from the bottom up:
+`bind_query` returns a body whose output columns may still be literals of unknown type, so that an enclosing UNION or
+INSERT can assign their types. `finish` then builds the plan. A plain SELECT is built from the bottom up:
 
     FROM → Filter → [ProjectSet] → Aggregate → Filter (HAVING) → Window … → ProjectSet
-         → Sort → LockRows → Limit → Project                        where sort keys can be computed from the input
-         → Project → Distinct → Sort → LockRows → Limit → Project   else: keys that are not output columns ride along
+         → Sort → LockRows → Limit → Project                        if sort keys can be computed from the input
+         → Project → Distinct → Sort → LockRows → Limit → Project   otherwise, with extra columns for the sort keys
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from frontend.types.integers import saturating_int
 def bind_query(
     binding: StatementBinding, node: syntax.Select, parent: Query | None, resolve_unknowns: bool = True
 ) -> Body:
-    """A query at a new level below `parent`; with `resolve_unknowns` its untyped output columns are text."""
+    """Bind a query at a new level below `parent`. With `resolve_unknowns`, untyped outputs become text."""
     if node.into is not None:
         raise SqlError("42601", "SELECT ... INTO is not allowed here", position=node.into.relation.position or None)
     query = Query(binding, parent)
@@ -69,7 +69,7 @@ def bind_inner_query(query: Query, node: syntax.Select) -> logical.Plan:
 
 
 class Body:
-    """A bound query without its plan yet. `targets` are its output columns."""
+    """A bound query whose plan has not been built yet. `targets` are its output columns."""
 
     def __init__(self, query: Query, node: syntax.Select) -> None:
         self.query = query
@@ -77,15 +77,15 @@ class Body:
         self.targets: list[Target] = []
 
     def resolve_unknowns(self) -> None:
-        """Output columns without a type become text."""
+        """Convert output columns of unknown type to text."""
         resolve_unknown_targets(self.query, self.targets)
 
     def finish(self) -> logical.Plan:
-        """The plan."""
+        """Build the query's plan."""
         raise NotImplementedError
 
     def output_columns(self) -> tuple[logical.Column, ...]:
-        """New columns for the targets as they are now."""
+        """Create new plan columns for the current targets."""
         columns = []
         for target in self.targets:
             column = self.query.new_column(target.name, target.expression)
@@ -97,7 +97,7 @@ class Body:
 
 @dataclass(slots=True)
 class SortItem:
-    """ORDER BY: a target's index, or a key of its own."""
+    """An ORDER BY item. `target` is the index of the matching output column, or None if there is none."""
 
     key: logical.SortKey
     target: int | None
@@ -106,10 +106,10 @@ class SortItem:
 def find_target(
     query: Query, targets: Sequence[Target], node: syntax.Expression, clause: str
 ) -> tuple[int | None, logical.Expression]:
-    """What an ORDER BY, GROUP BY or DISTINCT ON item means: (target index or None, expression).
+    """Resolve an ORDER BY, GROUP BY or DISTINCT ON item to (target index or None, expression).
 
-    A bare name is an output column (for GROUP BY an input column first), a number counts output columns, all else is an
-    expression over the input (PostgreSQL's findTargetlistEntrySQL92).
+    A bare name refers to an output column, although GROUP BY prefers an input column. An integer is an output column
+    number. Anything else is an expression over the input. This follows PostgreSQL's findTargetlistEntrySQL92.
     """
     if isinstance(node, syntax.ColumnReference) and len(node.names) == 1 and not node.star:
         name = node.names[0]
@@ -186,7 +186,7 @@ class SelectBody(Body):
         return place, value
 
     def _bind_distinct(self) -> list[tuple[int | None, logical.Expression]]:
-        """The expressions of DISTINCT ON; [] for plain DISTINCT, whose rules are checked here."""
+        """Bind the DISTINCT ON expressions. For a plain DISTINCT, check its rules and return []."""
         query = self.query
         assert self.node.distinct is not None
         if not self.node.distinct:
@@ -219,7 +219,7 @@ class SelectBody(Body):
         for item in self.order_by:
             value = item.key.expression
             if value in matched:
-                continue  # said before: it decides nothing
+                continue  # a repeated sort key has no effect
             if value in wanted:
                 if skipped is not None:
                     raise SqlError(
@@ -267,7 +267,10 @@ class SelectBody(Body):
         return wrap_with(query, plan)
 
     def _expands_late(self) -> bool:
-        """Whether set-returning calls run after DISTINCT ON: where neither it nor ORDER BY looks at them, as in PostgreSQL."""
+        """Check whether set-returning calls run after DISTINCT ON.
+
+        As in PostgreSQL, they do if neither DISTINCT ON nor ORDER BY refers to them.
+        """
         if not self.distinct_on or not self.order_by:
             return False
         looked_at = free_columns((*[item.key for item in self.order_by], *[value for _, value in self.distinct_on]))
@@ -275,7 +278,7 @@ class SelectBody(Body):
         return bool(made) and made.isdisjoint(looked_at)
 
     def _distinct_before_sets(self, plan: logical.Plan) -> logical.Plan:
-        """Sort and DISTINCT ON first, then the set-returning calls, for the rows that are left."""
+        """Build a plan that applies Sort and DISTINCT ON first, then the set-returning calls."""
         query = self.query
         wanted = [value for _, value in self.distinct_on]
         keys = _unique_keys([*[item.key for item in self.order_by], *[logical.SortKey(expression=it) for it in wanted]])
@@ -298,19 +301,19 @@ class SelectBody(Body):
 
     def _grouped(self, plan: logical.Plan) -> logical.Plan:
         query = self.query
-        # Targets that were untyped when GROUP BY was bound may be text by now: the keys follow.
+        # Targets that were untyped when GROUP BY was bound may have become text since; the keys must match them.
         grouping = Grouping(query, self.keys, self.sets)
         before = query.set_returning
         used = (tuple(grouping.keys), tuple([call for call, _ in query.aggregates]))
         plan, query.set_returning = sets_below(plan, query, used)
-        grouping.keep_no_more([column.id for call, column in before if (call, column) not in query.set_returning])
+        grouping.require_grouped([column.id for call, column in before if (call, column) not in query.set_returning])
         shown = {place: grouping.columns[key] for place, key in self.target_keys.items()}
         for place, target in enumerate(self.targets):
             if place in shown:
                 target.expression = reference(shown[place], target.expression.position)
             else:
                 target.expression = grouping.above(target.expression)
-        for item in self.order_by:  # as in PostgreSQL: by the first key of this expression, and never by a constant
+        for item in self.order_by:  # as in PostgreSQL, use the first matching key, but never for a constant
             item.key = grouping.above(item.key)
         self.distinct_on = [(place, grouping.above(value)) for place, value in self.distinct_on]
         having = None if self.having is None else grouping.above(self.having)
@@ -323,7 +326,7 @@ class SelectBody(Body):
         if not self.keys and self.sets is None and not query.aggregates and not query.groupings:
             plan = logical.OneRow(
                 columns=()
-            )  # HAVING alone: one row whatever there is, so FROM and WHERE are not looked at
+            )  # HAVING alone always gives one group, so FROM and WHERE are not evaluated
         plan = grouping.plan(plan)
         if having is not None:
             plan = logical.Filter(columns=plan.columns, input=plan, condition=having)
@@ -350,7 +353,7 @@ class SelectBody(Body):
         return plan
 
     def _limited_output(self, plan: logical.Plan) -> logical.Plan:
-        """Compute the select list after LIMIT, unless the rows that OFFSET skips have volatile calls to make."""
+        """Compute the select list after LIMIT, unless volatile calls must run for the rows OFFSET skips."""
         is_plain_offset = self.offset is not None and not (self.locks or self.node.with_ties)
         if is_plain_offset and is_volatile(tuple([target.expression for target in self.targets])):
             return self._limited(self._project(plan))
@@ -386,7 +389,7 @@ class SelectBody(Body):
         sort_keys: Sequence[logical.SortKey],
         distinct_on: Sequence[logical.Expression] | None,
     ) -> logical.Plan:
-        """Project first, with the keys that are not output columns riding along; drop them in the end."""
+        """Project before sorting, carrying non-output sort keys as extra columns that are dropped at the end."""
         query = self.query
         outputs = self.output_columns()
         columns = list(outputs)
@@ -420,7 +423,7 @@ class SelectBody(Body):
 
 
 def _unique_keys(keys: Sequence[logical.SortKey]) -> tuple[logical.SortKey, ...]:
-    """The keys without repeated expressions: a later key on the same value never decides."""
+    """Remove sort keys that repeat an earlier expression, since they cannot affect the order."""
     result: list[logical.SortKey] = []
     for key in keys:
         if not any(key.expression == known.expression for known in result):
@@ -429,7 +432,7 @@ def _unique_keys(keys: Sequence[logical.SortKey]) -> tuple[logical.SortKey, ...]
 
 
 def _is_repeatable(expression: logical.Expression) -> bool:
-    """Whether computing the expression a second time, for sorting, costs little and gives the same."""
+    """Check whether evaluating the expression again for sorting is cheap and gives the same result."""
     return not any(
         isinstance(item, SUBQUERIES) or (isinstance(item, logical.Call) and item.volatile == "v")
         for item in walk(expression)
@@ -437,7 +440,10 @@ def _is_repeatable(expression: logical.Expression) -> bool:
 
 
 def add_sets(plan: logical.Plan, calls: Sequence[tuple[logical.SetReturningCall, logical.Column]]) -> logical.Plan:
-    """ProjectSet nodes for set-returning calls: those side by side run in lockstep, one inside another above it."""
+    """Add ProjectSet nodes for set-returning calls.
+
+    Sibling calls run in lockstep in one node. A call that contains another goes in a node above it.
+    """
     waiting = list(calls)
     while waiting:
         pending = {column.id for _, column in waiting}
@@ -455,10 +461,13 @@ def add_sets(plan: logical.Plan, calls: Sequence[tuple[logical.SetReturningCall,
 def sets_below(
     plan: logical.Plan, query: Query, users: object
 ) -> tuple[logical.Plan, list[tuple[logical.SetReturningCall, logical.Column]]]:
-    """The plan with the set-returning calls whose columns are used (grouped by, aggregated, a window's), and those that stay for later."""
+    """Add the set-returning calls that `users` depends on, and return (plan, remaining calls).
+
+    `users` holds the grouping keys and aggregates, or the window definitions.
+    """
     used = set(free_columns(users))
     below: list[tuple[logical.SetReturningCall, logical.Column]] = []
-    for call, column in reversed(query.set_returning):  # what is inside of a call comes before it
+    for call, column in reversed(query.set_returning):  # nested calls precede their enclosing call
         if column.id in used:
             below.insert(0, (call, column))
             used |= free_columns(call)
@@ -468,7 +477,10 @@ def sets_below(
 
 
 def bind_limit(query: Query, node: syntax.Select) -> tuple[logical.Expression | None, logical.Expression | None]:
-    """(LIMIT, OFFSET) as bigint expressions without variables."""
+    """Bind (LIMIT, OFFSET) as bigint expressions, or None if absent.
+
+    Raises 42P10 if either refers to a column of this query level.
+    """
     values: list[logical.Expression | None] = []
     for expression, kind in ((node.limit, "LIMIT"), (node.offset, "OFFSET")):
         if expression is None:
@@ -495,7 +507,7 @@ def bind_limit(query: Query, node: syntax.Select) -> tuple[logical.Expression | 
 
 
 class ValuesBody(Body):
-    """VALUES (…), …: every column has the common type of its values."""
+    """A VALUES list. Each column has the common type of its values."""
 
     def __init__(self, query: Query, node: syntax.Select) -> None:
         super().__init__(query, node)
@@ -533,7 +545,10 @@ class ValuesBody(Body):
 
 
 def bind_output_order(query: Query, node: syntax.Select, targets: Sequence[Target]) -> list[logical.SortKey]:
-    """ORDER BY over a set operation or VALUES: output names, numbers, and for VALUES expressions over them."""
+    """Bind the ORDER BY of a set operation or VALUES.
+
+    Items are output column names or numbers. VALUES also allows expressions over the output columns.
+    """
     keys = []
     for item in node.order_by:
         place, value = None, None
@@ -579,7 +594,7 @@ def _find_output(
 
 
 def _start(node: syntax.Expression) -> int:
-    """Where an expression begins: an operator's own position is that of its sign."""
+    """Return the start position of an expression. An operator node's own position is that of its symbol."""
     if isinstance(node, syntax.Operator) and node.left is not None:
         return _start(node.left)
     if isinstance(node, syntax.Cast | syntax.FieldSelection | syntax.Subscript):
@@ -594,7 +609,7 @@ def order_and_limit(
     count: logical.Expression | None,
     offset: logical.Expression | None,
 ) -> logical.Plan:
-    """Sort and Limit over a plan whose columns are the output."""
+    """Add Sort and Limit nodes, where needed, to a plan that already produces the output columns."""
     if keys:
         plan = logical.Sort(columns=plan.columns, input=plan, keys=_unique_keys(keys))
     if count is not None or offset is not None:
@@ -608,7 +623,7 @@ def order_and_limit(
 
 
 class SetOperationBody(Body):
-    """Two queries combined: their columns are matched by place and converted to common types."""
+    """A UNION, INTERSECT or EXCEPT. Columns are matched by position and converted to common types."""
 
     def __init__(self, query: Query, node: syntax.Select) -> None:
         super().__init__(query, node)
@@ -633,15 +648,15 @@ class SetOperationBody(Body):
 
     def _match_columns(self, name: str) -> tuple[logical.Column, ...]:
         binding = self.query.binding
-        lefts, rights = self.left.targets, self.right.targets
-        if len(lefts) != len(rights):
+        lefts, privileges = self.left.targets, self.right.targets
+        if len(lefts) != len(privileges):
             raise SqlError(
                 "42601",
                 f"each {name} query must have the same number of columns",
-                position=(rights[0].position or None) if rights else None,
+                position=(privileges[0].position or None) if privileges else None,
             )
         columns = []
-        for left, right in zip(lefts, rights, strict=True):
+        for left, right in zip(lefts, privileges, strict=True):
             pair = [
                 replace(left.expression, position=left.position or left.expression.position),
                 replace(right.expression, position=right.position or right.expression.position),
@@ -669,7 +684,7 @@ class SetOperationBody(Body):
 
 
 def projected(body: Body) -> logical.Plan:
-    """The body's plan, with the conversions that were put on its targets from outside."""
+    """Build the body's plan, including conversions that an enclosing statement added to its targets."""
     plan = body.finish()
     if isinstance(body, SelectBody):
         return plan

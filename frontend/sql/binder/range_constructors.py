@@ -1,7 +1,7 @@
-"""floatrange(1, 2): the functions that come with range types which users make.
+"""Constructor functions of user-defined range types, such as floatrange(1, 2).
 
-They are found by the type's name, after all of PostgreSQL's. What runs is the constructor of a built-in type: there is one for all, which
-makes what the call's type says.
+They are looked up by type name, after all of PostgreSQL's built-in functions. The call runs the constructor of a
+built-in range type: all range types share one implementation, which builds a value of the call's result type.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ def construct(
     variadic: bool,
     position: int,
 ) -> logical.Expression | None:
-    """The range or multirange that a call makes; None where the name is no such type's, or the arguments do not fit."""
+    """Bind a call as the constructor of a user-defined range or multirange type.
+
+    Return None if `names` is not such a type or the arguments do not match.
+    """
     types = binding.types
     oid = types.lookup(names, binding.search_path)
     if oid is None or not is_user_type(oid):

@@ -1,11 +1,12 @@
-"""Which function or operator a call means: PostgreSQL's overload resolution over its own pg_proc and pg_operator.
+"""Function and operator overload resolution, using PostgreSQL's algorithm and its pg_proc and pg_operator.
 
-The steps are those of "Type Conversion" in PostgreSQL's manual (chapter 10.2 and 10.3): an exact match wins; else the
-candidates that the arguments convert to implicitly are narrowed by the number of exact matches, then by preferred types,
-then by the category that the literals of unknown type may have, and at last by giving those the type of the known ones.
+The steps are those of "Type Conversion" in the PostgreSQL manual (sections 10.2 and 10.3). An exact match wins.
+Otherwise, the candidates reachable by implicit casts are narrowed by the number of exact matches, then by preferred
+types, then by the possible categories of unknown-type literals, and finally by assuming that those literals have the
+type of the known arguments.
 
-Results for built-in argument types never change, so they are remembered per (name, types): the second resolution of
-`integer = integer` is one dictionary look-up.
+Results for built-in argument types never change, so they are cached by (name, types). Resolving `integer = integer` a
+second time costs one dictionary lookup.
 """
 
 from __future__ import annotations
@@ -26,12 +27,12 @@ from frontend.types.pg_type import type_facts
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """One way to call an entry: the types it takes for the arguments as given.
+    """One way to match a call's arguments to a pg_proc entry.
 
     Attributes:
-        arguments: declared types, one an actual argument.
-        variadic_count: how many of the last arguments are gathered into the variadic array.
-        order: for named notation, the parameter position of each actual argument; None for positional.
+        arguments: The declared type for each actual argument.
+        variadic_count: The number of trailing arguments that are collected into the variadic array.
+        order: For named notation, the parameter position of each actual argument. None for positional notation.
     """
 
     proc: Proc
@@ -42,7 +43,11 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True)
 class ResolvedOperator:
-    """An operator for given operand types: what to convert the operands to (`arguments`, one for prefix) and the result."""
+    """The operator chosen for given operand types.
+
+    `arguments` holds the types to convert the operands to (only one for a prefix operator); `result` is the result
+    type.
+    """
 
     operator: Operator
     proc: Proc
@@ -59,7 +64,7 @@ _operator_cache: dict[tuple[str | tuple[str, ...], int, int], ResolvedOperator] 
 
 
 def _spellings(binding: StatementBinding, name: str, schema: str | None) -> str | tuple[str, ...]:
-    """What `operators_by_name` calls the operators that a name may mean: the name itself, and with extensions more."""
+    """Return the `operators_by_name` key for a name, or a tuple of keys if extensions are installed."""
     if not binding.catalog.extensions:
         return name
     own = (name,) if schema in (None, "pg_catalog") else ()
@@ -69,7 +74,10 @@ def _spellings(binding: StatementBinding, name: str, schema: str | None) -> str 
 def resolve_operator(
     binding: StatementBinding, name: str, left: int, right: int, position: int, schema: str | None = None
 ) -> ResolvedOperator:
-    """The operator for these operand types (left 0 for prefix). 42883 where there is none, 42725 where several fit."""
+    """Resolve an operator for the given operand types. `left` is 0 for a prefix operator.
+
+    Raises 42883 if there is no match and 42725 if the match is ambiguous.
+    """
     result = None
     if schema in (None, "pg_catalog") or binding.catalog.extensions:
         result = find_operator(binding, name, left, right, position, schema)
@@ -89,7 +97,7 @@ def resolve_operator(
 def find_operator(
     binding: StatementBinding, name: str, left: int, right: int, position: int = 0, schema: str | None = None
 ) -> ResolvedOperator | None:
-    """The operator for these operand types, or None. 42725 where several fit equally well."""
+    """Return the operator for the given operand types, or None. Raise 42725 if it is ambiguous."""
     left, right = binding.types.plain(left), binding.types.plain(right)
     spellings = _spellings(binding, name, schema)
     key = (spellings, left, right)
@@ -166,7 +174,7 @@ def _matches(binding: StatementBinding, given: Sequence[int], wanted: Sequence[i
 def select_candidate(
     binding: StatementBinding, given: Sequence[int], candidates: Sequence[tuple[Choice, Sequence[int]]]
 ) -> Choice | None:
-    """The best of several (choice, declared types) that all match, or None where PostgreSQL finds none the best."""
+    """Choose the best of the matching (choice, declared types) pairs, or return None if ambiguous."""
     types = binding.types
     remaining = list(candidates)
     if len(remaining) == 1:
@@ -254,7 +262,7 @@ def find_function(
     variadic: bool = False,
     position: int = 0,
 ) -> Candidate | None:
-    """The pg_catalog function that a call means, or None. 42725 where several fit equally well."""
+    """Resolve a call to a pg_catalog function, or return None. Raise 42725 if it is ambiguous."""
     given = [binding.types.plain(oid) for oid in given]
     name = names[-1]
     key = (name, tuple(given), variadic)
@@ -278,7 +286,7 @@ def find_function(
 
 
 def exact_function(name: str, given: Sequence[int]) -> bool:
-    """Whether there is a function with exactly these argument types."""
+    """Check whether a function with this name has exactly these argument types."""
     return any(proc.argument_types == tuple(given) for proc in procs_by_name(name))
 
 
@@ -299,7 +307,10 @@ def _candidates(name: str, count: int, argument_names: Sequence[str], variadic: 
 
 
 def _better(one: Candidate, other: Candidate) -> bool:
-    """Of two with the same argument types: not variadic before variadic, fewer defaults before more."""
+    """Check whether `one` is preferable to another candidate with the same argument types.
+
+    A non-variadic candidate wins, then the one that needs fewer defaults.
+    """
     if bool(one.variadic_count) != bool(other.variadic_count):
         return not one.variadic_count
     return one.proc.argument_count < other.proc.argument_count
@@ -320,7 +331,7 @@ def _positional_candidate(proc: Proc, count: int, variadic: bool) -> Candidate |
 
 
 def _named_candidate(proc: Proc, count: int, argument_names: Sequence[str]) -> Candidate | None:
-    """Named notation: the positional arguments first, then each name in its place, defaults for the rest."""
+    """Match a call in named notation: positional arguments first, then names, then defaults."""
     if proc.argument_names is None or count > proc.argument_count:
         return None
     modes = proc.argument_modes or ("i",) * proc.argument_count
@@ -340,7 +351,7 @@ def _named_candidate(proc: Proc, count: int, argument_names: Sequence[str]) -> C
 def call_signature(
     binding: StatementBinding, names: Sequence[str], given: Sequence[int], argument_names: Sequence[str]
 ) -> str:
-    """name(type, …) as messages show a call."""
+    """Format a call as `name(type, …)` for an error message."""
     shown = [binding.types.name(oid) for oid in given]
     first_named = len(given) - len(argument_names)
     for place, name in enumerate(argument_names):
@@ -355,7 +366,7 @@ def missing_function(
     argument_names: Sequence[str],
     position: int,
 ) -> SqlError:
-    """42883 for a call that no function fits."""
+    """Build the 42883 error for a call that matches no function."""
     return SqlError(
         "42883",
         f"function {call_signature(binding, names, given, argument_names)} does not exist",
@@ -371,7 +382,7 @@ def ambiguous_function(
     argument_names: Sequence[str],
     position: int,
 ) -> SqlError:
-    """42725 for a call that several functions fit equally well."""
+    """Build the 42725 error for a call that matches several functions equally well."""
     return SqlError(
         "42725",
         f"function {call_signature(binding, names, given, argument_names)} is not unique",

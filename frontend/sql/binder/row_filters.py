@@ -1,7 +1,7 @@
-"""What the WHERE of a publication may use: columns of its row, constants, and what is built in and immutable.
+"""Validation of publication row filters, which may use only row columns, constants and immutable built-ins.
 
-PostgreSQL's rules (publicationcmds.c), so that a publication means the same in both, and so that a filter needs no session, no time
-and no other table when a change is looked at, perhaps long after it was made.
+The rules are PostgreSQL's (publicationcmds.c), so a publication means the same in both systems. They also ensure that a
+filter depends on no session, clock or other table, since a change may be filtered long after it was made.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ _SIMPLE = (
 
 
 def invalid_filter(detail: str) -> SqlError:
-    """0A000 for a row filter."""
+    """Build the 0A000 error for an invalid row filter."""
     return SqlError("0A000", "invalid publication WHERE expression", detail=detail)
 
 
 def check_row_filter(expression: logical.Expression) -> None:
-    """0A000 for what a row filter must not use."""
+    """Raise 0A000 if the expression uses anything that a row filter may not."""
     for item in walk(expression):
         detail = _objection(item)
         if detail is not None:

@@ -1,14 +1,16 @@
-"""Row level security: which policies a statement meets on a table, and their conditions, bound into its plan.
+"""Row-level security: selects the policies that apply to a statement and binds their conditions into its plan.
 
-    reading   TableSource.build ──barrier──▶ a Filter below all that the statement itself asks (`logical.Filter.security`)
-    writing   INSERT, UPDATE    ──row_checks▶ conditions that every new row has to pass, before its constraints (42501)
+    reading   TableSource.build ──barrier──▶ a Filter below the statement's own conditions (`logical.Filter.security`)
+    writing   INSERT, UPDATE    ──row_checks▶ conditions that each new row must pass before its constraints (42501)
 
-Whose policies: those of the role as which the relation is read or written (`required_privileges.py`). They are for all but superusers, roles
-with BYPASSRLS, and owners where the table does not say FORCE. Plans belong to a role, so a plan has the policies of one.
+The policies are those of the role that reads or writes the relation (`frontend.sql.plan.required_privileges`). Superusers
+and roles with BYPASSRLS are exempt, as are owners unless the table has FORCE ROW LEVEL SECURITY. Each plan belongs to
+one role and contains only the policies selected for it.
 
-A policy's USING is asked of rows that exist, its WITH CHECK (or else USING) of rows to come. Permissive policies are alternatives,
-restrictive ones all have to hold; where there is no permissive one, there are no rows. As in PostgreSQL (rowsecurity.c), a statement that
-also needs the SELECT privilege (WHERE, RETURNING) meets the SELECT policies as well.
+A policy's USING applies to existing rows. Its WITH CHECK, or USING if it has none, applies to new rows. At least one
+permissive policy and all restrictive policies must pass, so without a permissive policy no row passes. As in PostgreSQL
+(rowsecurity.c), a statement that also needs the SELECT privilege (for WHERE or RETURNING) is subject to the SELECT
+policies too.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from storage.catalog.objects import Policy, Table
 if TYPE_CHECKING:
     from frontend.sql.binder.scopes import TableSource
     from frontend.sql.binder.statement import Query, StatementBinding
-    from frontend.sql.plan.required_privileges import RequiredRights
+    from frontend.sql.plan.required_privileges import RequiredPrivileges
 
 _FALSE = logical.Constant(type=oids.BOOL, value=False)
 
@@ -43,16 +45,19 @@ class _Policies(NamedTuple):
     restrictive: tuple[Policy, ...]
 
 
-def _secured(binding: StatementBinding, rights: RequiredRights) -> tuple[Table, Principal] | None:
-    """The table as it is now, and who meets its policies; None where nobody does."""
-    relation = rights.relation
+def _secured(binding: StatementBinding, privileges: RequiredPrivileges) -> tuple[Table, Principal] | None:
+    """Return (current table record, principal subject to its policies), or None if no policies apply.
+
+    Raises 42501 if policies apply but the `row_security` setting is off.
+    """
+    relation = privileges.relation
     if not binding.row_security or not isinstance(relation, Table):
         return None
     authority = binding.context.authority
     now = authority.objects.get(relation.oid, relation)
     if not isinstance(now, Table) or not now.row_security:
         return None
-    role = binding.context.role_oid if rights.acting_role is None else rights.acting_role
+    role = binding.context.role_oid if privileges.acting_role is None else privileges.acting_role
     principal = Principal(authority, role)
     if not is_secured(now, principal):
         return None
@@ -70,7 +75,8 @@ def _policies(table: Table, principal: Principal, command: str) -> _Policies:
     mine = [
         policy
         for policy in table.policies
-        if policy.command in ("*", command) and any(role == 0 or principal.has_rights_of(role) for role in policy.roles)
+        if policy.command in ("*", command)
+        and any(role == 0 or principal.has_privileges_of(role) for role in policy.roles)
     ]
     return _Policies(
         tuple([policy for policy in mine if policy.permissive]),
@@ -80,7 +86,7 @@ def _policies(table: Table, principal: Principal, command: str) -> _Policies:
 
 @contextmanager
 def _expanding(binding: StatementBinding, table: Table, item: NamespaceItem, query: Query) -> Iterator[None]:
-    """While a table's policies are bound over one of its rows. 42P17 where they read the table themselves."""
+    """Set up the scope for binding a table's policies over one row. Raise 42P17 on recursion."""
     if table.oid in binding.securing:
         raise SqlError("42P17", f'infinite recursion detected in policy for relation "{table.name}"')
     binding.securing.append(table.oid)
@@ -103,12 +109,14 @@ def _acting(binding: StatementBinding, role: int | None) -> Iterator[None]:
         binding.acting_role = before
 
 
-def _letters(rights: RequiredRights) -> set[str]:
-    return rights.letters if rights.written_through is None else rights.written_through.letters
+def _privilege_codes(privileges: RequiredPrivileges) -> set[str]:
+    return (
+        privileges.privilege_codes if privileges.written_through is None else privileges.written_through.privilege_codes
+    )
 
 
 def bind_condition(query: Query, text: str) -> logical.Expression:
-    """A policy's stored text over the row in the query's namespace."""
+    """Bind a policy's stored condition against the row in the query's namespace."""
     return to_boolean(query.binding, bind(query, parse_stored(text)), "POLICY")
 
 
@@ -118,11 +126,14 @@ def _any_of(conditions: Sequence[logical.Expression]) -> logical.Expression:
     return logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tuple(conditions))
 
 
-# ── rows that exist ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── existing rows ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def barrier(source: TableSource) -> logical.Expression | None:
-    """What goes before everything that the statement asks of a table's rows: its policies, and the view that it is written through."""
+    """Return the condition to evaluate before any of the statement's own, or None if there is none.
+
+    It combines the table's policies with the condition of a security barrier view that the statement writes through.
+    """
     parts = tuple([part for part in (readable(source), source.restriction) if part is not None])
     if len(parts) < 2:
         return parts[0] if parts else None
@@ -130,17 +141,17 @@ def barrier(source: TableSource) -> logical.Expression | None:
 
 
 def readable(source: TableSource) -> logical.Expression | None:
-    """What a row has to pass to be seen (and changed, locked) by the statement; None where every row is.
+    """Return the policy condition for the statement to see, change or lock a row, or None if all pass.
 
-    To be asked when all of the statement's level is bound: only then it is known what the statement needs.
+    Call this only after the whole query level is bound, when the required privileges are known.
     """
-    rights, query = source.rights, source.query
+    privileges, query = source.privileges, source.query
     binding = query.binding
-    found = None if rights is None else _secured(binding, rights)
-    if rights is None or found is None:
+    found = None if privileges is None else _secured(binding, privileges)
+    if privileges is None or found is None:
         return None
     table, principal = found
-    letters = _letters(rights)
+    privilege_codes = _privilege_codes(privileges)
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, source, column.number)
         for column in source.table.columns
@@ -148,9 +159,9 @@ def readable(source: TableSource) -> logical.Expression | None:
     ]
     parts: list[logical.Expression] = []
     item = NamespaceItem(table.name, columns, source, relation_oid=table.oid)
-    with _acting(binding, rights.acting_role), _expanding(binding, table, item, query):
+    with _acting(binding, privileges.acting_role), _expanding(binding, table, item, query):
         for command in ("w", "d", "r"):
-            if command not in letters:
+            if command not in privilege_codes:
                 continue
             policies = _policies(table, principal, command)
             alternatives = [bind_condition(query, item.using) for item in policies.permissive if item.using is not None]
@@ -164,11 +175,11 @@ def readable(source: TableSource) -> logical.Expression | None:
     return logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=tuple(parts))
 
 
-# ── rows to come ────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── new rows ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class _RowChecks:
-    """Collects the conditions on rows of one table."""
+    """Collects the policy checks for the rows of one table."""
 
     def __init__(self, query: Query, table: Table, principal: Principal, row_ids: tuple[int, ...]) -> None:
         self.query = query
@@ -178,7 +189,12 @@ class _RowChecks:
         self.found: list[logical.PolicyCheck] = []
 
     def add(self, command: str, *, using: bool = False, exists: bool = False) -> None:
-        """The policies of a command; `using`: their USING also where they have a WITH CHECK; `exists`: of a row that is there."""
+        """Add the checks of the policies for `command`.
+
+        Args:
+            using: Use each policy's USING condition even if it has a WITH CHECK.
+            exists: Whether the checks apply to an existing row instead of a new one.
+        """
         policies = _policies(self.table, self.principal, command)
 
         def condition(policy: Policy) -> logical.Expression | None:
@@ -198,41 +214,46 @@ class _RowChecks:
 
 
 def row_checks(
-    query: Query, rights: RequiredRights, row_ids: tuple[int, ...], command: str
+    query: Query, privileges: RequiredPrivileges, row_ids: tuple[int, ...], command: str
 ) -> tuple[logical.PolicyCheck, ...]:
-    """What every row that an INSERT ("a") or UPDATE ("w") writes has to pass; asked when RETURNING is bound.
+    """Return the policy checks for each row that an INSERT ("a") or UPDATE ("w") writes.
+
+    Call this only after RETURNING is bound.
 
     Args:
-        row_ids: column ids of the new row, by attribute number.
+        row_ids: The column ids of the new row, in attribute order.
     """
-    found = _secured(query.binding, rights)
+    found = _secured(query.binding, privileges)
     if found is None:
         return ()
     checks = _RowChecks(query, *found, row_ids)
-    with _acting(query.binding, rights.acting_role):
+    with _acting(query.binding, privileges.acting_role):
         checks.add(command)
-        if "r" in _letters(rights):
+        if "r" in _privilege_codes(privileges):
             checks.add("r", using=True)
     return tuple(checks.found)
 
 
 def conflict_checks(
-    query: Query, rights: RequiredRights, existing_ids: tuple[int, ...], row_ids: tuple[int, ...]
+    query: Query, privileges: RequiredPrivileges, existing_ids: tuple[int, ...], row_ids: tuple[int, ...]
 ) -> tuple[tuple[logical.PolicyCheck, ...], tuple[logical.PolicyCheck, ...]]:
-    """What ON CONFLICT DO UPDATE asks of (the row that is in the way, the row that it makes of it)."""
-    commands = "wr" if "r" in _letters(rights) else "w"
-    return existing_checks(query, rights, existing_ids, commands), row_checks(query, rights, row_ids, "w")
+    """Return the policy checks of ON CONFLICT DO UPDATE as (for the existing row, for the updated row)."""
+    commands = "wr" if "r" in _privilege_codes(privileges) else "w"
+    return existing_checks(query, privileges, existing_ids, commands), row_checks(query, privileges, row_ids, "w")
 
 
 def existing_checks(
-    query: Query, rights: RequiredRights, existing_ids: tuple[int, ...], commands: str
+    query: Query, privileges: RequiredPrivileges, existing_ids: tuple[int, ...], commands: str
 ) -> tuple[logical.PolicyCheck, ...]:
-    """What a row that is there has to pass, by the USING of the policies for these commands, or the statement fails."""
-    found = _secured(query.binding, rights)
+    """Return the USING checks of the policies for `commands`, to be applied to an existing row.
+
+    A row that fails one of these checks makes the statement fail.
+    """
+    found = _secured(query.binding, privileges)
     if found is None:
         return ()
     existing = _RowChecks(query, *found, existing_ids)
-    with _acting(query.binding, rights.acting_role):
+    with _acting(query.binding, privileges.acting_role):
         for command in commands:
             existing.add(command, using=True, exists=True)
     return tuple(existing.found)

@@ -1,11 +1,11 @@
-"""Names in FROM: what a column or table name means at a place in the statement.
+"""Name resolution for the columns and tables of FROM clauses.
 
-A `Source` is a thing in FROM that yields rows; it makes its plan node only after the whole query level is bound, because a
-table's scan yields just the columns that somebody named (`TableSource.use` gives the id of one when it is first wanted).
-A `NamespaceItem` is how a source (or a join) can be named: by its alias, by its columns, by both, or by neither while it is
-hidden. The rules are PostgreSQL's (parse_relation.c describes them): look-ups go outwards level by level, the first level
-that knows the name wins, two candidates on one level are ambiguous, and items to the left in FROM are visible to LATERAL
-ones only.
+A `Source` is a FROM item that yields rows. It builds its plan node only after the whole query level is bound, because a
+table scan outputs only the referenced columns (`TableSource.use` assigns a column id on first use). A `NamespaceItem`
+defines how a source or join can be named: by its alias, by its columns, by both, or by neither while it is hidden.
+
+The rules are PostgreSQL's (see parse_relation.c). Lookups proceed outward level by level, and the first level that has
+the name wins. Two candidates on one level are ambiguous. Earlier FROM items are visible only to LATERAL items.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from frontend.sql.plan.walk import free_columns, produced_columns
 from frontend.types import oids
 
 if TYPE_CHECKING:
-    from frontend.sql.plan.required_privileges import RequiredRights
+    from frontend.sql.plan.required_privileges import RequiredPrivileges
     from storage.catalog.objects import Column, Table
 
 SYSTEM_COLUMNS: dict[str, tuple[int, int]] = {
@@ -36,15 +36,16 @@ SYSTEM_COLUMNS: dict[str, tuple[int, int]] = {
 
 
 class Source:
-    """Something in FROM.
+    """A FROM item that yields rows.
 
     Attributes:
-        nullable: on the side of an outer join that may be filled with NULLs.
-        relation_name: the table behind the alias.
-        rights: what the statement does with the relation behind it, and as which role; None for what is no relation.
+        nullable: Whether the item is on the nullable side of an outer join.
+        relation_name: The name of the table that the alias refers to.
+        privileges: The privileges required on the relation, and the role that needs them. None if the item is not a
+            relation.
     """
 
-    rights: RequiredRights | None = None
+    privileges: RequiredPrivileges | None = None
 
     def __init__(self, query: Query, alias: str) -> None:
         self.query = query
@@ -68,26 +69,28 @@ class Source:
         return logical.Project(columns=(*plan.columns, self._presence), input=plan, expressions=values)
 
     def build(self) -> logical.Plan:
-        """The plan node; only after all expressions of the level are bound."""
+        """Build the plan node. Call this only after all expressions of the query level are bound."""
         raise NotImplementedError
 
     def column_name(self, attribute: int) -> str:
-        """The name of the column behind an attribute number, for messages."""
+        """Return the name of the column with this attribute number, for error messages."""
         raise NotImplementedError
 
     def origin(self, attribute: int) -> tuple[int, int]:
-        """(table OID, attribute number) that a client may ask about; zeros for what no relation has."""
+        """Return a column's (table OID, attribute number) for clients, or zeros if it is not in a relation."""
         return 0, 0
 
 
 class TableSource(Source):
-    """A table. `use(attribute)` names the id under which the scan yields an attribute (or pseudo attribute).
+    """A table in FROM. `use(attribute)` returns the scan's output column for an attribute or pseudo-attribute.
 
-    For the target of UPDATE and DELETE, `row_ids` fixes the ids, and after `close` more columns can be named (RETURNING takes
-    them from the written row) without the scan yielding them.
+    For the target of UPDATE or DELETE, `row_ids` fixes the column ids. Columns referenced after `close` are not added
+    to the scan, because RETURNING reads them from the written row.
 
-    `restriction`: a condition that goes before all that the statement asks, like row level security. `named`: what was asked for by itself,
-    and not as a part of the whole row. `written_xmax`: what RETURNING gives as xmax.
+    Attributes:
+        restriction: A condition evaluated before the statement's own conditions, like row-level security.
+        named: The attributes referenced individually, not only as part of a whole-row reference.
+        written_xmax: The value of xmax in RETURNING.
     """
 
     restriction: logical.Expression | None = None
@@ -105,11 +108,11 @@ class TableSource(Source):
         self._secured = False
 
     def close(self) -> None:
-        """The scan yields what was used so far and nothing more."""
+        """Limit the scan's output to the attributes used so far."""
         self._scanned = tuple(sorted(self._columns))
 
     def yields(self, attribute: int) -> bool:
-        """Whether the scan has the attribute, or can still be asked for it."""
+        """Check whether the scan outputs the attribute or can still be extended to do so."""
         return self._scanned is None or attribute in self._scanned
 
     def column_name(self, attribute: int) -> str:
@@ -119,7 +122,7 @@ class TableSource(Source):
         return (self.table.oid, attribute) if attribute > logical.ROW_KEY else (0, 0)
 
     def use(self, attribute: int) -> logical.Column:
-        """The output column for an attribute, made when first asked for."""
+        """Return the output column for an attribute, creating it on first use."""
         self.named.add(attribute)
         column = self._columns.get(attribute)
         if column is None:
@@ -176,7 +179,7 @@ _FIRST_NORMAL_XID = 3
 
 
 class VirtualSource(Source):
-    """A virtual relation; like a table it yields the columns that are used."""
+    """A virtual relation in FROM. Like a table, it outputs only the referenced columns."""
 
     def __init__(self, query: Query, alias: str, relation: VirtualRelation) -> None:
         super().__init__(query, alias)
@@ -196,7 +199,7 @@ class VirtualSource(Source):
         return self.relation.oid, attribute
 
     def use(self, attribute: int) -> logical.Column:
-        """The output column for an attribute number (from 1), made when first asked for."""
+        """Return the output column for a 1-based attribute number, creating it on first use."""
         column = self._columns.get(attribute)
         if column is None:
             name, type_oid, typmod = self._described(attribute)
@@ -230,9 +233,10 @@ class VirtualSource(Source):
 
 
 class PlanSource(Source):
-    """A subquery, view, function or WITH query: all its columns are made from the start.
+    """A subquery, view, function or WITH query in FROM. All its columns are created up front.
 
-    `keeps_locks`: the query has a locking clause of its own, so its rows are locked inside it.
+    Attributes:
+        keeps_locks: Whether the query has its own locking clause, so that its rows are locked inside it.
     """
 
     def __init__(self, query: Query, alias: str, plan: logical.Plan, relation_oid: int = 0) -> None:
@@ -259,9 +263,10 @@ class PlanSource(Source):
 
 
 class RowSource(Source):
-    """One row of a table under fixed ids: what table expressions, RETURNING and ON CONFLICT see in place of FROM.
+    """A single table row with fixed column ids. It replaces FROM in stored expressions, RETURNING and ON CONFLICT.
 
-    `xmax`: of INSERT … RETURNING, the column that tells rows which ON CONFLICT has updated.
+    Attributes:
+        xmax: In INSERT … RETURNING, the column that identifies the rows that ON CONFLICT updated.
     """
 
     xmax: logical.Column | None = None
@@ -281,7 +286,7 @@ class RowSource(Source):
 
 
 class JoinSource(Source):
-    """A join of two sources; its condition is set when it is bound."""
+    """A join of two sources. `condition` is set once the join condition is bound."""
 
     def __init__(self, query: Query, kind: str, left: Source, right: Source) -> None:
         super().__init__(query, "")
@@ -298,7 +303,7 @@ class JoinSource(Source):
 
 
 def make_join(kind: str, left: logical.Plan, right: logical.Plan, condition: logical.Expression | None) -> logical.Join:
-    """The join node; LATERAL is whatever refers to the left."""
+    """Build a Join node, marked as lateral if the right side refers to columns of the left."""
     lateral = not free_columns(right).isdisjoint(produced_columns(left))
     return logical.Join(
         columns=left.columns + right.columns,
@@ -311,12 +316,12 @@ def make_join(kind: str, left: logical.Plan, right: logical.Plan, condition: log
 
 
 class ScopeColumn:
-    """A column that can be named: an attribute of a table (made on use), or an expression (a USING column).
+    """A column in scope: either a table attribute, created on first use, or an expression such as a USING column.
 
-    With `rights` it is a relation's, and a statement that names it reads its attribute.
+    If `privileges` is given, the column belongs to a relation and referencing it requires SELECT on its attribute.
     """
 
-    __slots__ = ("_attribute", "_expression", "_rights", "_source", "name", "type", "typmod")
+    __slots__ = ("_attribute", "_expression", "_privileges", "_source", "name", "type", "typmod")
 
     def __init__(
         self,
@@ -326,7 +331,7 @@ class ScopeColumn:
         source: TableSource | VirtualSource | None = None,
         attribute: int = 0,
         expression: logical.Expression | None = None,
-        rights: RequiredRights | None = None,
+        privileges: RequiredPrivileges | None = None,
     ) -> None:
         self.name = name
         self.type = type_oid
@@ -334,35 +339,40 @@ class ScopeColumn:
         self._source = source
         self._attribute = attribute
         self._expression = expression
-        self._rights = rights
+        self._privileges = privileges
 
     def reference(self, position: int = 0) -> logical.Expression:
-        """The expression for the column's value, pointing at a place in the text."""
-        if self._rights is not None:
-            self._rights.select(self._attribute)
+        """Return the column's value at text position `position`, and require the SELECT privilege on it."""
+        if self._privileges is not None:
+            self._privileges.select(self._attribute)
         return self.value(position)
 
     def value(self, position: int = 0) -> logical.Expression:
-        """The same where the statement does not name the column, and needs no right for it."""
+        """Return the column's value for an implicit use, which requires no privilege."""
         if self._source is not None:
             return reference(self._source.use(self._attribute), position)
         assert self._expression is not None
         return replace(self._expression, position=position) if position else self._expression
 
     def renamed(self, name: str) -> ScopeColumn:
-        """The same column under another name."""
-        return ScopeColumn(name, self.type, self.typmod, self._source, self._attribute, self._expression, self._rights)
+        """Return a copy of the column with another name."""
+        return ScopeColumn(
+            name, self.type, self.typmod, self._source, self._attribute, self._expression, self._privileges
+        )
 
 
 class NamespaceItem:
-    """How something in FROM can be named.
+    """The names under which a FROM item and its columns are visible.
 
     Attributes:
-        name, schema: the alias, or the table's own name and schema; None for a join without an alias.
-        relation_visible: name.column works; columns_visible: a bare column name works.
-        lateral_only: visible to LATERAL items only, for now; lateral_ok: and these may really use it.
-        source: what yields the rows, None for joins; join: the join, where it has an alias.
-        scalar: a function that returns one plain value: its whole row is that value.
+        name, schema: The alias, or the table's own name and schema. None for a join without an alias.
+        relation_visible: Whether `name.column` resolves to this item.
+        columns_visible: Whether unqualified column names resolve to this item.
+        lateral_only: Whether the item is currently visible only to LATERAL items.
+        lateral_ok: Whether a LATERAL reference to the item is allowed.
+        source: The source of the rows, or None for a join.
+        join: The join, if it has an alias.
+        scalar: Whether the item is a scalar function, so that a whole-row reference is the value itself.
     """
 
     __slots__ = (
@@ -403,7 +413,10 @@ class NamespaceItem:
 
 
 def find_column(query: Query, name: str, position: int) -> logical.Expression | None:
-    """A bare column name, looked up outwards through the query levels. 42702 where it is ambiguous."""
+    """Resolve an unqualified column name, searching outward through the query levels.
+
+    Return None if it is not found. Raises 42702 if it is ambiguous.
+    """
     level: Query | None = query
     while level is not None:
         found: ScopeColumn | None = None
@@ -437,7 +450,10 @@ def find_column(query: Query, name: str, position: int) -> logical.Expression | 
 
 
 def qualifier_of(query: Query, name: str, found: logical.Expression) -> str | None:
-    """The name of the FROM item that has the column which a bare name was found to mean; None where none can be written."""
+    """Return the FROM item name that qualifies column `name`, which was resolved to `found`.
+
+    Return None if no qualifier would refer to that item unambiguously.
+    """
     source = query.binding.provenance[found.id][0] if isinstance(found, logical.ColumnRef) else None
     level: Query | None = query
     while level is not None:
@@ -448,7 +464,7 @@ def qualifier_of(query: Query, name: str, found: logical.Expression) -> str | No
                 same = [other for other in level.namespace if other.name == item.name and other.relation_visible]
                 return item.name if len(same) == 1 else None
         if any(item.name == getattr(source, "alias", None) for item in level.namespace):
-            return None  # hidden by another of the same name
+            return None  # shadowed by another item with the same name
         level = level.parent
     return None
 
@@ -464,14 +480,14 @@ def _check_lateral(item: NamespaceItem, position: int) -> None:
 
 
 def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expression | None:
-    """A table's ctid, xmin, tableoid …, or None where the item is no table or the name is none of them."""
+    """Bind a system column (ctid, xmin, tableoid, …), or return None if the item has no such column."""
     if name not in SYSTEM_COLUMNS:
         return None
     if item.source is not None and name != "tableoid" and item.source.query.kind == "MERGE WHEN":
         message = f'cannot use system column "{name}" in MERGE WHEN condition'
         raise SqlError("42P10", message, position=position or None)
-    if item.source is not None and item.source.rights is not None:
-        item.source.rights.select(SYSTEM_COLUMNS[name][0])
+    if item.source is not None and item.source.privileges is not None:
+        item.source.privileges.select(SYSTEM_COLUMNS[name][0])
     if isinstance(item.source, TableSource):
         if name == "xmax" and item.source.written_xmax is not None:
             return replace(item.source.written_xmax, position=position)
@@ -486,7 +502,7 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
         return logical.Constant(type=oids.OID, value=item.relation_oid, position=position)
-    if isinstance(item.source, RowSource) and item.source.rights is not None:
+    if isinstance(item.source, RowSource) and item.source.privileges is not None:
         if name == "xmax" and item.source.xmax is not None:
             return reference(item.source.xmax, position)
         raise _not_written_yet(name, position)
@@ -494,12 +510,15 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
 
 
 def _not_written_yet(name: str, position: int) -> SqlError:
-    """0A000: what a system column will be is decided by COMMIT."""
+    """Build the 0A000 error for a system column whose value is not known until COMMIT."""
     return unsupported(f"system column {name} of a row that the statement writes", position=position or None)
 
 
 def find_item(query: Query, schema: str | None, name: str, position: int) -> tuple[NamespaceItem, Query] | None:
-    """The FROM item that a qualified name starts with, and its level. 42P09 where it is ambiguous."""
+    """Return the FROM item that a qualifier names and its query level, or None.
+
+    Raises 42P09 if the name is ambiguous.
+    """
     level: Query | None = query
     while level is not None:
         found: NamespaceItem | None = None
@@ -519,7 +538,7 @@ def find_item(query: Query, schema: str | None, name: str, position: int) -> tup
 
 
 def item_column(item: NamespaceItem, name: str, position: int) -> logical.Expression | None:
-    """item.name, or None where it has no such column. 42702 where two columns share the name."""
+    """Bind column `name` of a FROM item, or return None if it has none. Raise 42702 if ambiguous."""
     found: ScopeColumn | None = None
     for column in item.columns:
         if column.name == name:
@@ -532,7 +551,7 @@ def item_column(item: NamespaceItem, name: str, position: int) -> logical.Expres
 
 
 def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expression:
-    """A reference to the row as one value; NULL where an outer join found no row."""
+    """Build a whole-row reference, which is NULL if an outer join found no row."""
     if item.scalar:
         return item.columns[0].reference(position)
     source = item.source or item.join
@@ -542,7 +561,7 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
     names = tuple([column.name for column in item.columns])
     if isinstance(source, TableSource):
         source.named = named
-        # A table's row has the names of its type, whatever the columns are called here.
+        # A table's row uses the field names of its row type, regardless of column aliases.
         row_type = source.table.type or oids.RECORD
         names = tuple([column.name for column in source.table.columns if not column.dropped])
     elif isinstance(source, RowSource):
@@ -555,7 +574,7 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
         missing = logical.NullTest(type=oids.BOOL, operand=reference(source.use(logical.TABLEOID)), negated=False)
     elif isinstance(source, PlanSource | JoinSource):
         missing = logical.NullTest(type=oids.BOOL, operand=reference(source.presence()), negated=False)
-    else:  # no row of a virtual relation is all NULL
+    else:  # a real row of a virtual relation is never entirely NULL
         missing = logical.NullTest(type=oids.BOOL, operand=row, negated=False, row=True)
     return logical.CaseExpression(
         type=row_type,
@@ -567,7 +586,7 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
 
 
 def check_conflicts(left: Sequence[NamespaceItem], right: Sequence[NamespaceItem]) -> None:
-    """42712 where two FROM items of one level go by the same name."""
+    """Raise 42712 if two FROM items of one query level have the same name."""
     for one in left:
         if not one.relation_visible:
             continue
@@ -575,19 +594,19 @@ def check_conflicts(left: Sequence[NamespaceItem], right: Sequence[NamespaceItem
             if other.relation_visible and other.name == one.name:
                 both_plain = one.schema is not None and other.schema is not None
                 if both_plain and one.relation_oid and other.relation_oid and one.relation_oid != other.relation_oid:
-                    continue  # s1.t and s2.t, both without alias, are told apart by their schemas
+                    continue  # s1.t and s2.t without aliases are distinguished by schema
                 raise SqlError("42712", f'table name "{one.name}" specified more than once')
 
 
 def set_lateral(items: Sequence[NamespaceItem], only: bool, usable: bool) -> None:
-    """Mark the items as visible to LATERAL only, or to all."""
+    """Set whether the items are visible `only` to LATERAL items, and whether those may use them."""
     for item in items:
         item.lateral_only = only
         item.lateral_ok = usable
 
 
 def missing_column(query: Query, name: str, relation: str | None, position: int) -> SqlError:
-    """42703 with PostgreSQL's guess at what was meant."""
+    """Build the 42703 error for an unknown column, with PostgreSQL's hint about similar names."""
     if relation is not None:
         message = f"column {relation}.{name} does not exist"
     else:
@@ -631,7 +650,7 @@ def _similar_columns(query: Query, name: str, relation: str | None) -> tuple[str
 
 
 def _distance(source: str, target: str) -> int:
-    """Levenshtein distance, each edit one."""
+    """Return the Levenshtein distance, with a cost of 1 for each edit."""
     if source == target:
         return 0
     previous = list(range(len(target) + 1))
@@ -644,7 +663,7 @@ def _distance(source: str, target: str) -> int:
 
 
 def missing_relation(query: Query, name: str, schema: str | None, position: int) -> SqlError:
-    """42P01 for a qualifier that names nothing visible, with PostgreSQL's hints about what is in FROM but hidden."""
+    """Build the 42P01 error for an unknown qualifier, with PostgreSQL's hints about hidden FROM items."""
     level: Query | None = query
     while level is not None:
         for source in level.sources:

@@ -1,4 +1,4 @@
-"""ORDER BY items as sort keys, wherever they stand."""
+"""Conversion of ORDER BY items to sort keys, for queries, aggregates and windows."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from frontend.types import oids
 
 
 def make_sort_key(query: Query, value: logical.Expression, item: syntax.SortItem) -> logical.SortKey:
-    """The key for a bound expression; unknown literals are text. 42883 where the type has no order."""
+    """Build the sort key for a bound expression, treating an unknown-type literal as text.
+
+    Raises 42883 if the type has no ordering.
+    """
     if value.type == oids.UNKNOWN:
         value = coerce(query.binding, value, oids.TEXT, "i")
     descending = item.descending
@@ -28,9 +31,12 @@ def make_sort_key(query: Query, value: logical.Expression, item: syntax.SortItem
 
 
 def _is_descending(query: Query, value: logical.Expression, using: syntax.OperatorName) -> bool:
-    """Check the operator of USING; raises 42883 where the type has none, 42809 where it is no btree's < or >.
+    """Check whether the operator of ORDER BY … USING sorts in descending order.
 
-    The pattern operators compare bytes, as < and > do in the only collation, C.
+    The pattern operators compare bytes, as < and > do in C, the only collation.
+
+    Raises:
+        SqlError: 42883 if the type has no such operator, or 42809 if it is not a B-tree < or > operator.
     """
     resolve_operator(query.binding, using.name, value.type, value.type, using.position, using.schema)
     if using.name in ("*<", "*>"):
@@ -46,7 +52,7 @@ def _is_descending(query: Query, value: logical.Expression, using: syntax.Operat
 
 
 def bind_sort_items(query: Query, items: Sequence[syntax.SortItem]) -> tuple[logical.SortKey, ...]:
-    """ORDER BY inside a call or window: expressions only, no output names or numbers (SQL99)."""
+    """Bind the ORDER BY of a call or window by SQL99 rules: expressions, not output names or numbers."""
     keys: list[logical.SortKey] = []
     for item in items:
         key = make_sort_key(query, bind(query, item.expression), item)

@@ -1,11 +1,11 @@
-"""The state of binding one statement, and the query levels inside it.
+"""The state of binding one statement and its query levels.
 
-    StatementBinding     one a statement: catalog, parameters, the counter of column ids, what was used
-      └─ Query           one a query level (a SELECT, an UPDATE …): its FROM items, WITH queries, aggregates, windows;
-                         `parent` is the level around it, whose columns it may refer to
+    StatementBinding     one per statement: catalog, parameters, column id counter, dependencies
+      └─ Query           one per query level (SELECT, UPDATE, …): FROM items, WITH queries, aggregates, windows;
+                         `parent` is the enclosing level, whose columns it may reference
 
-`Query.kind` says which clause is being bound, in the words that PostgreSQL's error messages use ("WHERE", "GROUP BY" …).
-The switches that decide what a clause may contain are tables in `clauses.py`.
+`Query.kind` names the clause being bound, as PostgreSQL's error messages do ("WHERE", "GROUP BY", …). The tables in
+`clauses.py` define what each clause may contain.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean, split_identifiers
 from frontend.sql.binder.types import Types
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_privileges import RequiredRights
+from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
 from frontend.sql.plan.walk import walk
 from frontend.types import oids
@@ -42,10 +42,11 @@ class CommonTableEntry:
     """A WITH query in scope.
 
     Attributes:
-        columns: None until it is bound; while the recursive term of a WITH RECURSIVE is bound, its base term's.
-        returning: whether it has rows (an INSERT without RETURNING has none).
-        order: when it was finished: an entry is evaluated after those that it refers to.
-        rights: what it does with relations.
+        columns: None until the query is bound. While the recursive term of a WITH RECURSIVE is being bound, the columns
+            of the non-recursive term.
+        returning: Whether the query returns rows. An INSERT without RETURNING does not.
+        order: Increases as entries finish binding, so that an entry is evaluated after those it refers to.
+        privileges: The privileges that the query requires on relations.
     """
 
     id: int
@@ -58,12 +59,12 @@ class CommonTableEntry:
     returning: bool = True
     order: int = 0
     definition: logical.CteDefinition | None = None
-    rights: tuple[RequiredRights, ...] = ()
+    privileges: tuple[RequiredPrivileges, ...] = ()
 
 
 @dataclass(slots=True)
 class WindowSpecification:
-    """A window as it was bound; calls over equal ones share one plan node."""
+    """A bound window definition. Calls over equal windows share one plan node."""
 
     partition_by: tuple[logical.Expression, ...]
     order_by: tuple[logical.SortKey, ...]
@@ -76,14 +77,14 @@ class WindowSpecification:
 
 @dataclass(slots=True)
 class Spelling:
-    """What short forms of the text stood for, for those who keep it: names must not come to mean something else later.
+    """Records how the shorthand in a statement was resolved, so that its stored text keeps its meaning.
 
     Attributes:
-        columns: bare column names, each with the FROM item that has the column and the query level that names it.
-        natural: NATURAL joins, each with the columns that it compares.
-        literals: (type, value) of the strings that stand for values of another type, by their positions.
-        functions: schemas of the functions that extensions bring, by the positions of their calls.
-        stars: the query level and the output columns of each `*` in a select list, by the `id` of its syntax node.
+        columns: (node, name of the FROM item, referencing query level) for each unqualified column name.
+        natural: (join, compared columns) for each NATURAL join.
+        literals: (type, value) of each string literal converted to another type, by text position.
+        functions: The schema of each extension function, by the text position of its call.
+        stars: (query level, output columns) for each `*` in a select list, by the `id` of its syntax node.
     """
 
     columns: list[tuple[syntax.ColumnReference, str, Query]] = field(default_factory=list)
@@ -94,18 +95,18 @@ class Spelling:
 
 
 class LiteralContext:
-    """What literals ask while a statement is bound. It notes whether one stands for the present time, as 'now' and 'today' do."""
+    """The context for parsing literals. Records whether any depends on the current time, as 'now' and 'today' do."""
 
-    __slots__ = ("_context", "is_momentary")
+    __slots__ = ("_context", "is_time_dependent")
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self.is_momentary = False
+        self.is_time_dependent = False
 
     @property
     def transaction_timestamp(self) -> int:
-        """When the transaction began."""
-        self.is_momentary = True
+        """Return the transaction's start time, and record that a literal depends on it."""
+        self.is_time_dependent = True
         return self._context.transaction_timestamp
 
     def __getattr__(self, name: str) -> Any:
@@ -113,21 +114,22 @@ class LiteralContext:
 
 
 class StatementBinding:
-    """Everything that is known and collected while one statement is bound.
+    """The inputs and the collected results of binding one statement.
 
     Attributes:
-        acting_role: OID of the role as which the relations that are bound now are read and written (their rights, their row
-            security); None: the session's current role. Only `inside_view` changes it.
-        rights: what the statement does with each relation, in the order in which it names them.
-        functions: pg_proc OIDs of all that it calls.
-        grouped_keys: OIDs of the primary keys by which it groups, and so may name the other columns; those of views are not among them.
-        row_security: whether policies are put in, and views may be restricted; not where a definition is only looked at.
-        securing: tables whose policies are being bound.
+        acting_role: OID of the role whose privileges and row-level security policies apply to the relations being
+            bound. None means the session's current role. It changes inside views (`inside_view`).
+        privileges: The privileges required for each relation reference, in the order of the references.
+        functions: The pg_proc OIDs of all functions that the statement calls.
+        grouped_keys: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns.
+            Keys used inside views are excluded.
+        row_security: Whether policies and view restrictions apply. False when a definition is only being inspected.
+        securing: OIDs of the tables whose policies are being bound.
 
     Args:
-        parameter_types: declared OIDs of $1…; 0 is unspecified.
-        search_path: schemas in the order of look-up; pg_catalog is searched first where it is not named.
-        lifted: the statement's Parameters are lifted literals: those without a type stay text in the end.
+        parameter_types: Declared type OIDs of $1, $2, and so on. 0 means unspecified.
+        search_path: Schemas in lookup order. pg_catalog is searched first unless it is listed.
+        lifted: Whether the statement's Parameter nodes are lifted literals. Those left untyped become text.
     """
 
     def __init__(
@@ -146,7 +148,7 @@ class StatementBinding:
         self.literal_context = LiteralContext(context)
         self.lifted = lifted
         self.types = Types(catalog)
-        # Of a domain's base type, so that its constraints are checked where the value is used, NULL included.
+        # Use a domain's base type, so that its constraints are checked where the value is used, even for NULL.
         self.parameters = [0 if oid == oids.UNKNOWN else self.types.base(oid)[0] for oid in parameter_types]
         self.relations: dict[int, int] = {}
         self.writes = False
@@ -158,7 +160,7 @@ class StatementBinding:
         self.subquery_labels: dict[int, str] = {}
         self.view_depth = 0
         self.acting_role: int | None = None
-        self.rights: list[RequiredRights] = []
+        self.privileges: list[RequiredPrivileges] = []
         self.functions: set[int] = set()
         self.grouped_keys: set[int] = set()
         self.row_security = True
@@ -167,61 +169,75 @@ class StatementBinding:
         self._last_id = 0
 
     def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:
-        """The value of a literal; raises the type's input errors."""
+        """Parse a literal as the given type. Raise the type's input errors."""
         return self.types.input(type_oid, text, typmod, cast("Context", self.literal_context))
 
     def new_id(self) -> int:
-        """A column (or WITH query) id that nothing else in the statement has."""
+        """Return a column or WITH query id that is unique within the statement."""
         self._last_id += 1
         return self._last_id
 
     def use_relation(self, oid: int, version: int) -> None:
-        """Note that the statement depends on this version of the relation. Only this session changes what is temporary."""
+        """Record that the statement depends on this version of a relation.
+
+        Temporary relations are skipped, because only this session can change them.
+        """
         if not is_temporary(oid):
             self.relations[oid] = version
 
     def require(
         self,
         relation: Table | View | SequenceRecord | VirtualRelation,
-        letters: str,
+        privilege_codes: str,
         level: Query,
-        written_through: RequiredRights | None = None,
-    ) -> RequiredRights:
-        """Note that the statement does something with a relation, as the acting role; which columns is for the caller to say.
+        written_through: RequiredPrivileges | None = None,
+    ) -> RequiredPrivileges:
+        """Record that the acting role needs privileges on a relation, and return the record.
+
+        The caller adds the affected columns to the returned record.
 
         Args:
-            letters: r SELECT, a INSERT, w UPDATE, d DELETE.
-            written_through: the view whose table this is, where the statement writes the view.
+            privilege_codes: Any of "r" (SELECT), "a" (INSERT), "w" (UPDATE) and "d" (DELETE).
+            written_through: The record of the view through which the statement writes this relation, if any.
         """
-        rights = RequiredRights(relation, self.acting_role, letters, self.view_depth + level.depth, written_through)
-        self.rights.append(rights)
-        return rights
+        privileges = RequiredPrivileges(
+            relation, self.acting_role, privilege_codes, self.view_depth + level.depth, written_through
+        )
+        self.privileges.append(privileges)
+        return privileges
 
     def check_unrestricted(self, view: View) -> None:
-        """55000 where the session wants no views: pg_dump, which reads tables that somebody may have replaced meanwhile."""
+        """Raise 55000 if the `restrict_nonsystem_relation_kind` setting forbids access to views.
+
+        pg_dump sets it because a table that it reads may have been replaced by a view in the meantime.
+        """
         kinds = self.row_security and self.context.get_setting("restrict_nonsystem_relation_kind")
         if kinds and "view" in (split_identifiers(kinds) or ()):
             raise SqlError("55000", f'access to non-system view "{view.name}" is restricted')
 
-    def forget_rights(self, rights: Iterable[RequiredRights]) -> None:
-        """These occurrences are in a part that is never run."""
-        forgotten = {id(one) for one in rights}
-        self.rights = [one for one in self.rights if id(one) not in forgotten]
+    def discard_privileges(self, privileges: Iterable[RequiredPrivileges]) -> None:
+        """Drop privilege requirements that belong to a part of the statement that never runs."""
+        forgotten = {id(one) for one in privileges}
+        self.privileges = [one for one in self.privileges if id(one) not in forgotten]
 
     @contextmanager
-    def reading_nothing(self) -> Iterator[None]:
-        """While a column is named that is only written, in part: no right to select it is needed."""
-        before = [(set(rights.letters), set(rights.selected)) for rights in self.rights]
+    def without_select_privilege(self) -> Iterator[None]:
+        """Discard the privilege requirements of column references bound in this block.
+
+        A partial assignment references its column, but must not require the SELECT privilege.
+        """
+        before = [(set(privileges.privilege_codes), set(privileges.selected)) for privileges in self.privileges]
         yield
-        for rights, (letters, selected) in zip(self.rights, before, strict=True):
-            rights.letters, rights.selected = letters, selected
+        for privileges, (privilege_codes, selected) in zip(self.privileges, before, strict=True):
+            privileges.privilege_codes, privileges.selected = privilege_codes, selected
 
     @contextmanager
     def inside_view(self, name: str, view: View | None = None) -> Iterator[None]:
-        """While a view's text, or an expression of a table, is bound: its names are qualified, so only pg_catalog is searched.
+        """Set up the scope for binding the stored text of a view or of a table's expression.
 
-        What a view names is read as its owner, or with security_invoker as the session's current role, whatever view it
-        stands in (PostgreSQL's manual, CREATE VIEW). Expressions of tables name no relations.
+        Names in stored text are qualified, so only pg_catalog is searched. A view's relations are accessed as its
+        owner. With security_invoker they are accessed as the session's current role, even inside another view (see
+        CREATE VIEW in the PostgreSQL manual). Table expressions reference no relations.
         """
         if self.view_depth >= NESTED_VIEWS_MAX:
             raise SqlError("54001", f'views are nested more than {NESTED_VIEWS_MAX} deep at "{name}"')
@@ -233,25 +249,28 @@ class StatementBinding:
         try:
             yield
         except SqlError as error:
-            error.position = None  # it counts in the stored text, not in the statement's
+            error.position = None  # the position refers to the stored text, not to the statement
             raise
         finally:
             self.view_depth -= 1
             self.search_path, self.parameters, self.lifted, self.acting_role = path, parameters, lifted, acting_role
 
     def compare_as_written(self, expressions: object) -> None:
-        """Where equal expressions mean something else than different ones: lifted literals look different, so the statement is bound again
-        with its literals in place."""
+        """Force rebinding with the original literals if `expressions` contains a lifted literal.
+
+        Call this where the meaning depends on whether expressions are equal, because equal literals are lifted to
+        different parameters.
+        """
         if any(isinstance(item, logical.ParameterRef) for item in walk(expressions)):
             self.need_literals()
 
     def need_literals(self) -> None:
-        """Have a statement with lifted literals bound again with its literals in place."""
+        """Raise 42P02 if literals were lifted, so that the caller binds the original statement instead."""
         if self.lifted:
             raise SqlError("42P02", "the meaning depends on literals")
 
     def parameter(self, node: syntax.Parameter) -> logical.ParameterRef:
-        """The reference to $n, with its type where that is known already."""
+        """Bind a reference to $n, with its type if that is already known."""
         if node.lifted is not None:
             declared = _LIFTED_TYPES[node.lifted]
             self._extend_parameters(node.number)
@@ -270,7 +289,7 @@ class StatementBinding:
             self.parameters.extend([0] * missing)
 
     def resolve_parameter(self, reference: logical.ParameterRef, target: int, typmod: int) -> logical.Expression:
-        """Give an untyped parameter the type that its context wants; 42P08 where it got another one before."""
+        """Assign a type to an untyped parameter. Raise 42P08 if it was already assigned a different one."""
         known = self.parameters[reference.number - 1]
         if known == 0:
             self.parameters[reference.number - 1] = target
@@ -284,7 +303,10 @@ class StatementBinding:
         return replace(reference, type=target, typmod=typmod)
 
     def finished_parameters(self) -> tuple[int, ...]:
-        """The types of all parameters. 42P18 where one could not be found; a lifted literal is text then."""
+        """Return the final type OIDs of all parameters.
+
+        An untyped lifted literal becomes text. Any other untyped parameter raises 42P18.
+        """
         for place, oid in enumerate(self.parameters):
             if oid == 0:
                 if not self.lifted:
@@ -294,8 +316,11 @@ class StatementBinding:
 
 
 def has_option(view: View, name: Literal["security_invoker", "security_barrier"]) -> bool:
-    """Whether a view has security_invoker (what it names is read by who asks and not by its owner) or security_barrier (what the
-    statement asks comes after the view's own conditions)."""
+    """Check whether a view has the security_invoker or security_barrier option.
+
+    With security_invoker, the view's relations are read as the querying role instead of the owner. With
+    security_barrier, the view's own conditions are evaluated before the statement's.
+    """
     return parse_boolean(view.options.get(name, "false")) is True
 
 
@@ -303,17 +328,16 @@ _LIFTED_TYPES = {"i4": oids.INT4, "i8": oids.INT8, "numeric": oids.NUMERIC, "str
 
 
 class Query:
-    """One query level.
+    """The binding state of one query level.
 
     Attributes:
-        namespace: FROM items that names are looked up in, innermost join last.
-        kind: the clause being bound.
-        lateral_active: inside a LATERAL item (or a join condition), where `lateral_only` items are visible.
-        aggregates: the aggregates that belong to this level, with the column each becomes.
-        sources: the things in FROM, for locking clauses and whole rows.
-        locking: the level's FOR UPDATE clauses and their kin, which subqueries and views in FROM inherit.
-        allow_default: DEFAULT may stand here (VALUES of INSERT, SET).
-        single_row_insert: this is an INSERT with one row of VALUES, which may call set-returning functions.
+        namespace: The FROM items in which names are looked up, innermost join last.
+        kind: The clause being bound.
+        lateral_active: True inside a LATERAL item or join condition, where `lateral_only` items are visible.
+        aggregates: The aggregates that belong to this level, each with its result column.
+        sources: The FROM items, for locking clauses and whole-row references.
+        locking: The level's FOR UPDATE and similar clauses, which subqueries and views in FROM inherit.
+        single_row_insert: True for an INSERT with one VALUES row, which may call set-returning functions.
     """
 
     def __init__(self, binding: StatementBinding, parent: Query | None = None) -> None:
@@ -338,7 +362,7 @@ class Query:
 
     @contextmanager
     def clause(self, kind: str) -> Iterator[None]:
-        """Bind in the clause of this name."""
+        """Make `kind` the current clause for the duration of the block."""
         before = self.kind
         self.kind = kind
         try:
@@ -347,7 +371,7 @@ class Query:
             self.kind = before
 
     def new_column(self, name: str, expression: logical.Expression) -> logical.Column:
-        """A new column of this level for the value of an expression."""
+        """Create a column at this level for the value of an expression."""
         return self.column(
             name, expression.type, expression.typmod, self.binding.types.shape_of(expression, self.binding.shapes)
         )
@@ -355,7 +379,7 @@ class Query:
     def column(
         self, name: str, type_oid: int, typmod: int = -1, shape: tuple[logical.Column, ...] | None = None
     ) -> logical.Column:
-        """A new column that belongs to this level; `shape` describes the fields of an anonymous record."""
+        """Create a column at this level. `shape` describes the fields of an anonymous record."""
         identifier = self.binding.new_id()
         self.binding.owners[identifier] = self
         if shape is not None:
@@ -364,7 +388,7 @@ class Query:
 
 
 def reference(column: logical.Column, position: int = 0) -> logical.ColumnRef:
-    """The expression that is the value of a column."""
+    """Return an expression that refers to `column`."""
     return logical.ColumnRef(
         type=column.type, typmod=column.typmod, collation=column.collation, id=column.id, position=position
     )

@@ -1,7 +1,8 @@
-"""Expressions that belong to a table: defaults, checks, generated columns, index keys and predicates, row filters of publications.
+"""Binding of a table's stored expressions.
 
-DDL binds them to refuse what PostgreSQL refuses and to learn their types; writing binds them into every `WriteTarget`. They
-see one row of one table, each column under an id that the caller may choose.
+These are defaults, CHECK constraints, generated columns, index keys and predicates, and publication row filters. DDL
+binds them to validate them as PostgreSQL does and to determine their types. DML binds them into each `WriteTarget`.
+They see one row of one table, and the caller may choose the column ids.
 """
 
 from __future__ import annotations
@@ -26,24 +27,24 @@ from frontend.types.registry import is_array, is_known_type
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-    from frontend.sql.plan.required_privileges import RequiredRights
+    from frontend.sql.plan.required_privileges import RequiredPrivileges
     from storage.catalog.objects import Catalog, Column, Table
 
 ExpressionKind = Literal[
     "DEFAULT", "CHECK", "GENERATED AS", "index expression", "index predicate", "USING", "PUBLICATION WHERE"
 ]
 _CONDITIONS: dict[str, str] = {"CHECK": "CHECK", "index predicate": "WHERE", "PUBLICATION WHERE": "PUBLICATION WHERE"}
-"""The kinds that must be Boolean, and what messages call the construct."""
+"""The expression kinds that must be boolean, each with the construct name used in error messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class BoundExpression:
-    """A bound table expression.
+    """A bound default, constraint or other stored expression of a table.
 
     Attributes:
-        column_ids: column id by attribute number, for the columns of the table.
-        columns_used: attribute numbers that the expression mentions, ascending.
-        relations: OIDs of sequences and other relations that constants of type regclass name.
+        column_ids: The column id for each attribute number of the table.
+        columns_used: The attribute numbers that the expression references, in ascending order.
+        relations: OIDs of the sequences and other relations named by regclass constants.
     """
 
     expression: logical.Expression
@@ -59,12 +60,15 @@ def row_namespace(
     ids: Mapping[int, int],
     schema: str | None = None,
     table: Table | None = None,
-    rights: RequiredRights | None = None,
+    privileges: RequiredPrivileges | None = None,
 ) -> NamespaceItem:
-    """The columns of one row, by name, under these ids; `table` is told to clients as their origin. With `rights`, naming a
-    column reads it."""
+    """Build a namespace item for the columns of one row, with column `ids` by attribute number.
+
+    `table` is reported to clients as the origin of the columns. If `privileges` is given, referencing a column requires
+    the SELECT privilege on it.
+    """
     source = RowSource(query, name, columns, table)
-    source.rights = rights
+    source.privileges = privileges
     binding = query.binding
     scope = []
     for column in columns:
@@ -74,13 +78,13 @@ def row_namespace(
         binding.owners[identifier] = query
         binding.provenance[identifier] = (source, column.number)
         value = logical.ColumnRef(type=column.type, typmod=column.typmod, id=identifier)
-        scope.append(ScopeColumn(column.name, column.type, column.typmod, None, column.number, value, rights))
+        scope.append(ScopeColumn(column.name, column.type, column.typmod, None, column.number, value, privileges))
     return NamespaceItem(name, scope, source, schema=schema, relation_oid=0 if table is None else table.oid)
 
 
 @lru_cache(maxsize=4000)
 def parse_stored(text: str) -> syntax.Expression:
-    """The tree of an expression in the catalog's canonical text. Trees are shared: binding never changes one."""
+    """Parse an expression stored in the catalog. The tree is cached and shared; do not modify it."""
     from frontend.sql.parser.statements import parse_expression
 
     return parse_expression(text)
@@ -92,7 +96,10 @@ def bind_in_row(
     kind: ExpressionKind,
     target: tuple[str, int, int] | None = None,
 ) -> logical.Expression:
-    """Bind a table expression at a level whose namespace is the row; `target` (column, type, typmod) it is assigned to."""
+    """Bind a stored expression at a query level whose namespace is the table's row.
+
+    `target` is the (column name, type, typmod) that the value is assigned to, if any.
+    """
     binding = query.binding
     with query.clause("WHERE" if kind == "PUBLICATION WHERE" else kind):
         value = bind(query, node)
@@ -115,7 +122,7 @@ def assign(
     typmod: int,
     what: Literal["expression", "default", "generation"] = "expression",
 ) -> logical.Expression:
-    """The value as the column stores it. 42804 where it does not convert by assignment."""
+    """Convert a value to a column's type and typmod. Raise 42804 if there is no assignment cast."""
     result = coerce_to(binding, value, type_oid, typmod, "a")
     if result is None:
         types = binding.types
@@ -142,16 +149,16 @@ def bind_expression(
     target: tuple[str, int, int] | None = None,
     system: SystemRelations | None = None,
 ) -> BoundExpression:
-    """Bind a default, check, generation expression, index key or predicate, as DDL validates it.
+    """Bind and validate a default, CHECK, generation expression, index key or predicate for DDL.
 
     Args:
-        table: whose columns the expression may name (not for DEFAULT).
-        column_ids: ids for them by attribute number; by default the numbers themselves.
-        target: (column name, type, typmod) that the value is assigned to.
+        table: The table whose columns the expression may reference (except in DEFAULT).
+        column_ids: Column ids by attribute number. The default is the attribute numbers themselves.
+        target: The (column name, type, typmod) that the value is assigned to.
 
     Raises:
-        SqlError: 0A000 for subqueries and, in DEFAULT, columns; 42803, 42P20 for aggregates and window functions; 42P17 where
-            an index or generated column's expression is not immutable; all errors of expressions.
+        SqlError: 0A000 for a subquery, or a column reference in DEFAULT; 42803 for an aggregate; 42P20 for a window
+            function; 42P17 if an index or generation expression is not immutable; or any other expression error.
     """
     binding = StatementBinding(catalog, search_path, system or NoSystemRelations(), context)
     columns = () if table is None else table.columns
@@ -187,14 +194,14 @@ def _check_volatility(expression: logical.Expression, kind: ExpressionKind) -> N
 
 
 def is_immutable(expression: logical.Expression) -> bool:
-    """Whether the expression's value depends on nothing but its columns."""
+    """Check whether the expression's value depends only on the columns that it references."""
     from frontend.builtin.procs import proc_by_signature
 
     for item in walk(expression):
         if isinstance(item, logical.Call) and item.volatile != "i":
             if item.signature not in _CONCATENATIONS:
                 return False
-            # PostgreSQL inlines these first: what counts is how the operand becomes a text.
+            # PostgreSQL inlines these functions first, so the volatility is that of the operand's cast to text.
             if any(_has_changing_text(operand.type) for operand in item.arguments):
                 return False
         if isinstance(item, logical.Cast):
@@ -211,12 +218,16 @@ def is_immutable(expression: logical.Expression) -> bool:
 
 
 def _has_changing_text(oid: int) -> bool:
-    """Whether the text form of one value may differ: by settings, by the catalog, or, as PostgreSQL has it for all arrays, by its elements."""
+    """Check whether a value's text form can vary with settings or the catalog.
+
+    As in PostgreSQL, this is assumed for every array type, because of its elements.
+    """
     return oid in _SETTING_DEPENDENT or is_array(oid) or not is_known_type(oid)
 
 
 _CONCATENATIONS = frozenset({"textanycat(text,anynonarray)", "anytextcat(anynonarray,text)"})
-# Types whose text form depends on DateStyle, TimeZone, IntervalStyle or the catalog: their conversions are only stable.
+# Types whose text form depends on DateStyle, TimeZone, IntervalStyle or the catalog. Their I/O conversions are STABLE,
+# not IMMUTABLE.
 _SETTING_DEPENDENT = frozenset(
     {oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL, oids.RECORD}
     | {oids.REGCLASS, oids.REGPROC, oids.REGPROCEDURE, oids.REGOPER, oids.REGOPERATOR, oids.REGTYPE, oids.REGROLE}

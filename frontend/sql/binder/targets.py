@@ -1,4 +1,4 @@
-"""Select lists and RETURNING: stars expanded, names given."""
+"""Binding of select lists and RETURNING, including `*` expansion and column naming."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ COLUMNS_MAX = 1664
 
 @dataclass(slots=True)
 class Target:
-    """An output column while its level is bound; `table` and `attribute` say what table column it shows, if any."""
+    """An output column of a query being bound. `table` and `attribute` identify its source column, or are 0."""
 
     name: str
     expression: logical.Expression
@@ -30,7 +30,7 @@ class Target:
 
 
 def bind_targets(query: Query, targets: Sequence[syntax.Target], kind: str = "SELECT") -> list[Target]:
-    """The output columns of a select list or RETURNING."""
+    """Bind a select list or RETURNING list and return its output columns."""
     result: list[Target] = []
     with query.clause(kind):
         for target in targets:
@@ -56,14 +56,14 @@ def bind_targets(query: Query, targets: Sequence[syntax.Target], kind: str = "SE
 def _recorded(
     query: Query, star: syntax.Expression, pairs: list[tuple[str, logical.Expression]]
 ) -> list[tuple[str, logical.Expression]]:
-    """Record what a star stands for, where the statement is going to be stored as text."""
+    """Record the expansion of a `*` if the statement will be stored as text, and return `pairs`."""
     if query.binding.spelling is not None and not query.binding.view_depth:
         query.binding.spelling.stars[id(star)] = query, pairs
     return pairs
 
 
 def origin_of(query: Query, value: logical.Expression) -> tuple[int, int]:
-    """(table OID, attribute number) of the table column that an expression plainly shows; zeros for others."""
+    """Return the (table OID, attribute number) that an expression directly refers to, or zeros."""
     if isinstance(value, logical.RowConstructor):
         row_of = source_of_row(query, value)
         return (row_of.table.oid, 0) if isinstance(row_of, scopes.TableSource) else (0, 0)
@@ -76,7 +76,7 @@ def origin_of(query: Query, value: logical.Expression) -> tuple[int, int]:
 
 
 def source_of_row(query: Query, value: logical.RowConstructor) -> scopes.Source | None:
-    """The FROM item whose whole row the value is; None for a ROW(…) that was written out."""
+    """Return the FROM item of a whole-row reference, or None for an explicit ROW(…)."""
     if not value.fields or value.names[0] == "f1":
         return None
     first = value.fields[0]
@@ -86,7 +86,7 @@ def source_of_row(query: Query, value: logical.RowConstructor) -> scopes.Source 
 
 
 def expand_star(query: Query, node: syntax.ColumnReference) -> list[tuple[str, logical.Expression]]:
-    """The columns that * or t.* stands for."""
+    """Expand `*` or `t.*` into (name, expression) pairs."""
     if node.names:
         schema = node.names[-2] if len(node.names) >= 2 else None
         found = scopes.find_item(query, schema, node.names[-1], node.position)
@@ -100,7 +100,7 @@ def expand_star(query: Query, node: syntax.ColumnReference) -> list[tuple[str, l
 
 
 def expand_row(query: Query, node: syntax.FieldSelection) -> list[tuple[str, logical.Expression]]:
-    """The fields that (row).* stands for."""
+    """Expand `(row).*` into (name, expression) pairs."""
     operand = bind(query, node.operand)
     types = query.binding.types
     shape = types.shape_of(operand, query.binding.shapes)
@@ -116,7 +116,7 @@ def expand_row(query: Query, node: syntax.FieldSelection) -> list[tuple[str, log
 
 
 def resolve_unknown_targets(query: Query, targets: Sequence[Target]) -> None:
-    """Output columns that nothing gave a type are text."""
+    """Convert output columns that still have type unknown to text."""
     for target in targets:
         if target.expression.type == oids.UNKNOWN:
             target.expression = coerce(query.binding, target.expression, oids.TEXT, "i")

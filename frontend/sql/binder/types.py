@@ -1,6 +1,7 @@
-"""What the binder asks about types: PostgreSQL's built-in ones, those that users made, and the row types of tables and views.
+"""Type lookup for the binder: built-in types, user-defined types, and the row types of tables and views.
 
-Built-in facts come from `frontend.types`; everything else is answered from the catalog here, so that every caller sees one kind of fact.
+Built-in types are described by `frontend.types`. This module derives the same `TypeFact` records for all other types
+from the catalog, so that callers can treat all types alike.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ _INTERVAL_ORDER = ("year", "month", "day", "hour", "minute", "second")
 
 
 class Types:
-    """Type facts as one catalog sees them."""
+    """Type lookups against one version of the catalog."""
 
     __slots__ = ("_catalog",)
 
@@ -68,14 +69,14 @@ class Types:
         self._catalog = catalog
 
     def row_relation(self, oid: int) -> Table | View | None:
-        """The table or view whose row type this is."""
+        """Return the table or view whose row type is `oid`, or None."""
         if oid in type_facts():
             return None
         relation = self._catalog.relation_of_type(oid)
         return relation if relation is not None and relation.type == oid else None
 
     def fact(self, oid: int) -> TypeFact:
-        """The pg_type row of any type; 42704 where there is none."""
+        """Return the pg_type row of any type. Raise 42704 if the type does not exist."""
         fact = type_facts().get(oid)
         if fact is not None:
             return fact
@@ -129,7 +130,7 @@ class Types:
         )
 
     def base(self, oid: int, typmod: int = -1) -> tuple[int, int]:
-        """(type, typmod) of what a domain is over in the end; any other type as it is."""
+        """Return the (type, typmod) of a domain's ultimate base type. Other types are returned unchanged."""
         while type_oids.is_user_type(oid):
             record = self._catalog.user_type(oid)
             if not isinstance(record, Domain) or record.oid != oid:
@@ -138,7 +139,7 @@ class Types:
         return oid, typmod
 
     def default_of(self, column: Column) -> str | None:
-        """The text of what a column gets by default: its own, or its domain's."""
+        """Return the SQL text of the column's default, else that of its domain, else None."""
         oid, default = column.type, column.default
         while default is None and type_oids.is_user_type(oid):
             record = self._catalog.user_type(oid)
@@ -148,7 +149,10 @@ class Types:
         return default
 
     def plain(self, oid: int) -> int:
-        """The type whose functions and operators a value has: a domain's base, the array type over it for an array of domains."""
+        """Return the type to use for function and operator resolution.
+
+        A domain gives its base type, and an array of a domain gives the array of the base type.
+        """
         element = type_oids.element_of(oid)
         if not element:
             return self.base(oid)[0]
@@ -156,41 +160,44 @@ class Types:
         return oid if base == element else self.fact(base).array
 
     def category(self, oid: int) -> str:
-        """pg_type.typcategory: N numeric, S string, U user, P pseudo …"""
+        """Return pg_type.typcategory: N for numeric, S for string, U for user, P for pseudo, and so on."""
         return self.fact(oid).category
 
     def preferred(self, oid: int) -> bool:
-        """pg_type.typispreferred."""
+        """Return pg_type.typispreferred."""
         return self.fact(oid).preferred
 
     def element(self, oid: int) -> int:
-        """The element type of a true array (int2vector, oidvector, record[] and domains over arrays included), else 0."""
+        """Return the element type of an array type, or 0 for other types.
+
+        int2vector, oidvector, record[] and domains over arrays count as arrays.
+        """
         oid = self.base(oid)[0]
         fact = self.fact(oid)
         return fact.element if fact.category == "A" or oid == oids.RECORDARRAY else 0
 
     def array(self, oid: int) -> int:
-        """The array type over this element type, 0 where there is none."""
+        """Return the array type for an element type, or 0 if there is none."""
         return self.fact(oid).array
 
     def range_type(self, oid: int) -> RangeType | None:
-        """What a range type is; None for other types."""
+        """Return the description of a range type, or None for other types."""
         record = self._catalog.user_type(oid)
         return user_range(record) if isinstance(record, UserRange) and record.oid == oid else RANGE_TYPES.get(oid)
 
     def multirange_type(self, oid: int) -> RangeType | None:
-        """The range type over which a multirange type is; None for other types."""
+        """Return the range type underlying a multirange type, or None for other types."""
         record = self._catalog.user_type(oid)
         if isinstance(record, UserMultirange) and record.oid == oid:
             return self.range_type(record.range)
         return MULTIRANGE_TYPES.get(oid)
 
     def is_row(self, oid: int) -> bool:
-        """Whether values of the type have fields."""
+        """Check whether the type is `record`, a composite or row type, or a domain over one."""
         return oid == oids.RECORD or (oid not in type_facts() and self.fact(self.base(oid)[0]).kind == "c")
 
     def fields(self, oid: int) -> tuple[logical.Column, ...] | None:
-        """The fields of a composite type or a table's row type (ids are 0), None for other types."""
+        """Return the fields of a composite or row type, with ids of 0, or None for other types."""
         oid = self.base(oid)[0]
         record = self._catalog.user_type(oid)
         relation = self.row_relation(oid)
@@ -207,7 +214,7 @@ class Types:
         )
 
     def stored_fields(self, oid: int) -> tuple[Field, ...]:
-        """`Column.fields` for a column of this type."""
+        """Return the value of `Column.fields` for a column of this type."""
         oid = self.base(oid)[0]
         record = self._catalog.user_type(self.base(type_oids.element_of(oid) or oid)[0])
         return stored_fields(record.attributes) if isinstance(record, CompositeType) else ()
@@ -215,7 +222,10 @@ class Types:
     def shape_of(
         self, expression: logical.Expression, shapes: Mapping[int, tuple[logical.Column, ...]]
     ) -> tuple[logical.Column, ...] | None:
-        """The fields of an expression's value: of its row type, or of the record that it visibly makes; else None."""
+        """Return the fields of a row-valued expression, or None if it is not a row or they are unknown.
+
+        The fields come from the row type or, for an anonymous record, from the expression that builds it.
+        """
         if expression.type != oids.RECORD:
             return None if expression.type in type_facts() else self.fields(expression.type)
         match expression:
@@ -237,7 +247,7 @@ class Types:
         return None
 
     def name(self, oid: int, typmod: int | None = None) -> str:
-        """The type as messages print it."""
+        """Return the type's name as shown in error messages."""
         if oid in type_facts():
             return format_type(oid, typmod)
         record = self._catalog.user_type(oid)
@@ -249,13 +259,13 @@ class Types:
         return relation.name + ("" if relation.type == oid else "[]")
 
     def qualified_name(self, oid: int) -> list[str]:
-        """(schema, name) of a type that is not built in, as pg_type has them."""
+        """Return [schema, name] of a type that is not built in, as listed in pg_type."""
         item = self._catalog.user_type(oid) or self._catalog.relation_of_type(oid)
         assert item is not None
         return [self._catalog.objects[item.schema].name, self.fact(oid).name]
 
     def written(self, oid: int, search_path: Sequence[str] = (), typmod: int | None = None) -> str:
-        """The type as SQL text that means it under a search path: those that users made have their schema unless it finds them."""
+        """Return the type's name as SQL text, schema-qualified if `search_path` would not resolve to it."""
         if oid in type_facts():
             return format_type(oid, typmod)
         item = self._catalog.user_type(oid) or self._catalog.relation_of_type(oid)
@@ -268,7 +278,7 @@ class Types:
         return name if own == oid else name + "[]"
 
     def input(self, oid: int, text: str, typmod: int, context: Context) -> Any:
-        """The value that a literal of this type stands for. Raises the type's input errors."""
+        """Parse a literal as the given type. Raise the type's input errors."""
         if oid == oids.UNKNOWN:
             return text
         return type_by_oid(oid).input(text, typmod, context)
@@ -276,7 +286,7 @@ class Types:
     # ── names ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def lookup(self, names: Sequence[str], search_path: Sequence[str]) -> int | None:
-        """The OID of a type by its possibly qualified name, None where there is none."""
+        """Return the OID of a type given its possibly qualified name, or None if it does not exist."""
         if len(names) == 1:
             schemas: Sequence[str] = search_path
         else:
@@ -298,7 +308,7 @@ class Types:
         return None
 
     def _named(self, schema: int, name: str) -> int:
-        """The type of this name in a schema: one that users made, or a relation's; 0 where there is none."""
+        """Return the OID of the user-defined type or row type with this name in a schema, or 0."""
         made = self._catalog.type(schema, name)
         if made is not None:
             return made.oid
@@ -306,7 +316,7 @@ class Types:
         return relation.type if isinstance(relation, Table | View) else 0
 
     def resolve(self, node: syntax.TypeName, search_path: Sequence[str]) -> tuple[int, int]:
-        """(type OID, typmod) of a type as written; 42704 where it does not exist."""
+        """Resolve a type name to (type OID, typmod). Raise 42704 if the type does not exist."""
         if node.percent_type:
             raise unsupported("%TYPE", position=node.position or None)
         oid = self.lookup(node.names, search_path)
@@ -332,7 +342,7 @@ class Types:
         return oid, typmod
 
     def modifier(self, oid: int, node: syntax.TypeName) -> int:
-        """The typmod of a type as written, -1 without one."""
+        """Return the typmod written in a type name, or -1 if there is none."""
         if oid == oids.INTERVAL and node.interval_fields is not None:
             return _interval_typmod(node)
         if not node.modifiers:
@@ -369,7 +379,7 @@ class Types:
 
 
 def stored_fields(attributes: Sequence[Column]) -> tuple[Field, ...]:
-    """The attributes of a composite type as `Column.fields` has them."""
+    """Convert the attributes of a composite type to the format of `Column.fields`."""
     return tuple([Field(item.name, item.type, item.fields, item.dropped) for item in attributes])
 
 
@@ -400,7 +410,7 @@ def _array_fact(record: UserType) -> TypeFact:
 
 
 def _is_catalog_type(names: Sequence[str]) -> bool:
-    """Check whether PostgreSQL has this name for a system relation's row type or for a domain of information_schema."""
+    """Check whether PostgreSQL uses this name for a system row type or an information_schema domain."""
     if len(names) > 1 and names[-2] == "information_schema":
         domains = ("cardinal_number", "character_data", "sql_identifier", "time_stamp", "yes_or_no")
         return names[-1] in domains or names[-1] in catalog_rows.information_schema_relations()

@@ -1,8 +1,9 @@
-"""Writing through simple views.
+"""INSERT, UPDATE and DELETE through automatically updatable views.
 
-A view over one table (or another such view) without grouping, DISTINCT, set operations, limits or set-returning functions is
-updatable: a statement that writes it writes the table below. The view's columns become names for the table's, its WHERE
-restricts what UPDATE and DELETE see. What PostgreSQL calls not automatically updatable is refused in its words (55000).
+A view is updatable if it selects from one table or updatable view and has no grouping, DISTINCT, set operation, limit
+or set-returning function. A statement that writes to it writes to the base table. The view's columns become names for
+the table's, and its WHERE clause restricts the rows that UPDATE and DELETE see. Other views are rejected with
+PostgreSQL's "not automatically updatable" error (55000).
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ from frontend.sql.binder.statement import Query, StatementBinding, has_option
 from frontend.sql.binder.targets import bind_targets
 from frontend.sql.parser import syntax
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_privileges import RequiredRights
+from frontend.sql.plan.required_privileges import RequiredPrivileges
 from storage.catalog.objects import Table, View
 
-MakeItem = Callable[[Table, str, RequiredRights], NamespaceItem]
+MakeItem = Callable[[Table, str, RequiredPrivileges], NamespaceItem]
 _VERBS = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}
 _HINTS = {
     "INSERT": "To enable inserting into the view, provide an INSTEAD OF INSERT trigger or an unconditional "
@@ -38,32 +39,35 @@ _HINTS = {
 
 @dataclass(slots=True)
 class WrittenView:
-    """A view as the target of a statement.
+    """A view that is the target of an INSERT, UPDATE or DELETE.
 
     Attributes:
-        item: its columns as expressions over the table's row.
-        condition: its WHERE (and those of views below), or None.
-        attributes: the table's attribute number behind each view column that is one.
-        barrier: it, or one of the views below it, has security_barrier.
-        levels: what the statement needs of this view, of each view below it, and of the table at last; with the relation's own
-            attribute numbers by the table's.
+        item: The view's columns, as expressions over the base table's row.
+        condition: The combined WHERE clauses of the view and its underlying views, or None.
+        attributes: The table attribute number for each view column that is a plain table column.
+        barrier: Whether the view or any underlying view has security_barrier.
+        levels: One pair for this view, each underlying view, and finally the table: (required privileges, map from the
+            table's attribute numbers to the relation's own).
     """
 
     item: NamespaceItem
     condition: logical.Expression | None
     attributes: dict[str, int]
     barrier: bool
-    levels: tuple[tuple[RequiredRights, dict[int, int]], ...]
+    levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]
 
-    def require_columns(self, names: Iterable[str], written: Callable[[RequiredRights], set[int]]) -> None:
-        """Note that the statement writes columns of the view: in `written` of the rights on every level."""
+    def require_columns(self, names: Iterable[str], written: Callable[[RequiredPrivileges], set[int]]) -> None:
+        """Record that the statement writes these view columns, in the required privileges of every level.
+
+        `written` selects the set to update in each level's record, such as its inserted or updated columns.
+        """
         numbers = [self.attributes[name] for name in names if name in self.attributes]
-        for rights, own in self.levels:
-            written(rights).update([own[number] for number in numbers if number in own])
+        for privileges, own in self.levels:
+            written(privileges).update([own[number] for number in numbers if number in own])
 
 
 def base_table(binding: StatementBinding, view: View, command: str) -> Table:
-    """The table that writing the view writes. 55000 where the view is not simple enough."""
+    """Return the base table of an updatable view. Raise 55000 if the view is not updatable."""
     binding.use_relation(view.oid, view.version)
     if view.check_option:
         raise unsupported(f"{command} on a view with CHECK OPTION")
@@ -88,7 +92,7 @@ def _not_updatable(view: View, command: str, what: str) -> SqlError:
 
 
 def _simple_source(view: View, command: str) -> syntax.TableItem:
-    """The one table or view that a simple view selects from."""
+    """Return the single table or view that `view` selects from. Raise 55000 if it is not that simple."""
     select = parse_view(view.query)
     for condition, what in (
         (select.distinct is not None, "Views containing DISTINCT"),
@@ -113,13 +117,13 @@ def view_target(
     command: str,
     row_ids: tuple[int, ...],
     make: MakeItem,
-    rights: RequiredRights,
+    privileges: RequiredPrivileges,
 ) -> WrittenView:
-    """The view over the row with these ids.
+    """Bind a view as a DML target, over the base table row whose column ids are `row_ids`.
 
     Args:
-        make: gives the table's own namespace item.
-        rights: what the statement needs of this view.
+        make: Builds the namespace item of the base table.
+        privileges: The privileges that the statement requires on this view.
     """
     binding = query.binding
     binding.check_unrestricted(view)
@@ -130,19 +134,19 @@ def view_target(
         relation, _ = find_relation(binding, source.relation)
         condition = None
         barrier = has_option(view, "security_barrier")
-        levels: tuple[tuple[RequiredRights, dict[int, int]], ...]
+        levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]
         if isinstance(relation, View):
-            lower = binding.require(relation, "", query, rights)
+            lower = binding.require(relation, "", query, privileges)
             below = view_target(query, relation, inner_alias, None, command, row_ids, make, lower)
             inner, condition, levels = below.item, below.condition, below.levels
             barrier = barrier or below.barrier
         else:
             assert isinstance(relation, Table)
-            inner = make(relation, inner_alias, rights)
+            inner = make(relation, inner_alias, privileges)
             assert inner.source is not None
-            assert inner.source.rights is not None
-            levels = ((inner.source.rights, {column.number: column.number for column in relation.columns}),)
-        inner.columns = rename(inner.columns, source.alias, 0)  # the names that it had when the view was made
+            assert inner.source.privileges is not None
+            levels = ((inner.source.privileges, {column.number: column.number for column in relation.columns}),)
+        inner.columns = rename(inner.columns, source.alias, 0)  # the column names at the time the view was created
         before = query.namespace
         query.namespace = [inner]
         calls = (len(query.aggregates), len(query.windows), len(query.set_returning))
@@ -166,14 +170,14 @@ def view_target(
     columns = []
     for column, target in zip(view.columns, targets, strict=True):
         value = target.expression
-        columns.append(ScopeColumn(column.name, value.type, value.typmod, None, column.number, value, rights))
+        columns.append(ScopeColumn(column.name, value.type, value.typmod, None, column.number, value, privileges))
         if isinstance(value, logical.ColumnRef) and value.id in numbers:
             attributes[column.name] = numbers[value.id]
             own.setdefault(numbers[value.id], column.number)
     if not attributes and command != "DELETE":
         raise _not_updatable(view, command, "Views that have no updatable columns")
     item = NamespaceItem(alias, columns, None, schema=schema, relation_oid=view.oid)
-    return WrittenView(item, condition, attributes, barrier, ((rights, own), *levels))
+    return WrittenView(item, condition, attributes, barrier, ((privileges, own), *levels))
 
 
 def _both(left: logical.Expression, right: logical.Expression) -> logical.Expression:
@@ -181,8 +185,10 @@ def _both(left: logical.Expression, right: logical.Expression) -> logical.Expres
 
 
 def as_named_table(table: Table, view: View, written: WrittenView) -> Table:
-    """The table with its columns under the view's names, and with the view's defaults, to look assigned columns up in. The view may show a
-    column several times."""
+    """Return a copy of the table with the view's column names and defaults, for resolving SET targets.
+
+    A table column appears several times if the view exposes it several times.
+    """
     columns = tuple(
         [
             msgspec.structs.replace(
@@ -196,7 +202,7 @@ def as_named_table(table: Table, view: View, written: WrittenView) -> Table:
 
 
 def check_distinct(table: Table, written: WrittenView, names: Iterable[str]) -> None:
-    """42601 where a statement gives values for two columns of the view that are one of the table."""
+    """Raise 42601 if two of the assigned view columns map to the same table column."""
     seen: dict[int, str] = {}
     for name in names:
         number = written.attributes.get(name, 0)
@@ -205,7 +211,7 @@ def check_distinct(table: Table, written: WrittenView, names: Iterable[str]) -> 
 
 
 def check_writable(view: View, written: WrittenView, name: str, command: str) -> None:
-    """55000/0A000 for a view column that is no column of the table."""
+    """Raise 0A000 if `name` is a view column that is not a column of the base table."""
     if name not in written.attributes and any(column.name == name for column in view.columns):
         raise SqlError(
             "0A000",

@@ -1,4 +1,4 @@
-"""Window functions and the windows that they are computed over."""
+"""Binding of window function calls and window definitions."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ DEFAULT_FRAME = logical.WindowFrame(mode="range", start=("unbounded_preceding", 
 def bind_window_call(
     query: Query, node: syntax.FunctionCall, proc: Proc, arguments: Sequence[logical.Expression], result: int
 ) -> logical.Expression:
-    """f(…) OVER …: entered in its window; the expression is the column that it becomes."""
+    """Register `f(…) OVER …` with its window and return a reference to its result column."""
     assert node.over is not None
     position = node.position or None
     if node.distinct:
@@ -79,7 +79,7 @@ def bind_window_call(
 
 
 def _window_for(query: Query, over: syntax.WindowDefinition) -> WindowSpecification:
-    """The window of an OVER clause; equal ones are one."""
+    """Return the window of an OVER clause, reusing an equal window if the query has one."""
     if over.name is not None:
         for definition in query.window_definitions:
             if definition.name == over.name:
@@ -101,7 +101,7 @@ def _window_for(query: Query, over: syntax.WindowDefinition) -> WindowSpecificat
 
 
 def bind_window_clause(query: Query, definitions: Sequence[syntax.WindowDefinition]) -> None:
-    """WINDOW name AS (…), …: each may build on those before it."""
+    """Bind the WINDOW clause. Each definition may refer to earlier ones."""
     for definition in definitions:
         if any(known.name == definition.name for known in query.window_definitions):
             raise SqlError(
@@ -113,7 +113,7 @@ def bind_window_clause(query: Query, definitions: Sequence[syntax.WindowDefiniti
 
 
 def bind_window_definition(query: Query, node: syntax.WindowDefinition) -> WindowSpecification:
-    """The parentheses of a window: partitioning, ordering and frame, completed from the window that it refers to."""
+    """Bind a window's partitioning, ordering and frame, inheriting from any window that it refers to."""
     binding = query.binding
     base = _referenced(query, node)
     with query.clause("window PARTITION BY"):
@@ -209,7 +209,10 @@ def _range_offsets(
     frame: logical.WindowFrame,
     order_by: tuple[logical.SortKey, ...],
 ) -> tuple[logical.WindowFrame, tuple[logical.SortKey, ...]]:
-    """RANGE with offsets: the sort column plus and minus the offset, as operators over placeholders."""
+    """Bind a RANGE frame with offsets and return (frame, sort keys).
+
+    The frame gets the operators for the sort column plus and minus the offset, as calls over placeholders.
+    """
     binding = query.binding
     if len(order_by) != 1:
         raise SqlError(
@@ -252,7 +255,7 @@ def _range_offsets(
     assert add is not None
     assert subtract is not None
     if add.result != sort_type and can_coerce(binding, sort_type, add.result, "i"):
-        # date ± interval is a timestamp; sorting by the timestamp is the same order.
+        # date ± interval gives a timestamp, and sorting by the timestamp gives the same order.
         key = replace(key, expression=coerce(binding, key.expression, add.result, "i"))
         sort_type = add.result
         add = find_operator(binding, "+", sort_type, offset_type)

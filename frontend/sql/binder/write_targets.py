@@ -1,7 +1,7 @@
-"""What writing a row of a table needs: its checks, generated columns, index keys and foreign keys, bound.
+"""Binding of everything needed to write a table row: checks, generated columns, index keys and foreign keys.
 
-All of it is over one row whose columns have the ids `row_ids`; defaults are separate, because an INSERT evaluates each where
-the column has no value.
+All expressions refer to one row whose column ids are `row_ids`. Defaults are bound separately, because INSERT evaluates
+a default only if the column has no value.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from storage.catalog.type_oids import is_user_type
 
 
 def find_target(binding: StatementBinding, node: syntax.RelationName) -> tuple[Table | View, str]:
-    """The table or view that a statement writes, and its schema's name. Other kinds of relations are refused."""
+    """Return (table or view, schema name) for a DML target. Raise an error for other relation kinds."""
     relation, schema = find_relation(binding, node)
     if isinstance(relation, MaterializedView):
         raise SqlError("42809", f'cannot change materialized view "{relation.name}"')
@@ -48,7 +48,7 @@ def find_target(binding: StatementBinding, node: syntax.RelationName) -> tuple[T
 
 
 def new_row_ids(query: Query, table: Table) -> tuple[int, ...]:
-    """Fresh ids for the columns of one row, by attribute number - 1; 0 for dropped columns."""
+    """Allocate column ids for one row, indexed by attribute number - 1. Dropped columns get 0."""
     binding = query.binding
     ids = []
     for column in table.columns:
@@ -62,12 +62,15 @@ def new_row_ids(query: Query, table: Table) -> tuple[int, ...]:
 
 
 def by_number(table: Table, row_ids: tuple[int, ...]) -> dict[int, int]:
-    """Column id by attribute number, live columns only."""
+    """Map attribute numbers to column ids, omitting dropped columns."""
     return {column.number: row_ids[column.number - 1] for column in table.columns if not column.dropped}
 
 
 def bind_write_target(binding: StatementBinding, table: Table, row_ids: tuple[int, ...]) -> logical.WriteTarget:
-    """The table's rules over a row with these column ids. Its stored texts are bound without the statement's names."""
+    """Bind the table's constraints, generated columns and indexes over the row with these column ids.
+
+    The stored expressions cannot see the names in the statement's scope.
+    """
     ids = by_number(table, row_ids)
     owners = {identifier: binding.owners.get(identifier) for identifier in ids.values()}
     provenance = {identifier: binding.provenance.get(identifier) for identifier in ids.values()}
@@ -87,9 +90,9 @@ def bind_write_target(binding: StatementBinding, table: Table, row_ids: tuple[in
             if constraint.kind == "c" and constraint.expression is not None
         ]
         indexes = [
-            _bind_index(query, table, index, ids) for index in binding.catalog.indexes_of(table) if index.is_kept
+            _bind_index(query, table, index, ids) for index in binding.catalog.indexes_of(table) if index.is_maintained
         ]
-    # The row belongs to the statement, not to the level that its rules were bound at.
+    # The row belongs to the statement's query level, not to the temporary level used above.
     binding.owners.update({identifier: owner for identifier, owner in owners.items() if owner is not None})
     binding.provenance.update({identifier: origin for identifier, origin in provenance.items() if origin is not None})
     referencing: list[tuple[Table, Constraint]] = []
@@ -111,7 +114,8 @@ def bind_write_target(binding: StatementBinding, table: Table, row_ids: tuple[in
             parents.append(other)
         elif constraint.kind == "u" and not binding.catalog.index(constraint.index).immediate:
             checked_later.append(constraint)
-    # PostgreSQL checks with triggers, which fire in the order of their names: unique constraints first, each kind as it was made.
+    # PostgreSQL checks these with triggers, which fire in name order: unique constraints first, and each kind in
+    # creation order.
     checked_later.sort(key=lambda constraint: (constraint.kind == "f", constraint.oid))
     referencing.sort(key=lambda pair: pair[1].oid)
     return logical.WriteTarget(
@@ -138,7 +142,7 @@ def _bind_index(query: Query, table: Table, index: Index, ids: dict[int, int]) -
 
 
 def bind_key_part(query: Query, table: Table, part: KeyPart, ids: dict[int, int]) -> logical.Expression:
-    """One part of an index key over the row."""
+    """Bind one column or expression of an index key over the row."""
     if part.expression is not None:
         return bind_in_row(query, parse_stored(part.expression), "index expression")
     column = table.columns[part.number - 1]
@@ -146,7 +150,7 @@ def bind_key_part(query: Query, table: Table, part: KeyPart, ids: dict[int, int]
 
 
 def default_value(binding: StatementBinding, column: Column) -> logical.Expression:
-    """What a column gets without a value: its identity's next number, its default, or NULL."""
+    """Bind the value of an omitted column: the next identity value, the default, or NULL."""
     if column.identity:
         sequence = logical.Constant(type=oids.REGCLASS, value=column.sequence)
         number = replace(call_by_name(binding, "nextval", (oids.REGCLASS,), [sequence]), signature=IDENTITY_VALUE)
@@ -154,7 +158,7 @@ def default_value(binding: StatementBinding, column: Column) -> logical.Expressi
     default = binding.types.default_of(column)
     if default is None or column.generated:
         if is_user_type(column.type) and not column.generated:
-            nothing = logical.Constant(type=oids.UNKNOWN, value=None)  # which a domain may refuse
+            nothing = logical.Constant(type=oids.UNKNOWN, value=None)  # a domain may reject NULL
             return assign(binding, nothing, column.name, column.type, column.typmod)
         return logical.Constant(type=column.type, typmod=column.typmod, value=None)
     with binding.inside_view(column.name):

@@ -1,9 +1,10 @@
-"""Aggregation: one loop that updates states, then one over the groups.
+"""Code generation for aggregation: one loop that updates the aggregate states, then one loop over the groups.
 
-Without keys the states are local variables; with keys a group is a list [keys…, states…, GROUPING() masks…] in a dict.
-Aggregates with an inline template become statements on that place (`g[2] += 1`); others are accumulator objects. DISTINCT and
-ORDER BY inside an aggregate gather the arguments of each group and feed the accumulator at the end. Several grouping sets
-share the loop: each has its dict, and the row's groups are updated in turn.
+Without grouping keys, the states are local variables. With keys, each group is a list [keys…, states…, GROUPING()
+masks…] stored in a dict. An aggregate with an inline template compiles to a statement that updates its state in place
+(`g[2] += 1`); other aggregates use accumulator objects. With DISTINCT or ORDER BY inside an aggregate, the arguments
+are collected per group and fed to the accumulator at the end. Multiple grouping sets share the input loop: each set has
+its own dict, and each row updates one group per set.
 """
 
 from __future__ import annotations
@@ -28,11 +29,13 @@ from frontend.sql.plan.physical import OrderedAggregate
 from frontend.types.registry import hash_key
 
 GROUPS_GIVEN = 32
-"""Complete groups that wait before they are handed on: under a LIMIT they may be enough."""
+"""Number of finished groups that an ordered aggregate buffers before emitting them. A small batch lets a LIMIT stop the
+input early.
+"""
 
 
 class _Call:
-    """One aggregate: how its state begins, takes in a row and ends."""
+    """Code generator for one aggregate call: its initial state, its per-row transition and its final result."""
 
     def __init__(self, pipe: Pipeline, call: logical.AggregateCall) -> None:
         self.pipe = pipe
@@ -43,7 +46,7 @@ class _Call:
         self.implementation = implementation
         self.gathers = call.distinct or bool(call.order_by) or call.within_group
         self.keeps = self.gathers or call.signature.startswith(_KEEPERS)
-        self.counter = self.newest = ""  # locals, where what it keeps is accounted for
+        self.counter = self.newest = ""  # Names of the locals used for memory accounting.
         self.inline = None if self.gathers or implementation.typed or implementation.context else implementation.inline
         create: Any = implementation.create
         if implementation.typed:
@@ -57,11 +60,12 @@ class _Call:
         self.hypothetical = call.within_group and aggregate_by_oid(call.proc_oid).kind == "h"
 
     def creation(self) -> str:
-        """Source of an accumulator factory's call."""
+        """Return the source of a call that creates a new accumulator."""
         name = self.pipe.module.bind(self.create, "create")
         return f"{name}({self.pipe.function.need('context') if self.implementation.context else ''})"
 
     def initial(self) -> str:
+        """Return the source of the aggregate's initial state."""
         if self.gathers:
             return f"{self.pipe.module.bind(grouping.Gathered, 'Gathered')}()"
         if self.inline is not None:
@@ -69,7 +73,11 @@ class _Call:
         return self.creation()
 
     def step(self, state: str, scope: Scope, loop: str = "") -> None:
-        """Code that takes in the current row. `loop`: header of a loop over its groups, one for each grouping set."""
+        """Emit code that adds the current row to `state`, if the row passes the FILTER clause.
+
+        Args:
+            loop: Header of a `for` loop over the row's groups, one per grouping set; empty if there is only one group.
+        """
         pipe, call = self.pipe, self.call
         function = pipe.function
         if call.filter is not None:
@@ -113,7 +121,7 @@ class _Call:
         arguments = f"({''.join([code + ', ' for code in codes])})"
         key = "None"
         if call.order_by:
-            # A volatile sort key that is also an argument has been evaluated already.
+            # A volatile sort key that is also an argument has already been evaluated; reuse that value.
             held: Scope = {("case", slot): Binding(code) for slot, code in enumerate(codes)}
             keys = [
                 replace(
@@ -140,7 +148,7 @@ class _Call:
         return f"({self.newest} := {arguments})" if self.counter else arguments
 
     def final(self, state: str, scope: Scope) -> str:
-        """Source of the result."""
+        """Return the source of the aggregate's final result."""
         pipe, call = self.pipe, self.call
         if not self.gathers:
             if self.inline is not None:
@@ -153,7 +161,7 @@ class _Call:
             direct = "(" + "".join([pipe.code(item, scope) + ", " for item in call.direct]) + ")"
             finish = module.bind(grouping.finish_ordered_set, "finish")
             if self.hypothetical:
-                # The hypothetical row's own sort key, in the order of the WITHIN GROUP keys.
+                # Build the hypothetical row's sort key, in the order of the WITHIN GROUP keys.
                 stand_ins = tuple(
                     [
                         logical.SortKey(
@@ -190,7 +198,11 @@ class _Call:
 def produce_ordered_aggregate(
     pipe: Pipeline, node: OrderedAggregate, scope: Scope, needed: Needed, consume: Consume
 ) -> None:
-    """Groups come in two places, with the row that begins the next one and at the end: hence a function of their own."""
+    """Emit an aggregation over input that is already ordered by some of the grouping keys.
+
+    Finished groups are emitted in two places: when the ordered keys change, and at the end of the input. The
+    aggregation therefore becomes a separate generator function.
+    """
     ids = sorted(needed & produced(node))
     row = pipe.module.fresh("r")
 
@@ -210,7 +222,7 @@ def produce_ordered_aggregate(
 
 
 def produce_aggregate(pipe: Pipeline, node: logical.Aggregate, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """One row without keys, else one a group."""
+    """Emit an aggregation that produces one row per group, or a single row if there are no grouping keys."""
     key_count = len(node.keys)
     calls = [
         (column, _Call(pipe, call))
@@ -231,8 +243,12 @@ _KEEPERS = ("array_agg", "string_agg", "json_agg", "jsonb_agg", "json_object_agg
 
 
 @contextmanager
-def _holding(pipe: Pipeline, calls: list[tuple[logical.Column, _Call]], spill: str) -> Iterator[None]:
-    """Memory accounting for aggregates that keep what they are given. `spill`: the statement that has them keep it on disk."""
+def _account_memory(pipe: Pipeline, calls: list[tuple[logical.Column, _Call]], spill: str) -> Iterator[None]:
+    """Add memory accounting, within this context, for aggregates that retain their input (such as array_agg).
+
+    Args:
+        spill: Source of the statement that spills the retained input to disk.
+    """
     keepers = [call for _, call in calls if call.keeps]
     if pipe.function.kind == "plain":
         keepers = []
@@ -276,7 +292,7 @@ def _single(
         pipe.count_into = states
     kept = "".join([f"{state}, " for state, (_, call) in zip(states, calls, strict=True) if call.keeps])
     spill = f"yield from {module.bind(grouping.spill_states, 'spill_states')}(state, ({kept}))"
-    with _holding(pipe, calls, spill):
+    with _account_memory(pipe, calls, spill):
         pipe.produce(node.input, scope, used, update)
     pipe.count_into = []
     found = dict(scope)
@@ -288,7 +304,14 @@ def _single(
 
 
 class _GroupingSet(NamedTuple):
-    """A grouping set: the locals that hold its dict of groups and the last one, the places of its keys, the GROUPING() masks of its rows."""
+    """One grouping set in generated code.
+
+    Attributes:
+        groups: Name of the local that holds the dict of groups.
+        newest: Name of the local that holds the most recently used group.
+        keys: Indexes of the set's keys among the node's keys.
+        masks: Values of the GROUPING() calls for the set's rows.
+    """
 
     groups: str
     newest: str
@@ -326,7 +349,7 @@ def _grouped(
     row, last = module.fresh("g"), module.fresh("last")
     function.line(f"{' = '.join([*{each.newest for each in sets}, last])} = None")
     for each in sets:
-        # Without keys there is a group even if there is no row.
+        # The empty grouping set produces one group even if the input has no rows.
         only = "" if each.keys else f"(): [{', '.join([*['None'] * key_count, *initial, *map(str, each.masks)])}]"
         function.line(f"{each.groups} = {{{only}}}")
 
@@ -358,10 +381,10 @@ def _grouped(
     with ExitStack() as stack:
         for each, spill in zip(sets, spills, strict=True):
             stack.enter_context(function.grows(each.groups, each.newest, spill, hashed=True))
-        stack.enter_context(_holding(pipe, calls, "; ".join(spills)))
+        stack.enter_context(_account_memory(pipe, calls, "; ".join(spills)))
         pipe.produce(node.input, scope, used, update)
     if instrument := pipe.plans.instrument_of(pipe, node):
-        function.line(f"{instrument}.has_hashed({sets[0].groups}, {sets[0].newest})")
+        function.line(f"{instrument}.record_hash_table({sets[0].groups}, {sets[0].newest})")
     source = ", ".join([f"{each.groups}.values()" for each in sets])
     if len(sets) > 1:
         source = f"{module.bind(grouping.chain, 'chain')}({source})"
@@ -376,7 +399,7 @@ def _find_groups(
     keys: Sequence[Binding],
     initial: Sequence[str],
 ) -> list[str]:
-    """Look up the row's group in each set, or begin it; the locals that hold them."""
+    """Emit code that finds or creates the row's group in each set; return the locals that hold them."""
     function = pipe.function
     names: list[str] = []
     hashed: list[str] = []
@@ -402,7 +425,7 @@ def _find_groups(
 
 
 def _named(pipe: Pipeline, code: str, prefix: str) -> str:
-    """A local that holds the value of `code`, unless it is as cheap to write twice."""
+    """Assign `code` to a new local and return its name, or return `code` itself if it is an atom."""
     if is_atom(code):
         return code
     name = pipe.module.fresh(prefix)
@@ -418,7 +441,7 @@ def _group_scope(
     row: str,
     nullable: Sequence[bool],
 ) -> Scope:
-    """Where the columns of the finished group `row` are found."""
+    """Return the bindings of the output columns for the finished group in the variable `row`."""
     key_count = len(node.keys)
     found: Scope = dict(scope)
     for place, column in enumerate(node.columns[:key_count]):

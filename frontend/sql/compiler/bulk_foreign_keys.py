@@ -1,8 +1,9 @@
-"""Foreign keys of rows that a statement writes by the hundred: COPY, and INSERT of many rows.
+"""Bulk foreign key checks for statements that insert many rows: COPY and multi-row INSERT.
 
-    rows ──add──▶ what they refer to, each once ──end of the statement, or COMMIT──▶ its parent is looked for, and locked
+    rows ──add──▶ distinct referenced keys ──end of the statement, or COMMIT──▶ each parent is looked up and locked
 
-`foreign_keys` does the same for single rows, and remembers each of them. Of a hundred thousand new rows most have a parent that others have, too, and only what has no parent needs a look at the rows.
+`foreign_keys` does the same for single rows, and remembers each row. In a large load most rows share their parent with
+other rows, so this module keeps only the distinct keys. The rows are read again only for keys that have no parent.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from frontend.sql.compiler import foreign_keys
 from frontend.sql.compiler.foreign_keys import CHUNK, EMPTY, Row, Yields
 from frontend.sql.executor.key_types import is_alike
 from frontend.transaction.transaction import KEY_SHARE
-from frontend.transaction.write_only_buffer import keep_readable
+from frontend.transaction.write_only_buffer import make_readable
 from frontend.types import oids
 from storage.catalog.objects import Constraint, Table
 from storage.optimizations import ENABLED
@@ -34,14 +35,16 @@ _PLAIN = frozenset(
         oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.TEXT, oids.VARCHAR, oids.UUID, oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ,
     }
 )  # fmt: skip
-"""Types of which equal values are equal in Python, and the same bytes of a key."""
+"""Types whose equal values are also equal in Python and encode to the same key bytes."""
 
 
 class NewReferences:
-    """What new rows of one table refer to by one foreign key. At COMMIT it stands among the `Deferred` checks.
+    """The distinct keys that a table's new rows reference through one foreign key.
+
+    For a deferred constraint, this object is queued for COMMIT along with the `Deferred` checks.
 
     Attributes:
-        values: what they refer to, with the number of the first row that does.
+        values: Maps each referenced key to the number of the first row that references it.
     """
 
     __slots__ = ("constraint", "places", "table", "values")
@@ -57,7 +60,11 @@ class NewReferences:
     def missing(
         self, transaction: Transaction, context: Context
     ) -> Generator[list[Any], None, list[tuple[int, Values]]]:
-        """Lock all parents; returns the values that have none, with their rows' numbers. Raises KeyIsBusy."""
+        """Lock all parents, and return (row number, key values) for each key that has no parent.
+
+        Raises:
+            KeyIsBusy: Another transaction holds a conflicting lock on a parent.
+        """
         catalog = context.catalog
         finder = foreign_keys.parent_finder(catalog, catalog.table(self.constraint.foreign_table), self.constraint)
         found: list[tuple[int, Values]] = []
@@ -74,10 +81,14 @@ class NewReferences:
         return found
 
     def check(self, transaction: Transaction, context: Context) -> Yields:
-        """At COMMIT: 23503 where there is a row without its parent. Those that were written may be gone, or have other values."""
+        """Run the deferred check at COMMIT, and raise 23503 if a row has no parent.
+
+        The inserted rows may have been deleted or updated since, so a missing parent is an error only if a row still
+        references it.
+        """
         missing = yield from self.missing(transaction, context)
         if missing:
-            for _ in keep_readable(transaction):
+            for _ in make_readable(transaction):
                 yield EMPTY
         for _, values in missing:
             for item in foreign_keys.children(transaction, context, self.table, self.constraint, values):
@@ -87,7 +98,7 @@ class NewReferences:
 
 
 class Gathered:
-    """All foreign keys of the rows that one statement writes into a table."""
+    """The referenced keys, for all foreign keys, of the rows that one statement inserts into a table."""
 
     __slots__ = ("_count", "references")
 
@@ -96,7 +107,7 @@ class Gathered:
         self._count = 0
 
     def add(self, rows: Sequence[Row]) -> None:
-        """Rows that have been written. HOT."""
+        """Record the keys that the newly written `rows` reference. Hot path."""
         count = self._count
         for references in self.references:
             known = references.values
@@ -108,7 +119,12 @@ class Gathered:
         self._count = count + len(rows)
 
     def finish(self, state: ExecutionState) -> Yields:
-        """The end of the statement. Raises 23503 for the first row without a parent; KeyIsBusy."""
+        """Check the immediate constraints at the end of the statement, and queue the deferred ones.
+
+        Raises:
+            SqlError: 23503 for the first row that has no parent.
+            KeyIsBusy: Another transaction holds a conflicting lock on a parent.
+        """
         missing: list[tuple[int, int, Values]] = []
         for place, references in enumerate(self.references):
             if not references.values:
@@ -125,7 +141,10 @@ class Gathered:
 
 
 def gatherer(target: WriteTarget) -> Callable[[], Gathered] | None:
-    """What makes a `Gathered` for each statement that inserts into the table; None where its rows have to be looked at one by one."""
+    """Return a factory of `Gathered` objects for the table, or None if rows must be checked one by one.
+
+    Each execution of an inserting statement creates its own `Gathered`.
+    """
     table = target.table
     for constraint in target.checked_later:
         if constraint.kind != "f" or not constraint.validated or constraint.match_full or not ENABLED.bulk_foreign_keys:
@@ -140,6 +159,6 @@ def gatherer(target: WriteTarget) -> Callable[[], Gathered] | None:
 
 
 def finish_statement(state: ExecutionState, gathered: Sequence[Gathered]) -> Yields:
-    """Of all tables that the statement has written."""
+    """Finish the bulk foreign key checks of all tables that the statement has written."""
     for each in gathered:
         yield from each.finish(state)

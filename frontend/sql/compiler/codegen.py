@@ -1,17 +1,18 @@
-"""Writing Python source: a module of generated functions and the objects that they name.
+"""Python source generation: a module of generated functions and the objects that they reference.
 
-`Module` owns the globals that generated code sees, `Function` one function under construction: its lines, its indentation,
-what must be set up before the first line (`preamble`: parameters, hoisted values), and how it gives way to others.
+`Module` owns the globals of the generated code. `Function` is one function under construction: its lines, its
+indentation, the setup before its first line (`preamble`: parameters and hoisted values), and its ticks. A tick is a
+point where the function yields, so that other sessions can run.
 
-A function is one of three kinds:
+There are three kinds of functions:
 
-    plain    runs to its end, returns what it made              bounded work only; no yield anywhere
-    rows     a generator; a tick hands out the rows so far      `out` is the batch under construction
-    value    a generator; a tick yields an empty batch          returns one value (subqueries, materialised inputs)
+    plain    runs to completion and returns its result          only for small, fixed work; never yields
+    rows     a generator; a tick yields the rows so far         `out` is the batch under construction
+    value    a generator; a tick yields an empty batch          returns one value (subqueries, materialized inputs)
 
-**Names cannot meet.** Whatever is one of many (a row variable, an outer column, a parameter, a bound object) is named by
-`Module.fresh`, which counts through the whole module and puts the number last, behind an underscore. All other names are words
-(`state`, `out`, `result`), and no word ends like that.
+Names cannot collide. Everything that can occur more than once (a row variable, an outer column, a parameter, a bound
+object) is named by `Module.fresh`, which appends an underscore and a number that is unique in the module. All other
+names are plain words (`state`, `out`, `result`) without such a suffix.
 """
 
 from __future__ import annotations
@@ -24,24 +25,28 @@ from types import CodeType
 from typing import Any, Literal, NamedTuple
 
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import heavy
+from frontend.evaluation.large_values import check_value_size
 
 FunctionKind = Literal["plain", "rows", "value"]
 
 EMPTY: list[Any] = []
-WORK_MAX = 512  # inner steps between two ticks
+WORK_MAX = 512  # Inner loop steps between two ticks.
 _WEIGHT = 10
-"""A character of source keeps Python's compiler as busy as so many bytes of a value do others: 100 KiB take up to a fifth of a second."""
+"""Cost of compiling one character of source, in the unit of `check_value_size` (bytes of a value). Compiling 100 KiB takes up to
+0.2 s.
+"""
 
 KEPT_SOURCES_MAX = 250
 KEPT_SOURCE_MAX = 16 << 10
-"""Characters. The code of one as long takes 0.25 MB, which it shares with the plans that have it."""
+"""Length in characters of the longest source that is cached. Its code object takes 0.25 MB, shared with the plans that
+use it.
+"""
 
 
 class Binding(NamedTuple):
-    """Where generated code finds a value: an expression that is cheap to repeat, and whether it can be None.
+    """How generated code accesses a value: a Python expression that is cheap to repeat, and whether it can be None.
 
-    `base` and `place`: it is element `place` of the row held by the variable `base`.
+    If `base` is set, the value is element `place` of the row in the variable `base`.
     """
 
     code: str
@@ -51,11 +56,11 @@ class Binding(NamedTuple):
 
 
 Scope = dict[Any, Binding]
-"""Column id → Binding; ("case", slot) → Binding for CaseValue."""
+"""Bindings by column id, and by ("case", slot) for a CaseValue."""
 
 
 class Module:
-    """Everything one plan compiles to."""
+    """The generated functions, globals and frame slots of one plan."""
 
     def __init__(self, plain: bool) -> None:
         self.plain = plain
@@ -67,12 +72,12 @@ class Module:
         self._counter = 0
 
     def fresh(self, hint: str) -> str:
-        """A new identifier: no other name of the module ends in this number."""
+        """Return a new identifier that consists of `hint` and a number unique within the module."""
         self._counter += 1
         return f"{hint}_{self._counter}"
 
     def bind(self, value: Any, hint: str) -> str:
-        """The global name of an object that is no literal."""
+        """Return the global name by which generated code refers to `value`, creating it if necessary."""
         name = self._bound.get(id(value))
         if name is None:
             name = self.fresh(hint)
@@ -81,28 +86,32 @@ class Module:
         return name
 
     def new_account(self) -> int:
-        """Return a number under which `ExecutionState.keep` accounts for one collection."""
+        """Return a new id under which `ExecutionState.keep` tracks the memory of one collection."""
         self.account += 1
         return self.account
 
     def slot(self, initial: str = "None") -> int:
-        """A new slot of the execution's frame; `initial` is source."""
+        """Allocate a slot in the execution's frame and return its index. `initial` is Python source."""
         self.frame.append(initial)
         return len(self.frame) - 1
 
     def source(self) -> str:
-        """All functions, sub-functions first."""
+        """Return the source of all functions, with subfunctions first."""
         return "\n\n".join(self.functions)
 
     def execute(self, title: str) -> dict[str, Any]:
-        """Compile the source and give back its globals."""
+        """Compile and execute the source, and return its globals.
+
+        Raises:
+            SqlError: 54001 if the source exceeds Python's nesting limits.
+        """
         namespace = dict(self.names)
         source = self.source()
-        heavy(len(source) * _WEIGHT)
+        check_value_size(len(source) * _WEIGHT)
         try:
             code = (_compile_once if len(source) <= KEPT_SOURCE_MAX else _compile)(source, title)
         except (SyntaxError, RecursionError, MemoryError) as error:
-            # Python's own limits: nested parentheses, blocks, stack of the parser.
+            # Python limits nested parentheses, nested blocks and the depth of the parser's stack.
             raise SqlError("54001", "statement too complex", detail=f"The plan is nested too deep: {error}.") from error
         exec(code, namespace)
         return namespace
@@ -113,7 +122,9 @@ def _compile(source: str, title: str) -> CodeType:
 
 
 _compile_once = lru_cache(KEPT_SOURCES_MAX)(_compile)
-"""Every change of the schema has all statements planned anew, and most plans come out as they were: compiling is a third of that."""
+"""Cached `_compile`. Every schema change replans all statements, but most plans come out unchanged, and compiling is a
+third of the cost.
+"""
 
 
 class Function:
@@ -129,21 +140,24 @@ class Function:
         self.lines: list[str] = []
         self.depth = 1
         self.growing: list[str] = []
-        self.has_effects = False  # computing a row locks it or calls a volatile function
+        self.has_effects = False  # Computing a row locks it or calls a volatile function.
         given = [parameter.partition("=")[0] for parameter in parameters]
         self._known = dict(zip(given, given, strict=True))
 
     # ── names ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def need(self, name: str) -> str:
-        """A local taken from the execution state: transaction, context, parameters, frame."""
+        """Copy the execution state's attribute `name` to a local in the preamble, and return the name.
+
+        Examples are transaction, context, parameters and frame.
+        """
         if name not in self._known:
             self._known[name] = name
             self.preamble.append(f"{name} = state.{name}")
         return name
 
     def parameter(self, number: int) -> str:
-        """The local that holds $number."""
+        """Return the local that holds the statement parameter $number."""
         what = f"parameter {number}"
         name = self._known.get(what)
         if name is None:
@@ -153,7 +167,7 @@ class Function:
         return name
 
     def hoist(self, code: str) -> str:
-        """The local of a value computed once before everything else."""
+        """Return a local that holds the value of `code`, computed once in the preamble."""
         name = self._known.get("hoisted " + code)
         if name is None:
             name = self.module.fresh("h")
@@ -162,7 +176,7 @@ class Function:
         return name
 
     def cell(self) -> str:
-        """The local of a new list, empty when the function begins."""
+        """Return a new local that is set to an empty list when the function starts."""
         name = self.module.fresh("once")
         self.preamble.append(f"{name} = []")
         return name
@@ -171,12 +185,13 @@ class Function:
     def grows(
         self, collection: str, newest: str, spill: str, counter: str = "", *, hashed: bool = False
     ) -> Iterator[None]:
-        """While this is open, every tick accounts for `collection`, and spills it when it has become too large.
+        """Make every tick in this context account for the memory of `collection`, and spill it if too large.
 
         Args:
-            newest: source of an element like its others.
-            spill: the statement that makes it go on on disk.
-            counter: a local that counts its elements, where `len` does not (lists in a dict).
+            newest: Source of a typical element, used to estimate the size.
+            spill: Source of the statement that spills the collection to disk.
+            counter: A local that counts the elements, if `len` does not (as for lists in a dict).
+            hashed: Apply the memory limit for hash tables.
         """
         count = counter or f"len({collection})"
         is_full = f"state.keep({self.module.new_account()}, {count}, {newest}{', True' * hashed})"
@@ -188,12 +203,12 @@ class Function:
     # ── lines ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def line(self, text: str) -> None:
-        """One line at the current depth."""
+        """Emit one line at the current indentation."""
         self.lines.append("    " * self.depth + text)
 
     @contextmanager
     def block(self, header: str) -> Iterator[None]:
-        """An indented block under `header`."""
+        """Emit `header`, and indent the lines emitted within this context under it."""
         self.line(header)
         self.depth += 1
         before = len(self.lines)
@@ -203,17 +218,20 @@ class Function:
         self.depth -= 1
 
     def finally_run(self, text: str) -> None:
-        """Run a line after all lines so far, however they end."""
+        """Wrap all lines emitted so far in `try`, with the statement `text` as its `finally` clause."""
         self.lines = ["    try:", *["    " + line for line in self.lines], f"    finally: {text}"]
 
     def push(self, row: str) -> None:
-        """Hand out a row. The next one is not computed ahead if that has effects."""
+        """Emit code that outputs a row, and yields before the next row if computing rows has side effects."""
         self.line(f"push({row})")
         if self.has_effects:
             self.tick()
 
     def defer_errors(self, condition: str = "out") -> None:
-        """Let the rows that precede a data error come before it: a LIMIT or FETCH may never ask for the bad row."""
+        """Wrap the body so that it yields the rows computed before a data error, and only then raises.
+
+        A LIMIT or FETCH may never request the failing row.
+        """
         if self.kind == "rows":
             self.lines = [
                 "    try:",
@@ -224,7 +242,7 @@ class Function:
             ]
 
     def tick(self) -> None:
-        """A place where the execution may pause, and where growing collections are accounted for."""
+        """Emit a yield point, at which the memory of growing collections is also accounted for."""
         if self.kind == "plain":
             return
         for check in self.growing:
@@ -236,7 +254,7 @@ class Function:
             self.line("yield EMPTY")
 
     def counted_tick(self, cost: str = "1") -> None:
-        """A tick after every WORK_MAX units of work."""
+        """Emit code that adds `cost` to a work counter and ticks after every `WORK_MAX` units."""
         if self.kind == "plain":
             return
         if "work" not in self._known:
@@ -249,7 +267,7 @@ class Function:
 
     @contextmanager
     def loop(self, variable: str, iterable: str) -> Iterator[None]:
-        """A loop over something held in memory, in chunks with a tick after each."""
+        """Emit a loop over in-memory data that runs in chunks, with a tick after each chunk."""
         if self.kind == "plain":
             with self.block(f"for {variable} in {iterable}:"):
                 yield
@@ -263,7 +281,11 @@ class Function:
             self.tick()
 
     def finish(self, result: str | None = None) -> None:
-        """Close the function and hand its source to the module. `result`: what a plain or value function returns."""
+        """Finish the function and add its source to the module.
+
+        Args:
+            result: Source of the return value of a plain or value function.
+        """
         if self.kind == "rows":
             self.line("yield out")
         elif self.rows:
@@ -271,7 +293,7 @@ class Function:
         elif result is not None:
             self.line(f"return {result}")
         if self.kind == "value":
-            self.line("yield EMPTY")  # unreachable: makes it a generator
+            self.line("yield EMPTY")  # Unreachable, but makes the function a generator.
         head = f"def {self.name}({', '.join(self.parameters)}):"
         start = ["out = []", "push = out.append"] if self.rows else []
         body = ["    " + text for text in (*self.preamble, *start)]

@@ -1,10 +1,11 @@
-"""INSERT, UPDATE, DELETE, MERGE: a pipeline whose consumer writes.
+"""Code generation for INSERT, UPDATE, DELETE and MERGE: a pipeline whose consumer writes rows.
 
-Rows are written as they are found: scans read a `StatementView`, so writing cannot change what they find. The view also tells
-whether the statement has written a row already, through another match of a join or in another WITH query; as in PostgreSQL,
-only the first change takes effect. Foreign keys are checked when the statement ends: their work is queued for `finish_statement`.
+Rows are written as they are found. Scans read a `StatementView`, so the statement's own writes cannot change what they
+find. The `StatementView` also reports whether the statement has already written a row, through another join match or in
+another WITH query; as in PostgreSQL, only the first change takes effect. Foreign keys are checked at the end of the
+statement: their work is queued for `finish_statement`.
 
-HOT PATH: `UPDATE t SET a = a + $1 WHERE id = $2` is one plain function: get, decode, copy, encode, put.
+Hot path: `UPDATE t SET a = a + $1 WHERE id = $2` compiles to one plain function: get, decode, copy, encode, put.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ BATCH_ROWS = 256
 
 
 def finish_statement(pipe: Pipeline) -> None:
-    """What comes after the last row: foreign keys."""
+    """Emit the foreign key checks and actions that run after the statement's last row."""
     plans = pipe.plans
     if plans.queue >= 0:
         finish = pipe.module.bind(foreign_keys.finish_statement, "finish")
@@ -39,14 +40,14 @@ def finish_statement(pipe: Pipeline) -> None:
 
 
 def _queue(pipe: Pipeline) -> str:
-    """Source of the statement's list of foreign-key work."""
+    """Return the source of the statement's queue of foreign key work."""
     if pipe.plans.queue < 0:
         pipe.plans.queue = pipe.module.slot("[]")
     return f"{pipe.function.need('frame')}[{pipe.plans.queue}]"
 
 
 def _count(pipe: Pipeline, node: Any) -> bool:
-    """Whether this node's rows are the statement's (for the command tag), not those of a WITH query."""
+    """Check whether the node's rows count for the command tag, which those of a WITH query do not."""
     return pipe.function.name == "run"
 
 
@@ -56,7 +57,7 @@ def _by_column(assignments: Sequence[tuple[int, logical.Expression]]) -> list[tu
 
 
 def _returned(pipe: Pipeline, node: Any, scope: Scope, row: str, consume: Consume) -> None:
-    """RETURNING: the expressions over the row as it was written."""
+    """Emit the RETURNING expressions over the written row, followed by the consumer's code."""
     never = {*node.target.not_null, *node.target.table.row_key}
     inner = dict(scope)
     for place, identity in enumerate(node.target.row_ids):
@@ -82,8 +83,14 @@ def _check_policies(
     ids: tuple[int, ...],
     subject: str = "new row",
 ) -> None:
-    """Row level security, asked of a row whose columns the checks know by `ids`. It goes before the constraints, and sees the
-    generated columns. `subject`: what messages call the row."""
+    """Emit the row-level security checks for a row.
+
+    They run before constraints are checked, and they see the values of generated columns.
+
+    Args:
+        ids: The column ids by which the checks refer to the row's columns.
+        subject: What error messages call the row.
+    """
     if not checks:
         return
     function = pipe.function
@@ -104,22 +111,23 @@ def _check_policies(
 
 
 def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Rows of the source, completed and stored; conflicting ones handled as ON CONFLICT says."""
+    """Emit an INSERT, which completes and stores each source row and applies ON CONFLICT."""
     function, module = pipe.function, pipe.module
     writer = row_writer(node.target)
     transaction, context = function.need("transaction"), function.need("context")
     function.line("processed = 0")
-    listens = bool(node.target.checked_later)
-    links = module.bind(foreign_keys.Links(node.target, writer, None), "links") if listens else ""
+    has_later_checks = bool(node.target.checked_later)
+    links = module.bind(foreign_keys.Links(node.target, writer, None), "links") if has_later_checks else ""
     used = references(node.values)
     row = module.fresh("row")
-    # PostgreSQL has computed all of VALUES before it writes the first row, so that an error there comes before a constraint's.
+    # PostgreSQL evaluates all of VALUES before writing the first row, so an error there precedes a constraint
+    # violation.
     gathers = isinstance(node.source, logical.Values) and node.source.repeated
     rows = module.fresh("rows")
     conflict = node.on_conflict
     conflict_links = ""
     if conflict is not None:
-        for parameter, constant in conflict.promised:
+        for parameter, constant in conflict.assumed_parameters:
             with function.block(f"if {pipe.code(parameter, scope)} != {pipe.code(constant, scope)}:"):
                 function.line(f"raise {module.bind(dml_errors.no_arbiter, 'no_arbiter')}()")
         if conflict.assignments is not None:
@@ -136,9 +144,9 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
 
     def store(inner: Scope) -> None:
         if conflict is not None:
-            _insert_or_else(pipe, node, inner, row, conflict_links, listens, links, consume)
+            _insert_on_conflict(pipe, node, inner, row, conflict_links, has_later_checks, links, consume)
             return
-        if listens:
+        if has_later_checks:
             function.line(f"key = {module.bind(writer.insert, 'insert')}({transaction}, {row}, {context})")
             function.line(f"{_queue(pipe)}.append(({links}, key, None, {row}))")
         else:
@@ -148,9 +156,11 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
             _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
 
     many = conflict is None and not node.columns and function.kind != "plain" and ENABLED.bulk_inserts
-    # Bulk checks assume that the new rows stay, which the foreign key actions of another modification may undo.
-    gatherer = bulk_foreign_keys.gatherer(node.target) if many and listens and pipe.plans.modifies_once else None
-    if many and (gatherer is not None or not listens):
+    # Bulk checks assume that the new rows remain, but foreign key actions of another modification could delete them.
+    gatherer = (
+        bulk_foreign_keys.gatherer(node.target) if many and has_later_checks and pipe.plans.modifies_once else None
+    )
+    if many and (gatherer is not None or not has_later_checks):
         _insert_in_batches(pipe, node, scope, used, built, gathers, gatherer)
     elif gathers:
         function.line(f"{rows} = []")
@@ -178,7 +188,7 @@ def _insert_in_batches(
     gathers: bool,
     gatherer: Callable[[], bulk_foreign_keys.Gathered] | None,
 ) -> None:
-    """INSERT without RETURNING and ON CONFLICT: rows are stored a few hundred at a time."""
+    """Emit an INSERT without RETURNING or ON CONFLICT, which stores `BATCH_ROWS` rows at a time."""
     function, module = pipe.function, pipe.module
     insert = module.bind(row_writer(node.target).insert_many, "insert_many")
     rows, batch, walker = module.fresh("rows"), module.fresh("batch"), module.fresh("w")
@@ -208,17 +218,17 @@ def _insert_in_batches(
         function.tick()
 
 
-def _insert_or_else(
+def _insert_on_conflict(
     pipe: Pipeline,
     node: logical.Insert,
     scope: Scope,
     row: str,
     conflict_links: str,
-    listens: bool,
+    has_later_checks: bool,
     links: str,
     consume: Consume,
 ) -> None:
-    """ON CONFLICT: look for the colliding row first, then insert or update."""
+    """Emit INSERT ... ON CONFLICT for one row: look for a conflicting row, then insert or update."""
     function, module = pipe.function, pipe.module
     writer, conflict = row_writer(node.target), node.on_conflict
     assert conflict is not None
@@ -230,7 +240,7 @@ def _insert_or_else(
     with function.block("if key is None:"):
         function.line(f"key = {module.bind(writer.store, 'store')}(transaction, {row}, context)")
         function.line(f"{written} = {row}")
-        if listens:
+        if has_later_checks:
             function.line(f"{_queue(pipe)}.append(({links}, key, None, {row}))")
     if conflict.assignments is not None:
         with function.block("else:"):
@@ -238,7 +248,7 @@ def _insert_or_else(
             second_time = module.bind(dml_errors.second_time, "second_time")
             function.line(f"if {pipe.reader()}.is_changed(key): raise {second_time}()")
             changed = frozenset([number for number, _ in conflict.assignments])
-            if conflict.where is not None:  # the row is locked even if the condition is false
+            if conflict.where is not None:  # The row is locked even if the condition is false.
                 strength = locks.UPDATE if changed & writer.referable else locks.NO_KEY_UPDATE
                 function.line(f"transaction.lock_row(key, {strength}, 'block', {node.target.table.name!r})")
             function.line(f"{old} = {module.bind(writer.decode, 'decode')}(transaction.get(key))")
@@ -267,7 +277,7 @@ def _insert_or_else(
     with function.block(f"if {written} is not None:"):
         function.line("processed += 1")
         if node.columns:
-            # A new row is the one that was given, an updated one is another.
+            # An inserted row is the proposed row object itself; an updated row is a different object.
             xmax = Binding(f"(0 if {written} is {row} else transaction.txid & 0xFFFFFFFF or 1)", False)
             _returned(pipe, node, {**scope, node.xmax_id: xmax}, written, consume)
 
@@ -275,7 +285,10 @@ def _insert_or_else(
 def _links(
     pipe: Pipeline, target: logical.WriteTarget, writer: Any, changed: frozenset[int] | None, old_key: str
 ) -> str:
-    """Source of the foreign-key links that an update of `changed` (None: a delete) can touch; "" for none."""
+    """Return the source of the `Links` for an update of `changed`, or "" if no constraint is affected.
+
+    `changed` is None for a delete.
+    """
     links, again = (foreign_keys.Links(target, writer, changed, was_written=flag) for flag in (False, True))
     if not again.concerned:
         return ""
@@ -289,7 +302,7 @@ def _links(
 
 
 def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """New values over old ones; a row that several source rows name is updated once, by the first."""
+    """Emit an UPDATE. A row that matches several source rows is updated once, by the first match."""
     function, module = pipe.function, pipe.module
     writer = row_writer(node.target)
     changed = frozenset([number for number, _ in node.assignments])
@@ -317,7 +330,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
 
 
 def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Rows and their entries become tombstones."""
+    """Emit a DELETE, which writes tombstones for rows and their index entries."""
     function, module = pipe.function, pipe.module
     writer = row_writer(node.target)
     delete = module.bind(writer.delete, "delete")
@@ -345,7 +358,11 @@ def _modify(
     names: tuple[str, str],
     store: Consume,
 ) -> None:
-    """Let `store` write each row of the source that the statement has not written yet. `names`: locals for key and row."""
+    """Emit a loop that runs `store`'s code for each source row that the statement has not yet written.
+
+    Args:
+        names: Names of the locals for the row's key and its old values.
+    """
     function = pipe.function
     key, old = names
 
@@ -365,7 +382,7 @@ def _modify(
 
 
 def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Apply to each row of the source the first WHEN clause whose condition holds."""
+    """Emit a MERGE, which applies to each source row the first WHEN clause whose condition holds."""
     function = pipe.function
     function.need("transaction")
     function.need("context")
@@ -387,7 +404,7 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
 
 
 class _MergeActions:
-    """Writes what happens with one row; `scope` has the source's columns."""
+    """Code generator for the WHEN clauses applied to one row. `scope` holds the source's columns."""
 
     def __init__(self, pipe: Pipeline, node: logical.Merge, scope: Scope) -> None:
         self.pipe = pipe
@@ -402,7 +419,7 @@ class _MergeActions:
                 self.matched[identity] = Binding(f"{self.old}[{place}]", True, self.old, place)
 
     def write(self, actions: Sequence[logical.MergeAction]) -> None:
-        """One after the other, until the condition of one holds."""
+        """Emit nested conditionals that run the first of `actions` whose condition holds."""
         if not actions:
             self.function.line("pass")
             return
@@ -438,7 +455,7 @@ class _MergeActions:
         function.line(stored)
 
     def _change(self, action: logical.MergeAction) -> None:
-        """UPDATE or DELETE of the row that matched."""
+        """Emit the UPDATE or DELETE of the matched row."""
         function, module, pipe = self.function, self.pipe.module, self.pipe
         key, old, new, ids = self.key, self.old, self.new, self.target.row_ids
         again = module.bind(dml_errors.merged_twice, "merged_twice")

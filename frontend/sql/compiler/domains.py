@@ -1,7 +1,7 @@
-"""The constraints of domains as functions of a value.
+"""Domain constraints, compiled into functions of a value.
 
-Every way into a domain goes through them: literals, parameters, COPY, casts, assignments, fields of JSON. They are compiled when a definition is
-first met, and kept until another one is.
+Every value that enters a domain is checked by these functions: literals, parameters, COPY input, casts, assignments and
+JSON fields. The constraints are compiled on first use and cached until a different version of the domain is seen.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ STORED_PATH = ("pg_catalog",)
 
 
 class _Compiled(NamedTuple):
-    """Of a domain and all that it is over.
+    """The compiled constraints of a domain and of all its base domains.
 
     Attributes:
-        records: from the outermost in; the same objects as long as nothing has changed.
-        names: of the constraints whose values `test` gives, innermost domain first.
+        records: Catalog records, outermost domain first. They remain the same objects until a domain is altered.
+        names: Names of the constraints whose results `test` returns, innermost domain first.
     """
 
     records: tuple[Domain, ...]
@@ -42,7 +42,7 @@ _latest: dict[int, _Compiled] = {}
 
 
 def domains_of(catalog: Catalog, oid: int) -> tuple[Domain, ...]:
-    """A domain and those that it is over, from the outermost in."""
+    """Return the domain `oid` followed by its base domains, outermost first."""
     found = []
     record = catalog.user_type(oid)
     while isinstance(record, Domain) and record.oid == oid:
@@ -53,7 +53,7 @@ def domains_of(catalog: Catalog, oid: int) -> tuple[Domain, ...]:
 
 
 def value_row(domain: Domain) -> Table:
-    """VALUE as the one column of a row, which is how a check is bound."""
+    """Return a one-column table whose column is VALUE, for binding the domain's CHECK expressions."""
     column = Column(number=1, name="value", type=domain.type, typmod=domain.typmod)
     return Table(oid=0, name=domain.name, schema=domain.schema, storage=0, columns=(column,))
 
@@ -74,13 +74,19 @@ def _compile(records: tuple[Domain, ...], context: Context) -> _Compiled:
             ).expression
             for record, constraint in checks
         ]
-        test = row_values(value_row(records[0]), bound, PLAIN_CONTEXT)  # each call says whose it is
+        test = row_values(value_row(records[0]), bound, PLAIN_CONTEXT)  # Each call passes its own context.
     names = tuple([constraint.name for _, constraint in checks])
     return _Compiled(records, any(record.not_null for record in records), names, test)
 
 
 def check_domain(oid: int, value: Any, context: Context) -> Any:
-    """See `frontend.types.user_types.checked_in_domain`."""
+    """Return `value` if it satisfies the constraints of the domain `oid`.
+
+    This implements `frontend.types.user_types.checked_in_domain`.
+
+    Raises:
+        SqlError: 23502 for a NOT NULL violation, 23514 for a CHECK violation.
+    """
     catalog = context.catalog
     found = _latest.get(oid)
     if found is None or any(catalog.objects.get(record.oid) is not record for record in found.records):

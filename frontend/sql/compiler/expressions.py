@@ -1,17 +1,19 @@
-"""Bound expressions to Python expressions, with SQL's three-valued logic where it is needed and nowhere else.
+"""Compiles bound SQL expressions to Python expressions, using three-valued logic only where it is needed.
 
-Three readings of one expression:
+An expression can be compiled in three forms:
 
     value(e)   a Python expression for its value, None for NULL
-    test(e)    true exactly where e is TRUE           WHERE, join conditions, CHECK's other half, CASE conditions
-    fails(e)   true exactly where e is FALSE          under NOT
+    test(e)    true exactly when e is TRUE            WHERE, join conditions, CASE conditions
+    fails(e)   true exactly when e is FALSE           under NOT, CHECK constraints
 
-`test` and `fails` turn AND, OR and NOT into Python's own, since NULL and FALSE need not be told apart there. `value` tells
-them apart, but tests for None only what can be None: NOT NULL columns, constants and the results of most operators cannot.
+`test` and `fails` translate AND, OR and NOT to Python's operators, because they need not distinguish NULL from the
+other non-matching result. `value` does distinguish them, but tests for None only where a value is nullable. NOT NULL
+columns, constants and the results of most operators are not.
 
-Arguments that are tested and then used are bound by `:=` in the test, so everything stays one expression, evaluation stays
-lazy, and a subquery is a `(yield from …)` in its place. Parts that do not depend on a row (parameters, stable calls over them)
-are computed once: before the loops if they are immutable and no CASE, AND or OR guards them, else for the first row that asks.
+An argument that is tested and then used is bound with `:=` inside the test. The result therefore stays a single
+expression, evaluation stays lazy, and a subquery is simply a `(yield from …)` in its place. Subexpressions that do not
+depend on the row (parameters, and stable calls over them) are computed once: before the loops if they are immutable and
+not guarded by CASE, AND or OR, and otherwise for the first row that needs them.
 """
 
 from __future__ import annotations
@@ -50,19 +52,28 @@ NULL = Binding("None", True)
 
 
 def is_atom(code: str) -> bool:
-    """Whether the code may be written several times for the price of one."""
+    """Check whether `code` is a name, literal or simple subscript that is cheap to repeat."""
     return _ATOM.match(code) is not None
 
 
 def is_none(code: str) -> str:
-    """Source of the test for NULL; Python warns of `is` with a literal, whose answer is known."""
+    """Return the source of a NULL test on `code`.
+
+    For a literal the result is "False", because Python warns about `is` with a literal.
+    """
     return "False" if is_atom(code) and not code[0].isalpha() else f"{code} is None"
 
 
 def instantiate(
     function: Function, template: str, names: Mapping[str, object], codes: Sequence[str], state: str = ""
 ) -> str:
-    """An inline template with its names bound and its placeholders filled."""
+    """Return the source of an inline template with its global names bound and its placeholders filled.
+
+    Args:
+        names: Objects that the template refers to, by name.
+        codes: Source of the arguments, for the placeholders {0}, {1} and so on.
+        state: Source of the aggregate state, for the placeholder {s}.
+    """
     for name, value in names.items():
         template = re.sub(rf"\b{name}\b", function.module.bind(value, name), template)
     template = template.replace("{s}", state)
@@ -70,7 +81,11 @@ def instantiate(
 
 
 def is_plain_equality(expression: logical.Expression) -> bool:
-    """Whether this Call of = agrees with Python's == on hash keys (same type, or integers of different widths)."""
+    """Check whether `expression` is an = call that agrees with Python's == on hash keys.
+
+    This holds for operands of the same hashable type (text and varchar count as one type) and for integers of different
+    widths.
+    """
     if not isinstance(expression, logical.Call) or expression.operator != "=" or len(expression.arguments) != 2:
         return False
     left, right = expression.arguments[0].type, expression.arguments[1].type
@@ -81,7 +96,10 @@ def is_plain_equality(expression: logical.Expression) -> bool:
 
 
 def hashable(type_oid: int) -> bool:
-    """Whether values of the type, or their hash keys, can be dictionary keys that agree with = (records may hold NULLs)."""
+    """Check whether the type's values, or their hash keys, work as dict keys that agree with SQL's =.
+
+    Records do not, because they may contain NULLs.
+    """
     if type_oid in (oids.RECORD, oids.JSON, oids.UNKNOWN) or form_of(type_oid) >= oids.FIRST_USER_OID:
         return False
     entry = type_by_oid(type_oid)
@@ -89,7 +107,7 @@ def hashable(type_oid: int) -> bool:
 
 
 class Expressions:
-    """Compiles expressions into one function."""
+    """Expression compiler for one generated function."""
 
     def __init__(self, function: Function, plans: PlanCompiler) -> None:
         self.function = function
@@ -98,12 +116,12 @@ class Expressions:
         self._lazy = 0
         self.in_scan_filter = False
         self.known: dict[logical.Expression, Binding] = {}
-        """Expressions that the current row has a value of already, in the place that is being written."""
+        """Expressions whose values are already computed for the current row at this point of the generated code."""
 
-    # ── the three readings ─────────────────────────────────────────────────────────────────────────────────────────
+    # ── value, test and fails ──────────────────────────────────────────────────────────────────────────────────────
 
     def value(self, expression: logical.Expression, scope: Scope) -> Binding:
-        """Python source of the expression's value."""
+        """Return the source and nullability of the expression's value. Raises 0A000 if it is unsupported."""
         if self.known and has_hash(expression) and expression in self.known:
             return self.known[expression]
         method = _VALUES.get(type(expression))
@@ -115,7 +133,7 @@ class Expressions:
         return self.value(expression, scope).code
 
     def test(self, expression: logical.Expression, scope: Scope) -> str:
-        """Python source that is true where the expression is TRUE."""
+        """Return Python source that is true exactly when the expression is TRUE."""
         if isinstance(expression, logical.BooleanOperation):
             parts = [self.test(expression.arguments[0], scope)]
             self._lazy += 1
@@ -126,7 +144,7 @@ class Expressions:
             return self.fails(expression.operand, scope)
         if isinstance(expression, logical.Constant):
             return "True" if expression.value is True else "False"
-        if isinstance(expression, logical.Call) and expression.strict and not _waits(expression):
+        if isinstance(expression, logical.Call) and expression.strict and not _is_blocking(expression):
             return self._strict_test(expression, scope, "{}")
         if isinstance(expression, logical.InList):
             return self._in_list_test(expression, scope)
@@ -135,7 +153,7 @@ class Expressions:
         return self.code(expression, scope)
 
     def fails(self, expression: logical.Expression, scope: Scope) -> str:
-        """Python source that is true where the expression is FALSE."""
+        """Return Python source that is true exactly when the expression is FALSE."""
         if isinstance(expression, logical.BooleanOperation):
             parts = [self.fails(expression.arguments[0], scope)]
             self._lazy += 1
@@ -146,7 +164,7 @@ class Expressions:
             return self.test(expression.operand, scope)
         if isinstance(expression, logical.Constant):
             return "True" if expression.value is False else "False"
-        if isinstance(expression, logical.Call) and expression.strict and not _waits(expression):
+        if isinstance(expression, logical.Call) and expression.strict and not _is_blocking(expression):
             return self._strict_test(expression, scope, "not {}")
         value = self.value(expression, scope)
         return f"(({value.code}) is False)" if value.nullable else f"(not {value.code})"
@@ -157,7 +175,7 @@ class Expressions:
         return self.literal(expression.value)
 
     def literal(self, value: Any) -> Binding:
-        """Source of a constant."""
+        """Return a binding for a constant: a Python literal if possible, otherwise a global name."""
         if value is None:
             return NULL
         if value is True or value is False:
@@ -180,7 +198,7 @@ class Expressions:
     # ── calls ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _invariant(self, expression: logical.Expression) -> bool:
-        """Whether the value is the same for all rows of this function's run."""
+        """Check whether the expression has the same value for all rows in one run of this function."""
         if self.function.kind == "plain" or self.plans.changes_settings:
             return False
         useful = False
@@ -202,10 +220,10 @@ class Expressions:
         return Binding(self._once(expression, binding.code), binding.nullable)
 
     def _once(self, expression: logical.Expression, code: str) -> str:
-        """Return source that computes `code` once.
+        """Return source that computes `code` only once.
 
-        It may fail without any row only where PostgreSQL's planner evaluates it: to fold an immutable expression, or to
-        estimate a table's filter.
+        The code runs before the first row, where it can raise an error even for empty input, only if PostgreSQL's
+        planner would evaluate it too: to fold an immutable expression, or to estimate a table's filter.
         """
         if not self._lazy and (self.in_scan_filter or not _is_stable(expression)):
             return self.function.hoist(code)
@@ -213,9 +231,10 @@ class Expressions:
         return f"({cell}[0] if {cell} else {self.module.bind(values.keep_first, 'keep_first')}({cell}, {code}))"
 
     def _operands(self, operands: Sequence[logical.Expression], scope: Scope) -> tuple[str, list[Binding]]:
-        """Return the bindings of operands, and source to put before their use.
+        """Return (source to place before the operands' use, bindings of the operands).
 
-        Tests for NULL skip the later operands, so volatile ones are evaluated beforehand, in order.
+        NULL tests short-circuit and skip later operands, so if any operand is volatile, all are evaluated first, in
+        order.
         """
         bindings = [self.value(operand, scope) for operand in operands]
         if len(operands) < 2 or not walk.is_volatile(tuple(operands)):
@@ -224,7 +243,7 @@ class Expressions:
         return f"({', '.join([code for code, _ in kept])}) and ", [binding for _, binding in kept]
 
     def _call(self, expression: logical.Call, scope: Scope) -> Binding:
-        if _waits(expression):
+        if _is_blocking(expression):
             return self._blocking(expression, registry.SCALARS[expression.signature], scope)
         before, arguments = self._operands(expression.arguments, scope)
         build, uses = self._builder(expression)
@@ -235,7 +254,7 @@ class Expressions:
         return Binding(f"({before}{result.code})", result.nullable) if before else self._hoisted(expression, result)
 
     def _builder(self, expression: logical.Call) -> tuple[Callable[[Sequence[str]], str], list[int]]:
-        """How the call is written, given its arguments' source, and how often each argument occurs in it."""
+        """Return (function from argument sources to the call's source, use count of each argument)."""
         count = len(expression.arguments)
         implementation = registry.SCALARS.get(expression.signature)
         if implementation is None:
@@ -260,7 +279,10 @@ class Expressions:
         return (lambda codes: f"{name}({', '.join([*lead, *codes])})"), [1] * count
 
     def _precompiled(self, expression: logical.Call, implementation: Any) -> str | None:
-        """A function of the first argument, where the others are constants (a LIKE pattern)."""
+        """Return the name of a one-argument function specialized for the call's other, constant arguments.
+
+        An example is a precompiled LIKE pattern. Return None if the call cannot be precompiled.
+        """
         others = expression.arguments[1:]
         if implementation.precompile is None or not others or not ENABLED.precompiled_patterns:
             return None
@@ -289,7 +311,7 @@ class Expressions:
 
         def build(codes: Sequence[str]) -> str:
             before = ", ".join([*lead, *codes[:-1]])
-            if expression.signature.startswith("format("):  # takes NULL for no arguments
+            if expression.signature.startswith("format("):  # format() treats a NULL array as no arguments.
                 return f"{name}({before}, *({flattened}({codes[-1]}) or ()))"
             spread = f"*{flattened}({temporary})"
             return (
@@ -305,7 +327,13 @@ class Expressions:
         uses: Sequence[int],
         never_null: bool,
     ) -> Binding:
-        """A call that is not made when an argument is NULL."""
+        """Return the binding of a strict call, which yields NULL without being made if any argument is NULL.
+
+        Args:
+            build: Returns the call's source, given the source of its arguments.
+            uses: How many times each argument occurs in the call's source.
+            never_null: Whether the result is always non-NULL for non-NULL arguments.
+        """
         tests, codes = self._tests(arguments, uses, "is None")
         if tests is None:
             return NULL
@@ -350,7 +378,7 @@ class Expressions:
         return "(" + before + " and ".join([*tests, body]) + ")"
 
     def _blocking(self, expression: logical.Call, implementation: Any, scope: Scope) -> Binding:
-        """A function that waits: it says how long, as often as it likes, and the execution pauses."""
+        """Compile a call of a blocking function, which yields wait times for which the execution pauses."""
         if self.function.kind == "plain":
             raise unsupported(f"{expression.signature.partition('(')[0]}() in an expression of a table's definition")
         arguments = [self.value(argument, scope) for argument in expression.arguments]
@@ -376,7 +404,7 @@ class Expressions:
         return self._hoisted(expression, self.convert(operand, expression))
 
     def convert(self, operand: Binding, expression: logical.Cast) -> Binding:
-        """The operand converted along the cast's path."""
+        """Return the binding of `operand` converted by the cast's implementation."""
         implementation = expression.path.implementation
         if implementation.inline == "{0}":
             return operand
@@ -425,7 +453,7 @@ class Expressions:
         if not any(part.nullable for part in parts):
             return Binding("(" + f" {expression.operator} ".join([part.code for part in parts]) + ")", False)
         decisive, other = ("False", "True") if expression.operator == "and" else ("True", "False")
-        # Evaluated left to right; NULL is remembered, the decisive value ends it.
+        # Evaluate left to right. Remember NULLs, and stop at the first value that decides the result.
         temporaries = [part.code if is_atom(part.code) else self.module.fresh("t") for part in parts]
         tests = [
             f"{name} is {decisive}" if name == part.code else f"({name} := {part.code}) is {decisive}"
@@ -474,7 +502,7 @@ class Expressions:
         return code
 
     def _kept(self, binding: Binding) -> tuple[str, Binding]:
-        """(source that evaluates and keeps the value, binding of the kept value)."""
+        """Return (source that evaluates the value and saves it in a temporary, binding of the saved value)."""
         if is_atom(binding.code):
             return binding.code, binding
         temporary = self.module.fresh("t")
@@ -517,7 +545,7 @@ class Expressions:
         nullable = nullable or otherwise.nullable
         text = "(" + "".join(pieces) + otherwise.code + ")"
         if kept:
-            # `x is x` evaluates the operand once, whatever branch is taken.
+            # `x is x` evaluates the operand exactly once, whichever branch is taken.
             name = kept[1:].split(" ", 1)[0]
             text = f"({text} if {kept} is {name} else None)"
         return Binding(text, nullable)
@@ -533,7 +561,7 @@ class Expressions:
         text = parts[-1].code
         for part in reversed(parts[:-1]):
             code, kept = self._kept(part)
-            text = f"{kept.code} if {code} is not None else {text}"  # Python counts nested parentheses
+            text = f"{kept.code} if {code} is not None else {text}"  # Python limits the nesting of parentheses.
         return Binding(f"({text})" if len(parts) > 1 else text, parts[-1].nullable)
 
     def _min_max(self, expression: logical.MinMax, scope: Scope) -> Binding:
@@ -545,7 +573,11 @@ class Expressions:
     # ── lists ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _membership(self, comparison: logical.Expression, items: str, cache: str) -> str | None:
-        """Source of a cached (set of hash keys, whether there is a NULL) for items that do not change; None: not hashable."""
+        """Return source that builds (set of hash keys, whether a NULL is present) from `items`.
+
+        The items must not change between rows, so that the caller can cache the result. Return None if the comparison
+        cannot use hashing.
+        """
         if not is_plain_equality(comparison):
             return None
         assert isinstance(comparison, logical.Call)
@@ -558,7 +590,10 @@ class Expressions:
         return all(isinstance(item, logical.Constant | logical.ParameterRef) for item in expression.items)
 
     def _set_of(self, expression: logical.InList, scope: Scope) -> tuple[str, bool, str] | None:
-        """(local of the set, whether it certainly has no NULL, hash function) where the list is long and constant."""
+        """Return (name of the set, whether it is known to have no NULL, name of the hash key function).
+
+        Return None unless the IN list is long, hashable, and consists of constants and parameters.
+        """
         if len(expression.items) < 5 or not self._in_list_items(expression) or not ENABLED.hashed_lists:
             return None
         if not is_plain_equality(expression.comparison):
@@ -613,7 +648,7 @@ class Expressions:
             text = f"({hit} if {key} in {members}[0] else {miss if certain else f'None if {members}[1] else {miss}'})"
         else:
             self._lazy += 1
-            items = [self._kept(self.value(item, scope)) for item in expression.items]  # each is evaluated once
+            items = [self._kept(self.value(item, scope)) for item in expression.items]  # Evaluate each item once.
             self._lazy -= 1
             tests = " or ".join(
                 [
@@ -631,7 +666,7 @@ class Expressions:
     def _quantified(self, expression: logical.Quantified, scope: Scope) -> Binding:
         operand_code, operand = self._kept(self.value(expression.operand, scope))
         array = self.value(expression.array, scope)
-        may_skip = not walk.is_volatile(expression.operand)  # as the test of an empty set does
+        may_skip = not walk.is_volatile(expression.operand)  # The empty-set test skips the operand.
         if (
             may_skip
             and not expression.all
@@ -645,7 +680,7 @@ class Expressions:
                 members = self.module.fresh("t")
                 key = hash_key(expression.operand.type)
                 lookup = f"{self.module.bind(key, 'hash_key')}({operand.code})" if key is not None else operand.code
-                # The array itself NULL: members is None. Nothing is among no elements, not even NULL.
+                # `members` is None if the array itself is NULL. An empty array gives FALSE, even for a NULL operand.
                 return Binding(
                     f"(None if ({members} := {self._once(expression.array, code)}) is None "
                     f"else False if not {members}[0] and not {members}[1] "
@@ -710,7 +745,7 @@ class Expressions:
         return Binding(f"{name}({operand}, {self._subscripts(expression, scope)}, {base})", True)
 
     def _subscripts(self, expression: logical.Subscript | logical.SubscriptAssign, scope: Scope) -> str:
-        """Source of a tuple: one number a dimension, or one (lower, upper) where it is a slice."""
+        """Return the source of a tuple with one entry per dimension: an index, or (lower, upper) for a slice."""
         parts: list[str] = []
         for lower, upper in expression.subscripts:
             if not expression.slice:
@@ -774,7 +809,7 @@ _VALUES: dict[type, Any] = {
 
 
 def _is_never_null(call: logical.Call) -> bool:
-    """Tell whether a strict call gives NULL only for a NULL argument."""
+    """Check whether a strict call returns NULL only for a NULL argument."""
     return call.operator in _NEVER_NULL_OPERATORS and not registry.SCALARS[call.signature].may_return_null
 
 
@@ -791,7 +826,10 @@ def _is_stable(expression: logical.Expression) -> bool:
     )
 
 
-def _waits(call: logical.Call) -> bool:
-    """Whether the function is one that waits: a generator, which is true whatever it would return."""
+def _is_blocking(call: logical.Call) -> bool:
+    """Check whether the call is to a blocking function.
+
+    Such a function returns a generator, which is truthy regardless of its eventual result.
+    """
     implementation = registry.SCALARS.get(call.signature)
     return implementation is not None and implementation.blocking

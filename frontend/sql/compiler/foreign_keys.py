@@ -1,14 +1,16 @@
-"""Foreign keys and deferrable unique constraints: what follows from rows that were written, done when the statement ends, or at COMMIT
-where deferred.
+"""Checks and actions of foreign keys and deferrable unique constraints.
 
-    INSERT, UPDATE of the child     the parent must exist            reads its key, registers a KEY SHARE check of it
-    INSERT, UPDATE, unique key      no other row has it              scans its entries, registers an EXCLUSIVE check of it
-    DELETE, UPDATE of the parent    no child may refer to it         NO ACTION, RESTRICT: 23503
-                                    or the children follow           CASCADE, SET NULL, SET DEFAULT: written, and so on from them
+They run at the end of the statement, or at COMMIT if the constraint is deferred.
 
-The statement queues (links, key, old row, new row) for each row that it wrote. `finish_statement` works through the queue in
-the order of PostgreSQL's triggers: row by row, first as a parent and then as a child, and what actions write joins the end.
-A check is skipped where its row is gone again. Adjudication does the rest: a parent deleted elsewhere collides with the KEY SHARE check.
+    INSERT, UPDATE of the child     the parent must exist           reads its key, registers a KEY SHARE check
+    INSERT, UPDATE of a unique key  no other row has the key        scans its entries, registers an EXCLUSIVE check
+    DELETE, UPDATE of the parent    no child may reference it       NO ACTION, RESTRICT: 23503
+                                    or the children are changed     CASCADE, SET NULL, SET DEFAULT, recursively
+
+The statement queues (links, key, old row, new row) for each row that it writes. `finish_statement` processes the queue
+in the order of PostgreSQL's triggers: row by row, first as a parent and then as a child. Rows written by actions are
+appended to the queue. A check is skipped if its row has been deleted in the meantime. Adjudication handles concurrent
+transactions: deleting the parent conflicts with the KEY SHARE check.
 """
 
 from __future__ import annotations
@@ -43,11 +45,11 @@ DEPTH_MAX = 1_000_000
 
 
 class Links:
-    """The constraints that writing a table's rows can touch and that are looked at later.
+    """The constraints that a write to a table can affect and that are checked after the row is written.
 
     Args:
-        changed: attribute numbers that an UPDATE assigns; None for INSERT and DELETE.
-        was_written: the transaction has written the old row, so checks of it may still be waiting.
+        changed: Attribute numbers that an UPDATE assigns; None for INSERT and DELETE.
+        was_written: Whether the transaction wrote the old row, so that checks of it may still be pending.
     """
 
     def __init__(
@@ -61,7 +63,7 @@ class Links:
         self.table = target.table
         self.key_columns = target.table.key_columns
         self.writer = writer
-        # A row that gets another key is another row to the checks that are waiting.
+        # Pending checks find their row by key, so a row whose key changes needs new checks.
         self.follows_moves = was_written and changed is not None and bool(changed & set(self.key_columns))
         self.own = [
             constraint
@@ -80,7 +82,10 @@ Work = tuple[Links, bytes, Row | None, Row | None]
 
 
 class Deferred:
-    """A check that waits for the end of the statement or for COMMIT. `restricts`: it is that of a RESTRICT action."""
+    """A constraint check that is pending until the end of the statement or until COMMIT.
+
+    `restricts` is True for the check of a RESTRICT action.
+    """
 
     __slots__ = ("constraint", "key", "parent_side", "restricts", "table", "values")
 
@@ -106,29 +111,37 @@ def _take(row: Row, numbers: Sequence[int]) -> tuple[Any, ...]:
 
 
 def _is_same(old: tuple[Any, ...], new: tuple[Any, ...]) -> bool:
-    """Whether a key has not changed at all: 1.0 becoming 1.00 is a change though they are equal; NaN staying NaN is none."""
+    """Check whether a key value is identical, not merely equal: 1.0 to 1.00 is a change, NaN to NaN is not."""
     return identity(old) == identity(new)
 
 
-def is_deferred(constraint: Constraint, said: dict[int | None, bool] | None) -> bool:
-    """Whether the constraint waits for COMMIT; `said` by SET CONSTRAINTS (`ExecutionState.constraints_deferred`)."""
+def is_deferred(constraint: Constraint, overrides: dict[int | None, bool] | None) -> bool:
+    """Check whether the constraint is deferred until COMMIT.
+
+    Args:
+        overrides: The SET CONSTRAINTS state; see `ExecutionState.constraints_deferred`.
+    """
     if not constraint.deferrable:
         return False
-    if said:
-        if constraint.oid in said:
-            return said[constraint.oid]
-        if None in said:
-            return said[None]
+    if overrides:
+        if constraint.oid in overrides:
+            return overrides[constraint.oid]
+        if None in overrides:
+            return overrides[None]
     return constraint.initially_deferred
 
 
 def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
-    """Run the actions and checks of all that was written, or leave checks for COMMIT."""
+    """Run the referential actions and checks for the queued rows, and save deferred checks for COMMIT.
+
+    Raises:
+        SqlError: 23503 or 23505 for a violation, 54001 if the queue exceeds `DEPTH_MAX` rows.
+    """
     transaction, context = state.transaction, state.context
     acted_on: dict[int, ChildTable] = {}
-    is_as_written = len(queue) == 1 and queue[0][2] is None  # one row was inserted, and nothing else has been done
+    is_as_written = len(queue) == 1 and queue[0][2] is None  # The only write was one inserted row.
     parents = None if is_as_written else Parents()
-    for place, (links, key, old, new) in enumerate(queue, 1):  # the queue grows meanwhile
+    for place, (links, key, old, new) in enumerate(queue, 1):  # Actions append to the queue.
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions reach too many rows in one statement")
         if old is not None:
@@ -139,8 +152,8 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 action = constraint.on_delete if new is None else constraint.on_update
                 if action not in "ar":
                     yield from _act(state, queue, acted_on, table, constraint, action, values, new)
-                    parents = Parents()  # the action may have removed some
-                if action not in "ard":  # a default may be the very key that goes away
+                    parents = Parents()  # The action may have deleted cached parents.
+                if action not in "ard":  # The default may be the very key that is being removed.
                     continue
                 check = Deferred(links.table, constraint, key, values, True, action == "r")
                 if action == "a" and is_deferred(constraint, state.constraints_deferred):
@@ -162,7 +175,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 elif constraint.kind == "u":
                     _check_unique(transaction, context, check)
                 elif parents is None:
-                    _check_child_side(transaction, context, check, is_as_written)  # HOT: nothing to wait for
+                    _check_child_side(transaction, context, check, is_as_written)  # Hot path: no need to yield.
                 else:
                     parents.check(transaction, context, check)
         if not place % CHUNK:
@@ -170,27 +183,36 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
 
 
 def check_no_longer_deferred(
-    transaction: Transaction, context: Context, deferred: list[Any], said: dict[int | None, bool], *, keep: bool
+    transaction: Transaction, context: Context, deferred: list[Any], overrides: dict[int | None, bool], *, keep: bool
 ) -> Yields:
-    """The checks that SET CONSTRAINTS has made immediate; the others go on waiting. Raises 23503 and 23505.
+    """Run the pending checks that SET CONSTRAINTS has made immediate, and leave the others pending.
 
-    With `keep` they are made again at COMMIT: a savepoint may bring back the time when they were waiting.
+    Args:
+        overrides: The SET CONSTRAINTS state; see `ExecutionState.constraints_deferred`.
+        keep: Also run these checks at COMMIT, because rolling back to a savepoint can make them pending again.
+
+    Raises:
+        SqlError: 23503 or 23505 for a violation.
     """
-    due = [check for check in deferred if not is_deferred(check.constraint, said)]
+    due = [check for check in deferred if not is_deferred(check.constraint, overrides)]
     if not keep:
-        deferred[:] = [check for check in deferred if is_deferred(check.constraint, said)]
+        deferred[:] = [check for check in deferred if is_deferred(check.constraint, overrides)]
     yield from check_deferred(transaction, context, due)
 
 
 def check_deferred(transaction: Transaction, context: Context, deferred: list[Any]) -> Yields:
-    """All deferred checks of the transaction, before it is proposed; empties the list. Raises 23503 and 23505."""
+    """Run and clear the transaction's deferred checks, before its proposal is submitted.
+
+    Raises:
+        SqlError: 23503 or 23505 for a violation.
+    """
     pending = deferred[:]
     deferred.clear()
     parents = Parents()
     for count, check in enumerate(pending):
         if not count % CHUNK:
             yield EMPTY
-        if not _still_holds(context.catalog, check):
+        if not _constraint_exists(context.catalog, check):
             continue
         if not isinstance(check, Deferred):
             yield from check.check(transaction, context)
@@ -208,7 +230,7 @@ def _check(transaction: Transaction, context: Context, check: Deferred) -> Yield
 
 
 class Parents:
-    """Which parents have been found and locked by the checks of one run: many rows have the same."""
+    """Cache of the parent rows that one run of checks has found and locked. Many child rows share a parent."""
 
     __slots__ = ("_known",)
 
@@ -216,19 +238,19 @@ class Parents:
         self._known: set[tuple[int, tuple[Any, ...]]] = set()
 
     def check(self, transaction: Transaction, context: Context, check: Deferred) -> None:
-        """As `_check_child_side`."""
+        """Run `_check_child_side`, unless the parent has already been found and locked."""
         what = check.constraint.oid, check.values
         try:
             is_known = what in self._known
-        except TypeError:  # an array, which no set holds
+        except TypeError:  # Arrays are unhashable.
             _check_child_side(transaction, context, check)
             return
         if not is_known and _check_child_side(transaction, context, check):
             self._known.add(what)
 
 
-def _still_holds(catalog: Catalog, check: Deferred) -> bool:
-    """Whether the constraint is still there: since the row was written, the transaction may have dropped it or its table."""
+def _constraint_exists(catalog: Catalog, check: Deferred) -> bool:
+    """Check whether the constraint still exists; the transaction may have dropped it or its table."""
     table = catalog.objects.get(check.table.oid)
     if not isinstance(table, Table):
         return False
@@ -237,7 +259,7 @@ def _still_holds(catalog: Catalog, check: Deferred) -> bool:
 
 
 def _is_as_checked(transaction: Transaction, check: Deferred) -> bool:
-    """Whether the row is still there with the values to check; else it was deleted or changed again since."""
+    """Check whether the row still exists with the values to check, and was not deleted or changed since."""
     data = transaction.get(check.key)
     if data is None:
         return False
@@ -249,7 +271,7 @@ def _is_as_checked(transaction: Transaction, check: Deferred) -> bool:
 
 
 def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
-    """From the values of a unique key to what its entries begin with."""
+    """Return a cached function from a unique key's values to the common prefix of its index entries."""
     storage, made_for, make = _entries_makers.get(index.oid, (0, None, None))
     if make is None or made_for is not index or storage != table.storage:
         columns = [KeyColumn(part.type, True, part.descending, part.nulls_first) for part in index.key]
@@ -268,7 +290,7 @@ def _check_unique(transaction: Transaction, context: Context, check: Deferred) -
     if not _is_as_checked(transaction, check):
         return
     entries_at = _entries_maker(table, index)(*values)
-    transaction.lock(entries_at, EXCLUSIVE)  # what another transaction with this key locks, too
+    transaction.lock(entries_at, EXCLUSIVE)  # Another transaction with this key takes the same lock.
     scan = transaction.scan(entries_at, successor(entries_at))
     found: list[tuple[bytes, bytes]] = []
     while not scan.done and len(found) < 2:
@@ -276,25 +298,28 @@ def _check_unique(transaction: Transaction, context: Context, check: Deferred) -
     if len(found) > 1:
         others = [(key, suffix) for key, suffix in found if key not in transaction.writes]
         for _, suffix in others:
-            transaction.find(prefix(table.storage, 0) + suffix)  # who is changing that row decides first
+            transaction.find(prefix(table.storage, 0) + suffix)  # Wait for a transaction that is changing the row.
         error = SqlError(
             "23505",
             f'duplicate key value violates unique constraint "{constraint.name}"',
-            detail=_told(context, table, constraint.columns, values, "already exists", required=False),
+            detail=_key_detail(context, table, constraint.columns, values, "already exists", required=False),
             **_names(context, table, constraint),
         )
-        error.rests_on = others[0][0] if others else None
+        error.violating_key = others[0][0] if others else None
         raise error
 
 
-# ── the child's side ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── child side ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _check_child_side(transaction: Transaction, context: Context, check: Deferred, is_as_written: bool = False) -> bool:
-    """Whether the row has a parent, which is locked now: it may need none.
+    """Find and lock the row's parent; return False if the row needs no parent.
 
     Args:
-        is_as_written: it is known that the row still has these values.
+        is_as_written: Whether the row is known to still have the values to check.
+
+    Raises:
+        SqlError: 23503 if the parent is missing or MATCH FULL is violated.
     """
     constraint, values, table = check.constraint, check.values, check.table
     if None in values and not (constraint.match_full and any(value is not None for value in values)):
@@ -319,25 +344,26 @@ def _check_child_side(transaction: Transaction, context: Context, check: Deferre
 
 
 def no_parent(context: Context, table: Table, constraint: Constraint, values: tuple[Any, ...]) -> SqlError:
-    """23503 for a row that refers to nothing."""
+    """Build the 23503 error for a child row whose parent does not exist."""
     catalog = context.catalog
     parent = catalog.table(constraint.foreign_table)
     error = SqlError(
         "23503",
         f'insert or update on table "{table.name}" violates foreign key constraint "{constraint.name}"',
-        detail=_told(context, table, constraint.columns, values, f'is not present in table "{parent.name}"'),
+        detail=_key_detail(context, table, constraint.columns, values, f'is not present in table "{parent.name}"'),
         **_names(context, table, constraint),
     )
     wanted = key_types.in_parent_types(table, parent, constraint, values, context)
-    error.rests_on = None if wanted is None else parent_finder(catalog, parent, constraint).key(wanted)
+    error.violating_key = None if wanted is None else parent_finder(catalog, parent, constraint).key(wanted)
     return error
 
 
 class ParentFinder:
-    """Finds the parent row of a child's values by its key.
+    """Looks up the parent row of a foreign key by the referenced key.
 
     Attributes:
-        parent, index: what it was made for; a key that the rows are stored under is no index.
+        parent: The version of the parent table that this finder was built for.
+        index: The unique index to search; None if the rows are stored under the referenced key.
     """
 
     __slots__ = ("_limits", "_make_key", "_places", "_rows_at", "index", "parent")
@@ -368,7 +394,7 @@ class ParentFinder:
         self._places = [numbers.index(number) for number in parts]
 
     def find_each(self, transaction: Transaction, wanted: Sequence[Sequence[Any]]) -> list[bytes | None]:
-        """As `find` for each of them."""
+        """Return the result of `find` for each value list in `wanted`, using one batched read."""
         keys = [self.key(values) for values in wanted]
         some = iter(transaction.get_each([key for key in keys if key is not None]))
         found = [None if key is None else next(some) for key in keys]
@@ -377,7 +403,7 @@ class ParentFinder:
         return [None if suffix is None else self._rows_at + suffix for suffix in found]
 
     def key(self, values: Sequence[Any]) -> bytes | None:
-        """What `find` looks for; None where there can be no such row."""
+        """Return the row or index key that `find` reads, or None if a value is out of its column's range."""
         for place, low, high in self._limits:
             if not low <= values[place] <= high:
                 return None
@@ -385,7 +411,7 @@ class ParentFinder:
         return key
 
     def find(self, transaction: Transaction, values: Sequence[Any]) -> bytes | None:
-        """The row key of the parent row with these values (of the parent's types), None where there is none."""
+        """Return the key of the parent row with `values` (in the parent's types), or None if there is none."""
         key = self.key(values)
         if key is None:
             return None
@@ -398,17 +424,19 @@ class ParentFinder:
 CACHED_MAX = 1000
 
 _finders: dict[int, ParentFinder] = {}
-"""By the constraint's OID. Whether one still holds is seen by what it was made for, since catalogue objects never change."""
+"""Cache by constraint OID. Catalog objects are immutable, so an entry is valid as long as the objects that it was built
+for are current.
+"""
 
 _entries_makers: dict[int, tuple[int, Index, Callable[..., bytes]]] = {}
-"""By the index's OID, in the same way."""
+"""Cache by index OID, validated like `_finders`."""
 
 _decoders: dict[int, tuple[Table, Callable[[bytes], Row]]] = {}
-"""By the table's OID, in the same way."""
+"""Cache by table OID, validated like `_finders`."""
 
 
 def parent_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> ParentFinder:
-    """The finder for a foreign key."""
+    """Return the cached `ParentFinder` of a foreign key, rebuilding it if the parent or index changed."""
     found = _finders.get(constraint.oid)
     if (
         found is None
@@ -443,14 +471,14 @@ def _unique_index(catalog: Catalog, parent: Table, constraint: Constraint) -> In
     raise SqlError("42830", f'there is no unique constraint matching given keys for referenced table "{parent.name}"')
 
 
-# ── the parent's side ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── parent side ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _check_parent_side(transaction: Transaction, context: Context, check: Deferred) -> Yields:
     constraint, values, parent = check.constraint, check.values, check.table
     catalog = context.catalog
     if not check.restricts and parent_finder(catalog, parent, constraint).find(transaction, values) is not None:
-        return  # another row has the key now
+        return  # Another row now has the key.
     child = _owner(catalog, parent, constraint)
     if child is None:
         return
@@ -458,25 +486,25 @@ def _check_parent_side(transaction: Transaction, context: Context, check: Deferr
         if row is None:
             yield EMPTY
             continue
-        busy = transaction.doubt(row[0])
+        busy = transaction.blocking_lock_for(row[0])
         if busy is not None:
             raise busy
         error = SqlError(
             "23503",
             f'update or delete on table "{parent.name}" violates foreign key constraint "{constraint.name}" '
             f'on table "{child.name}"',
-            detail=_told(
+            detail=_key_detail(
                 context, parent, constraint.foreign_columns, values, f'is still referenced from table "{child.name}"'
             ),
             **_names(context, child, constraint),
         )
-        error.rests_on = row[0]
+        error.violating_key = row[0]
         raise error
 
 
 def _owner(catalog: Catalog, parent: Table, constraint: Constraint) -> Table | None:
     for oid in {parent.oid, *parent.referenced_by}:
-        table = catalog.objects.get(oid)  # one of them may have been dropped since
+        table = catalog.objects.get(oid)  # The table may have been dropped since.
         if isinstance(table, Table) and any(item.oid == constraint.oid for item in table.constraints):
             return table
     return None
@@ -485,9 +513,10 @@ def _owner(catalog: Catalog, parent: Table, constraint: Constraint) -> Table | N
 def children(
     transaction: Transaction, context: Context, child: Table, constraint: Constraint, values: tuple[Any, ...]
 ) -> Iterator[tuple[bytes, Row] | None]:
-    """(key, row) of the rows that refer to these parent values, None now and then as a yield.
+    """Yield (key, row) for each child row that references the parent key `values`.
 
-    By an index that begins with the foreign key's columns where there is one, else by a full scan.
+    Also yield None periodically, so that the caller can yield to other sessions. The search uses an index that starts
+    with the foreign key's columns if there is one, and a full scan otherwise.
     """
     catalog = context.catalog
     parent = catalog.table(constraint.foreign_table)
@@ -497,7 +526,7 @@ def children(
     rows_at = prefix(child.storage, 0)
     way = None
     if all(map(key_types.is_invertible, parent_types, child_types)):
-        way = _way_to_children(catalog, child, constraint)
+        way = _child_access_path(catalog, child, constraint)
     if way is None:
         wanted = key_types.comparable(parent, constraint.foreign_columns, values)
         scan = transaction.scan(rows_at, successor(rows_at))
@@ -535,7 +564,7 @@ def children(
         yield None
 
 
-def _way_to_children(
+def _child_access_path(
     catalog: Catalog, child: Table, constraint: Constraint
 ) -> tuple[Index | None, list[int], list[KeyColumn]] | None:
     wanted = set(constraint.columns)
@@ -564,7 +593,7 @@ def _way_to_children(
 
 
 class ChildTable:
-    """What acting on a child table needs: its writer, its own links, its defaults. Bound when first needed."""
+    """The writer, write target and defaults that referential actions need for a child table, bound on first use."""
 
     def __init__(self, catalog: Catalog, table: Table, context: Context) -> None:
         from frontend.sql.binder.statement import Query, StatementBinding
@@ -583,14 +612,18 @@ class ChildTable:
         return row_writer(self.target)
 
     def default_of(self, number: int) -> Callable[[Context], Any]:
-        """A function that computes a column's default."""
+        """Return a function of the context that computes the default of column `number`."""
         from frontend.sql.binder.write_targets import default_value
         from frontend.sql.compiler.row_writer import expression_function
 
         return expression_function(default_value(self._binding, self.table.columns[number - 1]))
 
     def assigned(self, number: int, value_type: int, value: Any, context: Context) -> Any:
-        """A value as the column stores it, by the rules of any assignment: 22003, 22001, and what a domain refuses. Of the type UNKNOWN it is NULL."""
+        """Return `value` converted for column `number` by an assignment cast. Type UNKNOWN means NULL.
+
+        Raises:
+            SqlError: 22003 or 22001 if the value does not fit, or the error of a violated domain constraint.
+        """
         convert = self._assignments.get((number, value_type))
         if convert is None:
             from frontend.sql.binder.stored_expressions import assign
@@ -613,10 +646,10 @@ def _act(
     values: tuple[Any, ...],
     new_parent: Row | None,
 ) -> Yields:
-    """CASCADE, SET NULL and SET DEFAULT on the rows that refer to `values`; what they write is queued in turn.
+    """Apply CASCADE, SET NULL or SET DEFAULT to the rows that reference `values`, and queue those rows.
 
     Args:
-        acted_on: child tables that are bound already, by OID.
+        acted_on: Cache of the child tables that are already bound, by OID.
     """
     transaction, context = state.transaction, state.context
     found: list[tuple[bytes, Row]] = []
@@ -683,7 +716,7 @@ def _update_children(
     else:
         for number in columns:
             if is_user_type(table.columns[number - 1].type):
-                child.assigned(number, oids.UNKNOWN, None, context)  # a domain may refuse NULL
+                child.assigned(number, oids.UNKNOWN, None, context)  # A domain may reject NULL.
     changed = frozenset(columns)
     links_of = {flag: Links(child.target, child.writer, changed, was_written=flag) for flag in (False, True)}
     update = child.writer.updater(changed)
@@ -699,10 +732,10 @@ def _update_children(
             yield EMPTY
 
 
-# ── words ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── error details ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _told(
+def _key_detail(
     context: Context,
     table: Table,
     numbers: Sequence[int],
@@ -711,11 +744,14 @@ def _told(
     *,
     required: bool = True,
 ) -> str | None:
-    """DETAIL about a key; without its values where the role may not see them. Not `required`: then nothing."""
-    from frontend.access.privileges import may_tell
+    """Return the DETAIL text that describes a key.
+
+    If the role lacks the privilege to see the key's values, omit them, or return None if `required` is False.
+    """
+    from frontend.access.privileges import may_reveal_values
     from frontend.sql.compiler.row_writer import value_text
 
-    if not may_tell(context.principal, table, numbers):
+    if not may_reveal_values(context.principal, table, numbers):
         return f"Key {what}." if required else None
     names = ", ".join([table.columns[number - 1].name for number in numbers])
     texts = [

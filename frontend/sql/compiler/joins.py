@@ -1,12 +1,13 @@
-"""Joins: hash tables for equalities, loops for everything else.
+"""Code generation for joins: hash tables for equality conditions, nested loops for everything else.
 
-    hash join     build: the right side's rows into a dict by key      probe: the left side's pipeline looks each row up
-    hash look-up  the same for a table that is read for each outer row of a LATERAL or correlated subquery
-    nested loop   the right side's code inside the left side's loop    (an index look-up where its path refers to the left)
+    hash join     build: put the right side's rows in a dict by key; probe: look up each row of the left side
+    hash lookup   the same, for a table that is read for each outer row of a LATERAL or correlated subquery
+    nested loop   the right side's code inside the left side's loop (an index lookup if its path uses the left side)
 
-A left join consumes in one place only: the matches, or else a row of NULLs, are first gathered in a list. Full joins must
-consume in two places (unmatched right rows come last), so they are a rows function. Build rows that are whole rows already are
-kept as they are; a build side whose key is unique holds rows instead of lists of rows.
+A left join emits its consumer's code only once: it first collects the matches, or else a row of NULLs, in a list. A
+full join has to produce rows in two places (unmatched right rows come last), so it becomes a separate generator
+function. Build rows that already exist as whole rows are stored without copying. If the build key is unique, the hash
+table holds rows instead of lists of rows.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedL
 from frontend.types.registry import hash_key
 
 Places = dict[int, tuple[int, bool]]
-BLOCKS_MAX = 8  # loops around a consumer before its input becomes a function of its own; Python allows 20
+BLOCKS_MAX = 8  # Nested loops allowed before a join input becomes a separate function. Python's limit is 20.
 
 
 def blocks(node: logical.Plan) -> int:
-    """How many nested loops the node writes around its consumer, about."""
+    """Estimate how many nested loops the node generates around its consumer's code."""
     if isinstance(node, logical.Scan):
         path = node.path
         if not isinstance(path, AccessPath):
@@ -48,7 +49,7 @@ def blocks(node: logical.Plan) -> int:
 
 
 def _produce_side(pipe: Pipeline, node: logical.Plan, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """One input of a join; as a function of its own where the loops would nest too deep."""
+    """Emit one input of a join, as a separate function if its loops would nest too deeply."""
     if blocks(node) <= BLOCKS_MAX:
         pipe.produce(node, scope, needed, consume)
         return
@@ -66,7 +67,10 @@ def _produce_side(pipe: Pipeline, node: logical.Plan, scope: Scope, needed: Need
 def _key(
     pipe: Pipeline, expressions: tuple[logical.Expression, ...], types: tuple[int, ...], scope: Scope
 ) -> tuple[str, str]:
-    """(source of the tests that no part is NULL, source of the key); tests come first and bind what they test."""
+    """Return (source of the test that no key part is NULL, source of the hash key).
+
+    The test must be evaluated before the key. It is empty if no part is nullable.
+    """
     tests: list[str] = []
     parts: list[str] = []
     for expression, type_oid in zip(expressions, types, strict=True):
@@ -85,7 +89,7 @@ def _key(
 
 
 def _build(pipe: Pipeline, node: HashJoin, scope: Scope, wanted: Needed, keep_null: bool) -> tuple[str, Places, int]:
-    """Fill the hash table; returns (its variable, where the columns are in its rows, their width)."""
+    """Emit the build phase; return (name of the hash table, layout of its rows, row width)."""
     function, module = pipe.function, pipe.module
     table, entry, bucket = module.fresh("hash"), module.fresh("e"), module.fresh("u")
     places: Places = {}
@@ -126,13 +130,13 @@ def _build(pipe: Pipeline, node: HashJoin, scope: Scope, wanted: Needed, keep_nu
     with function.grows(table, entry, spill, "" if node.unique else f"{table}_rows", hashed=True):
         pipe.produce(node.right, scope, wanted | references(node.right_keys), insert)
     if instrument := pipe.plans.instrument_of(pipe, node):
-        function.line(f"{instrument}.has_hashed({table}, {entry})")
+        function.line(f"{instrument}.record_hash_table({table}, {entry})")
     _finish_table(pipe, table)
     return table, places, width[0]
 
 
 def _count_removed(pipe: Pipeline, node: HashJoin | NestedLoop) -> None:
-    """Behind the test of a further condition."""
+    """Emit an `else` for the preceding join filter test that counts rejected rows for EXPLAIN ANALYZE."""
     if instrument := pipe.plans.instrument_of(pipe, node):
         pipe.function.line(f"else: {instrument}.removed += 1")
 
@@ -143,7 +147,7 @@ def _finish_table(pipe: Pipeline, table: str) -> None:
 
 
 def produce_hash_join(pipe: Pipeline, node: HashJoin, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """All kinds but right and full are one pipeline; those two are a rows function."""
+    """Emit a hash join: as a separate generator function for right and full joins, otherwise in place."""
     if node.kind in ("right", "full"):
         _as_rows(pipe, node, scope, needed, consume, _hash_join_rows)
         return
@@ -206,7 +210,7 @@ def produce_hash_join(pipe: Pipeline, node: HashJoin, scope: Scope, needed: Need
             function.counted_tick()
             consume(inner_row)
 
-    pipe.row_goal = goal  # each left row has about one match
+    pipe.row_goal = goal  # Each left row has about one match.
     _produce_side(pipe, node.left, scope, left_needed, probe)
 
 
@@ -220,7 +224,7 @@ def _probe_existence(
     places: Places,
     consume: Consume,
 ) -> None:
-    """Semi and anti joins: only whether there is a match counts."""
+    """Emit the probe of a semi join or anti join, which only tests whether a match exists."""
     function, module = pipe.function, pipe.module
     if node.residual is None:
         if node.kind == "semi":
@@ -247,7 +251,7 @@ def _probe_existence(
 
 
 def _as_rows(pipe: Pipeline, node: Any, scope: Scope, needed: Needed, consume: Consume, write: Any) -> None:
-    """A join as a rows function, and the loop over it."""
+    """Emit a join as a separate generator function, and a loop over its rows."""
     pipe.row_goal = None
     ids = sorted(needed & produced(node))
     row = pipe.module.fresh("r")
@@ -261,7 +265,10 @@ def _row_code(scope: Scope, ids: list[int], null_ids: frozenset[int] = frozenset
 
 
 def _hash_join_rows(pipe: Pipeline, node: HashJoin, scope: Scope, ids: list[int]) -> None:
-    """Right and full joins: build rows have numbers, by which they are marked; the unmarked ones come at the end beside NULLs."""
+    """Emit the body of a right or full hash join.
+
+    Build rows are numbered and marked when they match. Unmarked rows are produced at the end, padded with NULLs.
+    """
     function, module = pipe.function, pipe.module
     residual = node.residual
     used = frozenset(ids) | (references(residual) if residual is not None else frozenset())
@@ -315,18 +322,22 @@ def _hash_join_rows(pipe: Pipeline, node: HashJoin, scope: Scope, ids: list[int]
 def _push_unmarked(
     pipe: Pipeline, rows: str, marks: str, places: Places, ids: list[int], left_ids: frozenset[int]
 ) -> None:
-    """The rows of the right side that have met none, beside NULLs."""
+    """Emit code that produces the unmatched rows of the right side, padded with NULLs."""
     pair, row = pipe.module.fresh("q"), pipe.module.fresh("h")
     with pipe.function.loop(pair, f"enumerate({rows})"), pipe.function.block(f"if not {marks}[{pair}[0]]:"):
         pipe.function.line(f"{row} = {pair}[1]")
         pipe.function.line(f"push({_row_code(pipe.unpack(row, places), ids, left_ids)})")
 
 
-# ── look-ups ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── lookups ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def produce_hash_lookup(pipe: Pipeline, node: HashLookup, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """The first time the input is read and compared; who asks again gets a hash table, which stays for the whole execution."""
+    """Emit a repeated lookup in the node's input.
+
+    The first lookup scans the input and compares keys. The second builds a hash table, which is kept for the rest of
+    the execution.
+    """
     pipe.row_goal = None
     function, module = pipe.function, pipe.module
     wanted = needed & produced(node.input)
@@ -376,7 +387,7 @@ def produce_hash_lookup(pipe: Pipeline, node: HashLookup, scope: Scope, needed: 
 
 
 def produce_nested_loop(pipe: Pipeline, node: NestedLoop, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """The right side inside the left side's loop."""
+    """Emit a nested loop join, with the right side's code inside the left side's loop."""
     if node.kind in ("right", "full"):
         _as_rows(pipe, node, scope, needed, consume, _nested_loop_rows)
         return
@@ -453,7 +464,7 @@ def _left_loop(
     memory: tuple[str, Places] | None,
     consume: Consume,
 ) -> None:
-    """Matches are gathered first, so that there is one place that consumes."""
+    """Emit the inner loop of a left join. It collects matches first, so the consumer's code appears once."""
     function, module = pipe.function, pipe.module
     matches, match = module.fresh("ms"), module.fresh("m")
     kept: Places = {}
@@ -474,7 +485,7 @@ def _left_loop(
 
 
 def _left_loop_rows(pipe: Pipeline, node: NestedLoop, row: Scope, ids: list[int]) -> None:
-    """The matches of one left row, or a row of NULLs, each computed only when it is asked for."""
+    """Emit code that lazily produces the matches of one left row, or a row of NULLs if there are none."""
     function = pipe.function
     function.line("is_matched = False")
 
@@ -487,7 +498,7 @@ def _left_loop_rows(pipe: Pipeline, node: NestedLoop, row: Scope, ids: list[int]
 
 
 def _nested_loop_rows(pipe: Pipeline, node: NestedLoop, scope: Scope, ids: list[int]) -> None:
-    """Right and full joins without an equality: the right side from memory, with marks."""
+    """Emit the body of a right or full nested loop join, which materializes and marks the right rows."""
     function, module = pipe.function, pipe.module
     condition = node.condition
     used = frozenset(ids) | (references(condition) if condition is not None else frozenset())

@@ -1,8 +1,9 @@
-"""From a value that a key column is compared with to values of the column's own type, by which an index can be searched.
+"""Converts a value that is compared with a key column into values of the column's type, for index searches.
 
-A conversion returns one or more key values, in order. Every key that satisfies `key >= value` is at least the first,
-every key that satisfies `key <= value` is at most the last, and every key that equals the value is among them. Other
-keys may be, too: the condition is tested again on each row. A conversion never raises an error.
+A conversion returns one or more key values in ascending order. Every key that satisfies `key >= value` is at least the
+first one, every key that satisfies `key <= value` is at most the last one, and every key that equals the value is among
+them. The result may cover other keys too, so the condition is rechecked on each row. A conversion never raises an
+error.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from frontend.sql.executor.key_ranges import UNBOUNDED
-from frontend.sql.functions.comparison_operators import comparable_moment
+from frontend.sql.functions.comparison_operators import comparable_timestamp
 from frontend.sql.plan.physical import Conversion
 from frontend.types import oids
 from frontend.types.datetime import DATE_INFINITY, DATE_NEGATIVE_INFINITY, context_zone, is_infinite_timestamp
@@ -28,14 +29,14 @@ _PREFIX_LENGTH_MAX = 200
 
 
 def _datetime_keys(key_type: int, value_type: int, context: Context, value: int) -> Sequence[int]:
-    value = comparable_moment(context, value, value_type, key_type)
+    value = comparable_timestamp(context, value, value_type, key_type)
     if key_type == oids.TIMESTAMPTZ:
         return (value,)
     if is_infinite_timestamp(value):
         return (value if key_type == oids.TIMESTAMP else DATE_INFINITY if value > 0 else DATE_NEGATIVE_INFINITY,)
     local = [value]
     if value_type == oids.TIMESTAMPTZ:
-        # Near a change of the UTC offset, local times are not in the order of the instants that they stand for.
+        # Near a change of the UTC offset, local times are not ordered like the instants that they represent.
         zone = context_zone(context)
         offsets = {zone.offset_at(value + days * MICROSECONDS_PER_DAY) for days in (-2, -1, 0, 1, 2)}
         local = [value + offset * MICROSECONDS_PER_SECOND for offset in sorted(offsets)]
@@ -45,11 +46,11 @@ def _datetime_keys(key_type: int, value_type: int, context: Context, value: int)
 BETWEEN_TYPES: dict[tuple[int, int], Conversion] = {
     (key, value): partial(_datetime_keys, key, value) for key in _DATETIMES for value in _DATETIMES if key != value
 }
-"""By (type of the key, type of the value)."""
+"""Conversions by (key type, value type)."""
 
 
 def _starting_with(context: Context, prefix: str) -> Sequence[str | None]:
-    """Return the bounds of all strings with a prefix; the upper one is None where there is none."""
+    """Return the (lower, upper) bounds of all strings that start with `prefix`; None means no upper bound."""
     stem = prefix.rstrip(chr(sys.maxunicode))
     if not stem:
         return prefix, None
@@ -73,22 +74,22 @@ def _regular_expression(context: Context, pattern: str) -> Sequence[str | None]:
     end = 1
     while end < min(len(pattern), _PREFIX_LENGTH_MAX) and (pattern[end].isalnum() or pattern[end] in " _-/:@,"):
         end += 1
-    # A quantifier may make the last character optional, also from behind a comment in parentheses.
+    # A quantifier can make the last character optional, even after a parenthesized comment.
     is_optional = pattern[end : end + 1] in ("*", "?", "{", "+", "(")
     return _starting_with(context, pattern[1 : end - is_optional])
 
 
 OF_PATTERNS: dict[str, Conversion] = {"~~": _like, "^@": _starting_with, "~": _regular_expression}
-"""By operator; these give the two ends of a range."""
+"""Conversions by pattern-matching operator. Each returns the lower and upper bound of a range."""
 
 
 def lowest_key(convert: Conversion, context: Context, value: Any) -> Any:
-    """Return the lower bound of a range; None, for an empty range, if the value is NULL."""
+    """Return the lower bound of a key range, or None (an empty range) if `value` is NULL."""
     return None if value is None else convert(context, value)[0]
 
 
 def highest_key(convert: Conversion, context: Context, value: Any) -> Any:
-    """Return the upper bound of a range: None, for an empty range, if the value is NULL; `UNBOUNDED` for no bound."""
+    """Return the upper bound of a key range: `UNBOUNDED` if there is none, None (empty range) for NULL."""
     if value is None:
         return None
     found = convert(context, value)[-1]

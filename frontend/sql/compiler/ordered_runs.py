@@ -1,7 +1,7 @@
-"""Sorts and windows over input that is already ordered by some of their keys: one run of equal keys at a time.
+"""Incremental sorts and windows over input that is already ordered by some of their keys.
 
-A rows function collects each run in a list. The ordinary sort or window then reads that list in place of its input,
-so that a LIMIT above stops the scan after the last run that it needs.
+A generator function collects each run of rows with equal presorted keys in a list. The ordinary sort or window code
+then reads that list as its input, so a LIMIT above it stops the scan after the last run that it needs.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ else:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Run(logical.Plan):
-    """The rows of one run, in the list `variable`; `places` is their layout as `Pipeline.pack` gives it."""
+    """Plan node that reads one run from the list `variable`. `places` is the row layout from `Pipeline.pack`."""
 
     variable: str
     places: dict[int, tuple[int, bool]]
@@ -64,7 +64,7 @@ def _runs(
     scope: Scope,
     needed: Needed,
 ) -> tuple[str, _Run]:
-    """Write the function that yields the runs of a node's input; return its call and the node that reads one run."""
+    """Emit a function that yields the runs of the input; return (its call, a node that reads one run)."""
     wanted = (needed | references(tuple(walk.expressions_of(node)))) & produced(node.input)
     layout: dict[int, tuple[int, bool]] = {}
 

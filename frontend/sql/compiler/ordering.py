@@ -1,9 +1,9 @@
-"""Sort, top-N, DISTINCT, LIMIT.
+"""Code generation for sort, top-N sort, DISTINCT and LIMIT.
 
-A sort key is one Python value that orders rows with a single comparison: the column itself where it cannot be NULL, a pair
-that places NULL where it can, a tuple of these for several keys. If all keys descend the sort runs in reverse (it stays
-stable); in a mixture, descending numbers are negated and other values wrapped. LIMIT over a sort keeps only what can still be
-among the first rows.
+A sort key is one Python value that orders rows with a single comparison: the column itself if it cannot be NULL, a pair
+that positions NULLs if it can, and a tuple of these for several keys. If all keys are descending, the sort runs in
+reverse (and stays stable). With mixed directions, descending numbers are negated and other descending values are
+wrapped. A sort under a LIMIT keeps only the rows that can still be among the first N.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ NEGATABLE = frozenset(
 def sort_key_code(
     pipe: Pipeline, keys: tuple[logical.SortKey, ...], scope: Scope, *, nullable: bool = False
 ) -> tuple[str, bool]:
-    """(source of a row's sort key, whether to sort in reverse).
+    """Return (source of a row's sort key, whether to sort in reverse).
 
-    `nullable`: in the form of columns that may be NULL whatever they are, so that it compares with keys made elsewhere.
+    Args:
+        nullable: Treat every key as nullable, so that the result is comparable with sort keys built elsewhere.
     """
     any_nullable = nullable
     reverse = all(key.descending for key in keys)
@@ -52,7 +53,7 @@ def sort_key_code(
             else:
                 value = f"{pipe.module.bind(operators.Descending, 'Descending')}({value})"
         if nullable:
-            # In the direction that is sorted in, NULL comes last where its mark is greater than 0.
+            # In the direction of the sort, NULL comes last if its marker is greater than 0.
             last = not key.nulls_first
             if reverse:
                 last = not last
@@ -63,14 +64,14 @@ def sort_key_code(
 
 
 def produce_sort(pipe: Pipeline, node: logical.Sort, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """All rows, then the sort, then a loop over it."""
+    """Emit code that collects all input rows, sorts them and loops over the result."""
     _sorted(pipe, node, scope, needed, consume, None)
 
 
 def _sorted(
     pipe: Pipeline, node: logical.Sort, scope: Scope, needed: Needed, consume: Consume, bound: str | None
 ) -> None:
-    """`bound`: source of the number of rows that anybody wants; None: all."""
+    """Emit a sort. `bound` is the source of the number of rows needed (top-N), or None for all rows."""
     function, module = pipe.function, pipe.module
     rows, row = module.fresh("rows"), module.fresh("r")
     wanted = needed & produced(node.input)
@@ -114,14 +115,14 @@ def _sorted(
     if stop:
         pipe.row_goal = bound
     spill = pipe.spilled(sorting.spill_sorted, rows, module.bind(order, "order"))
-    if bound is not None:  # from then on all that is better than the worst so far is kept
+    if bound is not None:  # After a spill, stop trimming: keep every row that beats the current cutoff.
         spill += f"; {worst}_full = {1 << 60}"
     with function.grows(rows, f"{rows}[-1]", spill), function.block("try:") if stop else nullcontext():
         pipe.produce(node.input, scope, wanted | references(node.keys), keep)
     if stop:
         function.line(f"except {stop}: pass")
     if instrument := pipe.plans.instrument_of(pipe, node):
-        function.line(f"{instrument}.has_sorted({rows}, {'False' if bound is None else f'{worst} is not None'})")
+        function.line(f"{instrument}.record_sort({rows}, {'False' if bound is None else f'{worst} is not None'})")
     call = f"{module.bind(sorting.sort_rows, 'sort_rows')}({rows}, {module.bind(order, 'order')})"
     function.line(f"{rows} = {pipe.call(call)}")
     if not bare:
@@ -135,7 +136,10 @@ def _sorted(
 
 
 def _stop_after(pipe: Pipeline, node: PresortedSort, scope: Scope, seen: str, enough: str) -> None:
-    """Rows come in the order of the first keys: where these change after as many rows as are wanted, no later row is among them."""
+    """Emit the early exit of a top-N sort whose input is ordered by the leading keys.
+
+    When those keys change after enough rows have been seen, no later row can be in the result.
+    """
     keys = [(pipe.value(key.expression, scope), key.expression.type) for key in node.keys[: node.presorted]]
     code = row_key_code(pipe, [(binding.code, kind, binding.nullable) for binding, kind in keys])
     name = pipe.module.fresh("y")
@@ -150,7 +154,11 @@ _FIRST = itemgetter(0)
 
 
 def row_key_code(pipe: Pipeline, columns: list[tuple[str, int, bool]]) -> str:
-    """Source of a hashable value that is equal for equal rows; columns are (source, type, nullable). NULLs are alike."""
+    """Return the source of a hashable key that is equal for equal rows, with NULLs equal to each other.
+
+    Args:
+        columns: (source, type OID, nullable) for each column.
+    """
     parts = []
     for code, type_oid, nullable in columns:
         hashing = hash_key(type_oid)
@@ -169,7 +177,7 @@ def row_key_code(pipe: Pipeline, columns: list[tuple[str, int, bool]]) -> str:
 
 
 def produce_distinct(pipe: Pipeline, node: logical.Distinct, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """The first row of each group of equal ones, in input order."""
+    """Emit DISTINCT or DISTINCT ON, which keeps the first of each group of equal rows, in input order."""
     function, module = pipe.function, pipe.module
     seen = module.fresh("seen")
     function.line(f"{seen} = set()")
@@ -197,7 +205,7 @@ def produce_distinct(pipe: Pipeline, node: logical.Distinct, scope: Scope, neede
 
 
 def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Stops everything below by an exception that costs nothing until it is raised."""
+    """Emit LIMIT and OFFSET. The input loops are stopped by an exception, which is free until raised."""
     function, module = pipe.function, pipe.module
     goal = None
     inherited_goal = SOME if pipe.row_goal is not None and ENABLED.early_stop else None
@@ -243,7 +251,7 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
                     function.line(f"{name} = {goal} if {count} is not None else {1 << 60}")
                     goal = name
             if goal is not None and isinstance(node.input, logical.Sort) and ENABLED.top_n_sort:
-                with pipe.plans.watched(pipe, node.input, counted) as watching:
+                with pipe.plans.instrumented(pipe, node.input, counted) as watching:
                     _sorted(pipe, node.input, scope, needed, watching, goal)
             else:
                 pipe.row_goal = goal or inherited_goal

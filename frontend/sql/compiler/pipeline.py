@@ -1,16 +1,19 @@
-"""How operators become code: each one *produces* rows by writing loops, and in their midst lets its consumer *consume*.
+"""The produce/consume model by which plan operators become code.
+
+Each operator *produces* rows by emitting loops, and inside them lets its consumer emit the code that *consumes* a row.
 
     produce(Project)                     for r1 in scan.fetch_rows(256, decode):
       └─ produce(Filter)        ──▶          if r1[2] is not None and r1[2] > p0:
            └─ produce(Scan)                      push((r1[0], r1[1]))
 
-(T. Neumann, «Efficiently Compiling Efficient Query Plans for Modern Hardware», VLDB 2011.) A pipeline of scan, filter, probe and
-project is one nest of loops; an operator that needs all its input first (sort, hash table, aggregate) ends a pipeline and
-starts the next below it in the same function. What would have to consume in two places (UNION ALL, full joins, recursion)
-becomes a generator function of its own, whose batches the consumer loops over.
+See T. Neumann, "Efficiently Compiling Efficient Query Plans for Modern Hardware", VLDB 2011. A pipeline of scan,
+filter, probe and project is one loop nest. An operator that needs all its input first (sort, hash table, aggregate)
+ends one pipeline and starts the next, further down in the same function. An operator that would need its consumer's
+code in two places (UNION ALL, full joins, recursion) becomes a separate generator function, and the consumer loops over
+its batches. Such a generator is called a rows function.
 
-A producer is a function (pipe, node, scope, needed, consume): `scope` says where outer columns are, `needed` which of the
-node's columns anybody above refers to, `consume(scope)` writes what happens with a row.
+A producer is a function (pipe, node, scope, needed, consume). `scope` holds the bindings of outer columns, `needed` the
+ids of the node's columns that operators above it use, and `consume(scope)` emits the code that handles one row.
 """
 
 from __future__ import annotations
@@ -31,25 +34,26 @@ Needed = frozenset[int]
 
 
 def references(node: object) -> frozenset[int]:
-    """All column ids that a tree refers to, those in access paths included."""
+    """Return the ids of all columns that a tree references, including those in access paths."""
     return frozenset(reference_types(node))
 
 
 def reference_types(node: object) -> dict[int, int]:
-    """The same with the OIDs of their types."""
+    """Return the type OID of each column that a tree references, by column id."""
     return {item.id: item.type for item in walk.walk(node) if isinstance(item, logical.ColumnRef)}
 
 
 def produced(node: logical.Plan) -> frozenset[int]:
+    """Return the ids of the node's output columns."""
     return frozenset([column.id for column in node.columns])
 
 
 SOME = "some"
-"""A `row_goal`: few rows are wanted, but nobody knows how many must be read for them."""
+"""Value of `row_goal` when few rows are needed, but the number of input rows to read for them is unknown."""
 
 
 class Pipeline:
-    """One function under construction, with the compilers of expressions and plans that write into it."""
+    """One generated function under construction, with the expression and plan compilers that emit code into it."""
 
     def __init__(self, plans: PlanCompiler, function: Function) -> None:
         self.plans = plans
@@ -57,14 +61,14 @@ class Pipeline:
         self.module: Module = function.module
         self.expressions = Expressions(function, plans)
         self.row_goal: str | None = None
-        self.asked_first: Needed | None = None  # columns that a filter right above a scan asks for
-        self.restored_later: list[str] = []  # code that makes the others, for the rows that pass
+        self.filter_columns: Needed | None = None  # Columns used by a filter directly above a scan.
+        self.restored_later: list[str] = []  # Code that decodes the other columns, for rows that pass.
         self.count_into: list[str] = []
 
     # ── producing ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def produce(self, node: logical.Plan, scope: Scope, needed: Iterable[int], consume: Consume) -> None:
-        """Write the code that runs `node` and lets `consume` write what happens with each of its rows."""
+        """Emit the code that runs `node`, calling `consume` to emit the code that handles each row."""
         self.plans.produce(self, node, scope, frozenset(needed), consume)
 
     def reader(self) -> str:
@@ -76,7 +80,7 @@ class Pipeline:
         return self.expressions.value(expression, scope)
 
     def stored(self, expression: logical.Expression, scope: Scope) -> Binding:
-        """Return the value, in a local where it is worth computing once."""
+        """Return the expression's binding, first assigning it to a local unless it is cheap to repeat."""
         binding = self.value(expression, scope)
         if binding.base or is_atom(binding.code):
             return binding
@@ -91,22 +95,26 @@ class Pipeline:
         return self.expressions.test(expression, scope)
 
     def call(self, code: str, runtime: bool = True) -> str:
-        """Run a generator to its value. `runtime`: one of our own library's, which is a generator in any case."""
+        """Return source that runs the generator call `code` to completion and evaluates to its result.
+
+        Args:
+            runtime: Whether the callee is an executor library function, which is a generator even in an inline plan.
+        """
         if self.function.kind != "plain":
             return f"(yield from {code})"
         return f"{self.module.bind(operators.run_to_end, 'run_to_end')}({code})" if runtime else code
 
     def spilled(self, spill: Callable[..., Any], collection: str, *arguments: str) -> str:
-        """The statement after which a collection goes on on disk, for `Function.grows`."""
+        """Return the source of a statement that spills `collection` to disk, for `Function.grows`."""
         name = self.module.bind(spill, spill.__name__)
         return f"{collection} = yield from {name}({', '.join(['state', collection, *arguments])})"
 
     # ── rows as values ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def pack(self, scope: Scope, ids: Iterable[int]) -> tuple[str, dict[int, tuple[int, bool]], int]:
-        """Source of one value that holds the columns `ids`, (index in it, nullable) of each, and its width.
+        """Return (source of a row that holds the columns `ids`, {id: (index, nullable)}, row width).
 
-        Where all of them are in one row already, that row is it, and nothing is copied.
+        If all the columns are already in one row, that row is reused and nothing is copied.
         """
         ordered = sorted(ids)
         bases = {scope[identity].base for identity in ordered}
@@ -121,7 +129,7 @@ class Pipeline:
         )
 
     def unpack(self, variable: str, places: dict[int, tuple[int, bool]], nullable: bool = False) -> Scope:
-        """Bindings of packed columns in the row `variable`."""
+        """Return the bindings of the columns in the row `variable`, whose layout `places` comes from `pack`."""
         return {
             identity: Binding(f"{variable}[{place}]", can_be_null or nullable, variable, place)
             for identity, (place, can_be_null) in places.items()
@@ -130,7 +138,7 @@ class Pipeline:
     def materialize(
         self, node: logical.Plan, scope: Scope, needed: Iterable[int]
     ) -> tuple[str, dict[int, tuple[int, bool]]]:
-        """Code that gathers all rows of `node` into a list; returns the list's variable and where the columns are."""
+        """Emit code that collects all rows of `node` in a list; return (the list's name, its row layout)."""
         function = self.function
         rows = self.module.fresh("rows")
         wanted = frozenset(needed) & produced(node)
@@ -146,7 +154,7 @@ class Pipeline:
             self.produce(node, scope, wanted, consume)
         return rows, places
 
-    # ── functions of their own ─────────────────────────────────────────────────────────────────────────────────────
+    # ── separate functions ─────────────────────────────────────────────────────────────────────────────────────────
 
     def sub_function(
         self,
@@ -157,9 +165,12 @@ class Pipeline:
         build: Callable[[Pipeline, Scope], str | None],
         extra: tuple[str, ...] = (),
     ) -> tuple[str, list[str]]:
-        """A new function whose body `build` writes (it returns the source of a value function's result).
+        """Generate a new function, and return (its name, the source of its outer-column arguments).
 
-        Returns (name, arguments' source): the outer columns that `nodes` refer to are passed on.
+        Args:
+            nodes: Plan trees. The outer columns that they reference become parameters of the function.
+            build: Emits the body. For a value function, it returns the source of the result.
+            extra: Names of further parameters, placed between `state` and the outer columns.
         """
         outer = sorted([identity for identity in references(nodes) if identity in scope])
         name = self.module.fresh(hint)
@@ -167,7 +178,7 @@ class Pipeline:
         parameters = ["state", *extra, *[binding.code for binding in inner.values()]]
         function = Function(self.module, name, parameters, kind)
         pipe = Pipeline(self.plans, function)
-        is_modifying = isinstance(nodes, logical.CteDefinition) and nodes.modifies  # it always runs to its end
+        is_modifying = isinstance(nodes, logical.CteDefinition) and nodes.modifies  # It always runs to completion.
         function.has_effects = kind == "rows" and not is_modifying and walk.has_effects(nodes)
         result = build(pipe, inner)
         function.defer_errors()
@@ -175,7 +186,10 @@ class Pipeline:
         return name, [scope[identity].code for identity in outer]
 
     def rows_function(self, hint: str, nodes: object, scope: Scope, build: Callable[[Pipeline, Scope], None]) -> str:
-        """A new function that gives batches of rows (`push` in it takes one); returns the source of its call."""
+        """Generate a function that yields batches of rows, and return the source of its call.
+
+        The code that `build` emits adds a row to the batch with `push`.
+        """
 
         def write(pipe: Pipeline, inner: Scope) -> None:
             build(pipe, inner)
@@ -184,7 +198,7 @@ class Pipeline:
         return f"{name}({', '.join(['state', *arguments])})"
 
     def consume_batches(self, call: str, variable: str, body: Callable[[], None]) -> None:
-        """A loop over the rows of a rows function."""
+        """Emit a loop that assigns each row of the rows function `call` to `variable` and runs `body`'s code."""
         function = self.function
         if function.kind == "plain":
             with function.block(f"for {variable} in {call}:"):

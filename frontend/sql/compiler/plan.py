@@ -1,10 +1,10 @@
-"""`compile_plan`: a physical plan becomes a function.
+"""Compiles a physical plan into a Python function; the entry point is `compile_plan`.
 
-    plan.inline        bounded work (reads and writes by full key, small VALUES, no FROM): `run_inline(state)` → rows at once
-    otherwise          `run(state)` → generator of batches; an empty batch is a yield, a `Sleep` asks for a pause
+    inline plan   `run_inline(state)` returns all rows; for access by full key, small VALUES, and no FROM
+    other plans   `run(state)` generates batches; an empty batch is a yield point, a `Sleep` requests a pause
 
-Compiled plans are immutable and may be run by any number of sessions at once: everything that an execution changes is in
-its `ExecutionState`. Generating and compiling a point select takes about 0.3 ms, once a cached plan.
+Compiled plans are immutable and can be run by any number of sessions concurrently, because all mutable state of an
+execution is in its `ExecutionState`. Generating and compiling a point query takes about 0.3 ms, once per cached plan.
 """
 
 from __future__ import annotations
@@ -48,16 +48,16 @@ INLINE_ROWS_MAX = 100
 
 @dataclass(frozen=True, slots=True)
 class CompiledPlan:
-    """A plan that runs.
+    """An executable plan.
 
     Attributes:
-        inline: the work is bounded: call `run_inline`. Otherwise call `run`.
-        run_inline: (state) → all result rows.
-        run: (state) → batches of rows; empty ones are yields, `Sleep` objects are waits.
-        columns: of the result.
-        source: the generated Python, for reading.
-        statement: the physical plan (for EXPLAIN).
-        instruments: with `instrument`: plan node id → place in `state.instruments`.
+        inline: Whether the plan does a small, fixed amount of work. If so, call `run_inline`; otherwise call `run`.
+        run_inline: Takes the state and returns all result rows.
+        run: Takes the state and yields batches of rows. An empty batch is a yield point; a `Sleep` requests a pause.
+        columns: The result columns.
+        source: The generated Python source, for inspection.
+        statement: The physical plan, for EXPLAIN.
+        instruments: For an instrumented plan, maps the `id()` of each plan node to its index in `state.instruments`.
     """
 
     inline: bool
@@ -70,8 +70,12 @@ class CompiledPlan:
 
 
 def compile_plan(statement: logical.BoundStatement, *, instrument: bool = False) -> CompiledPlan:
-    """Generate and compile the code of a planned statement. `instrument`: count rows and time for EXPLAIN ANALYZE."""
-    inline = ENABLED.inline_plans and not instrument and is_bounded(statement.plan)
+    """Generate and compile the code of a planned statement.
+
+    Args:
+        instrument: Count rows and measure time for EXPLAIN ANALYZE.
+    """
+    inline = ENABLED.inline_plans and not instrument and can_run_inline(statement.plan)
     compiler = PlanCompiler(Module(inline), instrument)
     function = compiler.statement(statement)
     run: Callable[[ExecutionState], Iterator[Any]] = function
@@ -96,8 +100,11 @@ def compile_plan(statement: logical.BoundStatement, *, instrument: bool = False)
 def refuse(
     statement: logical.BoundStatement, reason: str, sqlstate: str = "42501", hint: str | None = None
 ) -> CompiledPlan:
-    """In place of a statement's code where it may not run, whenever it is run: the role has not the right (42501), or what it reads is not there yet.
-    So a plan that may run asks nothing."""
+    """Return a plan that raises an error whenever it is run, in place of the statement's code.
+
+    It is used when the role lacks a privilege (42501) or the data that the statement reads is not available yet. Plans
+    that are allowed to run therefore need no such checks at run time.
+    """
 
     def run_inline(state: ExecutionState) -> Batch:
         raise SqlError(sqlstate, reason, hint=hint)
@@ -108,14 +115,18 @@ def refuse(
     return CompiledPlan(True, run_inline, run, statement.columns, "", statement, {})
 
 
-# ── bounded work ────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── inline plans ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def is_bounded(node: object, *, but_for_scans: bool = False) -> bool:
-    """Whether running the plan touches only a few rows, whatever the data: then it needs no generator. `but_for_scans`: if only scans could change that."""
+def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
+    """Check whether the plan touches only a few rows regardless of the data, and so needs no generator.
+
+    Args:
+        ignore_scans: Assume that every table scan returns only a few rows.
+    """
     for item in walk.walk(node):
         if isinstance(item, logical.Scan):
-            if but_for_scans:
+            if ignore_scans:
                 continue
             path = item.path
             if (
@@ -144,10 +155,10 @@ def is_bounded(node: object, *, but_for_scans: bool = False) -> bool:
             return False
         elif isinstance(item, logical.SetOperation):
             if walk.has_effects(item):
-                return False  # an inline plan computes all its rows, whatever a LIMIT needs
+                return False  # An inline plan computes all rows, even those that a LIMIT does not need.
         elif isinstance(item, logical.Delete):
             if item.target.referencing:
-                return False  # its actions read and write without bound
+                return False  # Foreign key actions can read and write any number of rows.
         elif isinstance(item, logical.Update):
             assigned = {number for number, _ in item.assignments}
             if any(assigned & set(constraint.foreign_columns) for _, constraint in item.target.referencing):
@@ -161,13 +172,16 @@ def is_bounded(node: object, *, but_for_scans: bool = False) -> bool:
 
 
 LARGE_LENGTH = 16 << 10
-"""A row with a computed value above this length is the last of its batch, so that a batch is some megabytes or one row longer."""
+"""A row with a computed value longer than this ends its batch, which limits a batch to a few megabytes plus one row."""
 
 _MADE_LARGE = (str, bytes, list)
 
 
 def _end_batch_after_large(function: Function, columns: tuple[logical.Column, ...], scope: Scope) -> None:
-    """Stored values come in chunks that are small already (`storage.mvcc.scans.Scan`); computed ones may be of any size."""
+    """Emit code that ends the batch after a row with a large computed value.
+
+    Stored values need no check, because `storage.mvcc.scans.Scan` already returns them in small chunks.
+    """
     kinds = function.module.bind(_MADE_LARGE, "large")
     large = [
         f"(type(made := out[-1][{place}]) in {kinds} and len(made) > {LARGE_LENGTH})"
@@ -201,29 +215,29 @@ _PASS_GOAL_ON = (
     logical.Filter, logical.Project, logical.Scan, logical.Limit, logical.LockRows, logical.Distinct, HashJoin, NestedLoop,
     OneTimeFilter, logical.SetOperation,
 )  # fmt: skip
-"""Nodes that tell what they read how many rows are wanted (`Pipeline.row_goal`)."""
+"""Node types that pass the number of rows needed (`Pipeline.row_goal`) on to their input."""
 
 
 _MODIFICATIONS = (logical.Insert, logical.Update, logical.Delete, logical.Merge)
 
 
 class PlanCompiler:
-    """Compiles one statement; shared by all functions of its module."""
+    """Compiler for one statement, shared by all functions of its generated module."""
 
     def __init__(self, module: Module, instrument: bool) -> None:
         self.module = module
         self.instrument = instrument
         self.instruments: dict[int, int] = {}
-        self.tables: dict[int, int] = {}  # id of a WITH query → frame slot of its `CommonRows`
-        self.modifying: set[int] = set()  # ids of the WITH queries that modify data
+        self.tables: dict[int, int] = {}  # Frame slot of each WITH query's `CommonRows`, by query id.
+        self.modifying: set[int] = set()  # Ids of the data-modifying WITH queries.
         self.reads = False
-        self.changes_settings = False  # stable functions may change their values while the statement runs
-        self.modifies_once = True  # no other INSERT, UPDATE, DELETE or MERGE is part of the statement
-        self.queue = -1  # frame slot of the foreign-key work that waits for the end of the statement
-        self.gathered = -1  # the same of rows that are written many at once
+        self.changes_settings = False  # If True, stable functions may change value during the statement.
+        self.modifies_once = True  # The statement has at most one INSERT, UPDATE, DELETE or MERGE.
+        self.queue = -1  # Frame slot of the foreign key work queued for the end of the statement.
+        self.gathered = -1  # Frame slot of the bulk foreign key checks.
 
     def statement(self, statement: logical.BoundStatement) -> Callable[[ExecutionState], Any]:
-        """Compile the whole statement; its entry is a function of the execution state."""
+        """Compile the whole statement, and return its entry function, which takes the execution state."""
         module = self.module
         plan = statement.plan
         function = Function(module, "run", ["state"], "rows")
@@ -255,7 +269,7 @@ class PlanCompiler:
             function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction")
         dml.finish_statement(pipe)
         if self.tables and not module.plain:
-            # A WITH query that was not read to its end refers to the state: a cycle, which would keep its rows and files.
+            # An unfinished WITH query references the state. Break the cycle, which would keep its rows and files alive.
             function.finally_run(f"{function.need('frame')}.clear()")
         if module.frame:
             function.preamble.insert(0, f"state.frame = [{', '.join(module.frame)}]")
@@ -279,25 +293,28 @@ class PlanCompiler:
     # ── nodes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def produce(self, pipe: Pipeline, node: logical.Plan, scope: Scope, needed: Needed, consume: Consume) -> None:
-        """Dispatch to the node's producer."""
+        """Emit the code of `node` by calling the producer for its type."""
         producer = PRODUCERS.get(type(node))
         if producer is None:
             raise unsupported(f"plan node {type(node).__name__}")
         if not isinstance(node, _PASS_GOAL_ON):
             pipe.row_goal = None
-        with self.watched(pipe, node, consume) as watching:
+        with self.instrumented(pipe, node, consume) as watching:
             producer(pipe, node, scope, needed, watching)
 
     def instrument_of(self, pipe: Pipeline, node: logical.Plan) -> str:
-        """The local that holds the node's `Instrument`; "" where nobody asks."""
+        """Return the local that holds the node's `Instrument`, or "" if the plan is not instrumented."""
         if not self.instrument:
             return ""
         place = self.instruments.setdefault(id(node), len(self.instruments))
         return pipe.function.hoist(f"state.instruments[{place}]")
 
     @contextmanager
-    def watched(self, pipe: Pipeline, node: logical.Plan, consume: Consume) -> Iterator[Consume]:
-        """Code around the node's and its consumer's, which counts rows and takes times for EXPLAIN ANALYZE. Gives the consumer with that code."""
+    def instrumented(self, pipe: Pipeline, node: logical.Plan, consume: Consume) -> Iterator[Consume]:
+        """Surround a node's code with row counting and timing for EXPLAIN ANALYZE.
+
+        The context manager's value is `consume`, wrapped to count each row and exclude the consumer's time.
+        """
         if not self.instrument:
             yield consume
             return
@@ -307,7 +324,7 @@ class PlanCompiler:
 
         def counting(scope: Scope) -> None:
             function.line(f"{now} = {clock}()")
-            function.line(f"{instrument}.give({now})")
+            function.line(f"{instrument}.record_row({now})")
             consume(scope)
             function.line(f"{instrument}.began += {clock}() - {now}")
 
@@ -315,25 +332,26 @@ class PlanCompiler:
         function.line(f"{instrument}.end({clock}())")
 
     def frame_slot(self, pipe: Pipeline, initial: str = "None") -> tuple[int, str]:
-        """A new slot of the frame and its source in this function."""
+        """Allocate a frame slot, and return (its number, the source that accesses it in this function)."""
         slot = self.module.slot(initial)
         return slot, f"{pipe.function.need('frame')}[{slot}]"
 
     # ── subquery expressions ───────────────────────────────────────────────────────────────────────────────────────
 
     def subquery(self, expressions: Expressions, expression: Any, scope: Scope) -> Binding:
-        """A ScalarSubquery, Exists, ArraySubquery or QuantifiedSubquery as an expression.
+        """Compile a ScalarSubquery, Exists, ArraySubquery or QuantifiedSubquery to an expression.
 
-        It becomes a function of the outer columns. Without any it runs once an execution, whatever it calls, and what it gave
-        is kept in a cell of the frame; with some its values are remembered by them, unless it calls something volatile.
+        The subquery becomes a function of the outer columns that it references. An uncorrelated subquery runs once per
+        execution, even if it calls volatile functions, and its result is cached in the frame. The results of a
+        correlated subquery are memoized by the outer values, unless it calls a volatile function.
         """
         if isinstance(expression, logical.QuantifiedSubquery):
             return self._quantified(expressions, expression, scope)
         name, arguments, keyed = self._subquery_function(expressions, expression, scope)
         nullable = not isinstance(expression, logical.Exists | logical.ArraySubquery)
-        return Binding(self._memoised(expressions, expression.plan, name, arguments, keyed), nullable)
+        return Binding(self._memoized(expressions, expression.plan, name, arguments, keyed), nullable)
 
-    def _memoised(
+    def _memoized(
         self, expressions: Expressions, plan: logical.Plan, name: str, arguments: list[str], keyed: bool
     ) -> str:
         function = expressions.function
@@ -439,7 +457,7 @@ class PlanCompiler:
             return listed
 
         name, arguments = host.sub_function("sub", "value", plan, scope, gather)
-        found = self._memoised(expressions, plan, name, arguments, self._hashable_outer(plan, scope))
+        found = self._memoized(expressions, plan, name, arguments, self._hashable_outer(plan, scope))
         module = self.module
         if plain:
             kept, operand = expressions._kept(operands[0])
@@ -467,7 +485,7 @@ class PlanCompiler:
 
 
 def _is_row_equality(comparison: logical.Expression, width: int) -> bool:
-    """Whether rows are compared column by column with =, so that hash keys tell."""
+    """Check whether two rows are compared column by column with =, so that hash keys can be used."""
     parts = conjuncts(comparison)
     return len(parts) == width and all(
         is_plain_equality(part)

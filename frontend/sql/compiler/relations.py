@@ -1,4 +1,6 @@
-"""Relations without a table of their own, and the nodes that only pass rows on: values, functions, WITH, filters, projections."""
+"""Code generation for filters, projections, row locks, and relations that are not stored tables (VALUES, functions,
+WITH).
+"""
 
 from __future__ import annotations
 
@@ -27,14 +29,14 @@ _ROW_LOCKS = {
     "update": locks.UPDATE,
 }
 
-VALUES_CODE_MAX = 20  # rows of VALUES that are written out as code; more become a list of tuples
+VALUES_CODE_MAX = 20  # Longer VALUES lists are built with one statement per row instead of one list expression.
 
 
-# ── passing on ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── simple nodes ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def produce_filter(pipe: Pipeline, node: logical.Filter, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Rows for which the condition is TRUE."""
+    """Emit a filter that passes the rows for which the condition is TRUE."""
 
     is_on_scan = isinstance(node.input, logical.Scan)
 
@@ -51,20 +53,20 @@ def produce_filter(pipe: Pipeline, node: logical.Filter, scope: Scope, needed: N
     if pipe.row_goal is not None:
         pipe.row_goal = SOME
     if is_on_scan:
-        pipe.asked_first = references(node.condition)
+        pipe.filter_columns = references(node.condition)
     pipe.produce(node.input, scope, needed | references(node.condition), passed)
 
 
 def produce_one_time_filter(
     pipe: Pipeline, node: OneTimeFilter, scope: Scope, needed: Needed, consume: Consume
 ) -> None:
-    """Run the input only if the condition is TRUE."""
+    """Emit code that runs the input only if the condition is TRUE."""
     with pipe.function.block(f"if {pipe.test(node.condition, scope)}:"):
         pipe.produce(node.input, scope, needed, consume)
 
 
 def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Computed columns; a column that is only passed on costs nothing."""
+    """Emit code that computes the output columns. A column that is only passed through costs nothing."""
     wanted = [
         (column, expression)
         for column, expression in zip(node.columns, node.expressions, strict=True)
@@ -82,12 +84,12 @@ def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed:
 
 
 def produce_one_row(pipe: Pipeline, node: logical.OneRow, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """SELECT without FROM: the consumer's code, once."""
+    """Emit the consumer's code once, for a SELECT without FROM."""
     consume(scope)
 
 
 def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """VALUES: a loop over tuples; a single row is code."""
+    """Emit VALUES as a loop over tuples, or as straight-line code for a single row."""
     function, module = pipe.function, pipe.module
     wanted = [
         (place, column)
@@ -111,7 +113,7 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
         listed = module.bind(rows, "rows")
     else:
         listed = module.fresh("rows")
-        # Every row is computed when it is its turn: an error in a later one comes later, volatile calls in order.
+        # Rows are evaluated in order, which preserves the order of errors and volatile calls.
         if len(node.rows) <= VALUES_CODE_MAX or function.kind == "plain":
             lines = []
             for line in node.rows:
@@ -135,14 +137,14 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
 def _produce_repeated(
     pipe: Pipeline, node: logical.Values, scope: Scope, wanted: list[tuple[int, logical.Column]], consume: Consume
 ) -> None:
-    """The one row of expressions, for each row of parameters."""
+    """Emit a loop that evaluates the single row of expressions for each row of parameters."""
     row = pipe.module.fresh("r")
     given: Scope = {}
 
     def member(expression: logical.Expression) -> logical.Expression | None:
         if not isinstance(expression, logical.ParameterRef):
             return None
-        identity = -expression.number  # those of columns are positive
+        identity = -expression.number  # Real column ids are positive.
         given[identity] = Binding(f"{row}[{expression.number - 1}]", True, row, expression.number - 1)
         return logical.ColumnRef(type=expression.type, typmod=expression.typmod, id=identity)
 
@@ -155,7 +157,7 @@ def _produce_repeated(
 
 
 def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """A relation of pg_catalog, information_schema or sys: its rows are made when asked for."""
+    """Emit a scan of a relation in pg_catalog, information_schema or sys, whose rows are built on demand."""
     function, module = pipe.function, pipe.module
     row = module.fresh("r")
     relation = module.bind(node.relation, "relation")
@@ -200,7 +202,10 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
 
 
 def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
-    """Source of an iterable with the rows of a set-returning call. Any other expression is one row, and so is a function that returns a record."""
+    """Return the source of an iterable over the rows of a set-returning call.
+
+    Any other expression gives one row, as does a function that returns a single record.
+    """
     module = pipe.module
     if not isinstance(call, logical.SetReturningCall):
         return f"({pipe.code(call, scope)},)"
@@ -241,7 +246,7 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
 def produce_function_scan(
     pipe: Pipeline, node: logical.FunctionScan, scope: Scope, needed: Needed, consume: Consume
 ) -> None:
-    """FROM f(…): the functions side by side, the shorter ones padded with NULL, numbered where asked for."""
+    """Emit FROM f(…): zip the functions' rows, pad shorter results with NULLs, and add WITH ORDINALITY."""
     function, module = pipe.function, pipe.module
     calls = [rows_of_call(pipe, call, scope) for call in node.calls]
     widths = [
@@ -249,7 +254,7 @@ def produce_function_scan(
     ]
     spreads = [isinstance(call, logical.SetReturningCall) and bool(call.columns) for call in node.calls]
     if len(spreads) == 1 and not spreads[0]:
-        # One scalar call whose type may still be a row that the scan's columns take apart.
+        # A single scalar call can still return a row type, which the scan expands into columns.
         plain = len(node.columns) - node.ordinality
         if plain > 1:
             spreads, widths = [True], [plain]
@@ -279,7 +284,10 @@ def produce_function_scan(
 def produce_project_set(
     pipe: Pipeline, node: logical.ProjectSet, scope: Scope, needed: Needed, consume: Consume
 ) -> None:
-    """Set-returning functions in the select list, in lockstep: as many rows as the longest gives, NULL for the others."""
+    """Emit set-returning functions in the select list.
+
+    They advance in lockstep until the longest one ends; exhausted ones give NULL.
+    """
     function, module = pipe.function, pipe.module
     mine = produced(node.input)
 
@@ -315,10 +323,11 @@ def produce_project_set(
 
 
 def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Make each WITH query a function whose rows are computed when a scan asks for them, and kept (`CommonRows`).
+    """Emit each WITH query as a function whose rows are computed on demand and cached (`CommonRows`).
 
-    Queries that modify data run to completion, as in PostgreSQL: before the body if its FROM reads them, else when a
-    subquery first reads them, else after the body and the last one first. The order decides which of two changes to one row takes effect.
+    As in PostgreSQL, data-modifying queries run to completion: before the body if its FROM clause reads them, otherwise
+    when a subquery first reads them, otherwise after the body, in reverse order. This order determines which of two
+    changes to the same row takes effect.
     """
     function, module = pipe.function, pipe.module
     scope = dict(scope)
@@ -337,7 +346,7 @@ def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Neede
         if cte.id in joined:
             joined |= _in_from(cte)
     for cte in node.ctes:
-        if cte.id in joined:  # in their own order, whichever a join reads first
+        if cte.id in joined:  # Run in definition order, regardless of the join order.
             _complete(pipe, cte.id)
     pipe.produce(node.body, scope, needed, consume)
     for cte in reversed(node.ctes):
@@ -350,14 +359,14 @@ def _in_from(node: object) -> set[int]:
 
 
 def _complete(pipe: Pipeline, cte: int) -> None:
-    """Run a WITH query to its end, if it modifies data."""
+    """Emit code that runs a WITH query to completion, if it modifies data."""
     if cte in pipe.plans.modifying:
         rows = f"{pipe.function.need('frame')}[{pipe.plans.tables[cte]}]"
         pipe.function.line(f"{rows}.all(state)" if pipe.module.plain else f"yield from {rows}.complete(state)")
 
 
 def _new_version(pipe: Pipeline) -> Binding:
-    """Bind a value for `logical.CteScan.version` that is unlike all earlier ones."""
+    """Return the binding of a new, unique value for `logical.CteScan.version`."""
     name = pipe.module.fresh("version")
     pipe.function.line(f"{name} = object()")
     return Binding(name, False)
@@ -383,7 +392,7 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
             function.line(f"row = {_row_of(plan, row)}")
             with function.block(f"if (key := {key_of}(row)) not in seen:") if cte.distinct else nullcontext():
                 function.line("seen.add(key); fresh.append(row)" if cte.distinct else "fresh.append(row)")
-                function.push("row")  # at once: a LIMIT may end a round that has no end
+                function.push("row")  # Push now: a LIMIT may stop an endless iteration.
 
         function.line("fresh = []")
         with (
@@ -404,7 +413,7 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
 
 
 def produce_cte_scan(pipe: Pipeline, node: logical.CteScan, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Rows of a WITH query, or of the working table inside its own step."""
+    """Emit a scan of a WITH query's rows, or of the working table inside its recursive term."""
     row = pipe.module.fresh("r")
     found = dict(scope)
     for column, position in zip(node.columns, node.positions, strict=True):
@@ -415,7 +424,7 @@ def produce_cte_scan(pipe: Pipeline, node: logical.CteScan, scope: Scope, needed
 
 
 def produce_lock_rows(pipe: Pipeline, node: logical.LockRows, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """FOR UPDATE and its kin: each row is locked; one that SKIP LOCKED passes over goes no further."""
+    """Emit FOR UPDATE or another locking clause: lock each row, and drop rows skipped by SKIP LOCKED."""
     function = pipe.function
 
     def lock(inner: Scope) -> None:

@@ -1,6 +1,6 @@
-"""Functions of one row, made of expressions over it: what rewrites and validates tables, and the row filters of publications.
+"""Compiles expressions into functions of one row, for table rewrites, validation and publication row filters.
 
-A row is a list by attribute number - 1, as `storage.encoding.rows.row_decoder` gives it.
+A row is a list indexed by attribute number - 1, as returned by `storage.encoding.rows.row_decoder`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Row = Sequence[Any]
 
 
 def _begin(table: Table, context: Context) -> tuple[Module, Function, Expressions, Scope]:
-    """A function of a row, in which each column has its attribute number as id."""
+    """Start generating a function of a row, in which each column's id is its attribute number."""
     module = Module(plain=True)
     function = Function(module, "compute", ["row", f"context={module.bind(context, 'context')}"], "plain")
     scope: Scope = {
@@ -34,7 +34,7 @@ def _begin(table: Table, context: Context) -> tuple[Module, Function, Expression
 def row_values(
     table: Table, expressions: Sequence[logical.Expression], context: Context
 ) -> Callable[[Row], tuple[Any, ...]]:
-    """The expressions' values."""
+    """Compile a function that returns the tuple of the expressions' values for a row."""
     module, function, compiler, scope = _begin(table, context)
     codes = [compiler.code(expression, scope) for expression in expressions]
     function.finish(f"({', '.join(codes)},)")
@@ -43,7 +43,10 @@ def row_values(
 
 
 def start_values(expressions: Sequence[logical.Expression]) -> Callable[[ExecutionState], tuple[Any, ...]]:
-    """Compile expressions without columns or subqueries into a function of an execution's parameters and context."""
+    """Compile expressions without columns or subqueries into a function of the execution state.
+
+    The function uses the state's parameters and context, and returns the tuple of values.
+    """
     module = Module(plain=True)
     function = Function(module, "compute", ["state"], "plain")
     compiler = Expressions(function, PlanCompiler(module, False))
@@ -56,7 +59,7 @@ def start_values(expressions: Sequence[logical.Expression]) -> Callable[[Executi
 
 
 def row_test(table: Table, conditions: Sequence[logical.Expression], context: Context) -> Callable[[Row], bool]:
-    """Whether one of the conditions is true; NULL is not."""
+    """Compile a function that checks whether any of the conditions is TRUE (not NULL) for a row."""
     module, function, compiler, scope = _begin(table, context)
     function.finish(" or ".join([compiler.test(condition, scope) for condition in conditions]))
     test: Callable[[Row], bool] = module.execute(f"row filter of {table.name}")["compute"]

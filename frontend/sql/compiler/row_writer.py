@@ -1,22 +1,24 @@
-"""RowWriter: everything that writing one row of a table means, compiled once a table version.
+"""`RowWriter`: all the steps of writing one row of a table, compiled once per table version.
 
-    insert   generated columns → NOT NULL (23502) → CHECK (23514) → duplicate reads (23505) → row → index entries
-    update   the same for what changed; a new primary key moves the row and all its entries
-    delete   row and entries become tombstones
+    insert   generated columns → NOT NULL (23502) → CHECK (23514) → duplicate checks (23505) → row → index entries
+    update   the same for the changed columns; a new primary key moves the row and all its index entries
+    delete   the row and its index entries become tombstones
 
-Used by INSERT, UPDATE, DELETE, foreign-key actions, COPY and index backfill, so that the layout of entries is in one place:
+INSERT, UPDATE, DELETE, foreign key actions, COPY and index backfill all use it, so the key layout is defined in one
+place:
 
-    row      prefix(storage, 0) + primary key columns, or 8 bytes of a row id                  → msgpack array
-    entry    prefix(storage, index) + key columns with NULL markers [+ the row key's suffix]    → the row key's suffix
-             of an inverted index one for each item of the value: executor/gin.py
+    row      prefix(storage, 0) + primary key columns, or an 8-byte row id                     → msgpack array
+    entry    prefix(storage, index) + key columns with NULL markers [+ the row key's suffix]   → the row key's suffix
+             an inverted index has one entry per item of the value: see frontend.sql.executor.gin
 
-The suffix is appended in non-unique indexes, and in unique ones where a part is NULL and NULLs are distinct: such entries never
-collide and are not checked at COMMIT. Deferrable unique constraints have entries as if they were not unique; their rows are looked at
-when the statement ends (`foreign_keys.py`). A plain UPDATE of columns that no foreign key could refer to is a non-key update.
+The suffix is appended in non-unique indexes, and in unique indexes if a key part is NULL and NULLs are distinct. Such
+entries never collide and are not checked at COMMIT. Deferrable unique constraints store their entries like non-unique
+indexes; their rows are checked at the end of the statement (`foreign_keys.py`). A plain UPDATE of columns that no
+foreign key could reference is a non-key update.
 
-HOT PATH. The functions are generated source over `row`, a list by attribute number. Inserting a row of four columns costs
-3 µs beside the duplicate read (2.5 µs); `insert_many` leaves that read out where the keys cannot exist, 1 µs a row. Guarded by
-tests/frontend/bench_statements.py.
+Hot path: the functions are generated code that works on `row`, a list ordered by attribute number. Inserting a row of
+four columns takes 3 µs, plus 2.5 µs for the duplicate check's read. `insert_many` skips that read when the keys cannot
+exist, and takes 1 µs per row. Benchmarked by tests/frontend/bench_statements.py.
 """
 
 from __future__ import annotations
@@ -60,25 +62,29 @@ if TYPE_CHECKING:
 
 Row = list[Any]
 NewWrite = tuple[bytes, bytes, int]
-"""A key that nobody has written, its post-image, and the kind of the write."""
+"""(key that has not been written before, its post-image, kind of write)."""
 
 Scanner = Callable[["Transaction", list[tuple[bytes, bytes]], "Context"], list[NewWrite]]
-"""(transaction, stored rows with their keys, context) → what is to be written for them, in their order."""
+"""A function from (transaction, stored (key, row) pairs, context) to the writes for those rows, in row order."""
 
 WRITERS_MAX = 512
 _FREE_SCANS_MAX = 12
-"""Enough for a batch of random keys, in which about one key in each doubling is the smallest so far."""
+"""Maximum number of range scans per `_DuplicateCheck`. It suffices for a batch of random keys, where a new smallest key
+appears about once each time the number of keys doubles.
+"""
 
 _ROW_ID = Struct(">IHQ")
 
-_AFTER_HOLDER = f"transaction.lock(key, {EXCLUSIVE}); "
-"""Source before an UPDATE is refused for a duplicate: another transaction may be deleting the row, and then there is nothing to update."""
+_LOCK_OLD_ROW = f"transaction.lock(key, {EXCLUSIVE}); "
+"""Source that locks the row before an UPDATE reports a duplicate key. Another transaction may be deleting the row, in
+which case there is nothing to update.
+"""
 
 _writers: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
 
 
 def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
-    """How the key of an index is encoded."""
+    """Return the encoding of each key column of an index."""
     return [
         KeyColumn(key.type, True, part.descending, part.nulls_first)
         for key, part in zip(bound.keys, bound.index.key, strict=True)
@@ -86,12 +92,12 @@ def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
 
 
 def primary_columns(table: Table) -> list[KeyColumn]:
-    """How the primary key is encoded; empty for a table of hidden row ids."""
+    """Return the encoding of each primary key column; empty if the table uses hidden row ids."""
     return [KeyColumn(table.columns[number - 1].type, nullable=False) for number in table.row_key]
 
 
 def row_writer(target: logical.WriteTarget) -> RowWriter:
-    """The writer of a table version; made once."""
+    """Return the cached `RowWriter` for this version of the table and its indexes."""
     parts: tuple[object, ...] = (target.table, *[bound.index for bound in target.indexes])
     identity = tuple([id(part) for part in parts])
     found = _writers.get(identity)
@@ -106,16 +112,17 @@ def row_writer(target: logical.WriteTarget) -> RowWriter:
 
 
 class RowWriter:
-    """Writes rows of one table.
+    """Compiled functions that write the rows of one table.
 
     Attributes:
-        prepare(row, context): fills in generated columns of a row (in place), checks NOT NULL and CHECK.
-        insert(transaction, row, context): prepare and store; returns the row's key. 23505 where a key exists.
-        store(transaction, row, context): the second half of `insert`.
-        delete(transaction, key, row): remove the row and its entries.
-        insert_many(transaction, rows, context, row_kind=INSERT): many rows; for COPY, bulk INSERT, and rewritten tables (MOVED).
-        decode: stored bytes → row.
-        referable: attribute numbers of the columns that a foreign key could refer to.
+        prepare(row, context): Computes the row's generated columns in place, and checks NOT NULL and CHECK.
+        insert(transaction, row, context): Prepares and stores a row, and returns its key. Raises 23505 for a duplicate.
+        store(transaction, row, context): Like `insert`, for a row that is already prepared.
+        delete(transaction, key, row): Deletes the row and its index entries.
+        insert_many(transaction, rows, context, row_kind=INSERT): Inserts a batch of rows, for COPY, bulk INSERT and
+            table rewrites (with `row_kind` MOVED).
+        decode: Decodes stored bytes to a row.
+        referable: Attribute numbers of the columns that a foreign key could reference.
     """
 
     def __init__(self, target: logical.WriteTarget) -> None:
@@ -152,7 +159,10 @@ class RowWriter:
         self._keys: Callable[..., bytes] | None = None
 
     def updater(self, changed: frozenset[int]) -> Callable[..., bytes]:
-        """(transaction, key, old, new, context) → the row's key after it, for updates that assign these attributes."""
+        """Return the update function for statements that assign the attributes `changed`.
+
+        The function takes (transaction, key, old, new, context) and returns the row's key after the update.
+        """
         if not ENABLED.narrow_updates:
             changed = frozenset([column.number for column in self.table.columns if not column.dropped])
         found = self._updaters.get(changed)
@@ -163,12 +173,18 @@ class RowWriter:
         return found
 
     def update(self, transaction: Transaction, key: bytes, old: Row, new: Row, context: Context | None = None) -> bytes:
-        """Replace a row whatever has changed in it."""
+        """Replace a row, assuming that any column may have changed, and return its new key."""
         everything = frozenset([column.number for column in self.table.columns if not column.dropped])
         return self.updater(everything)(transaction, key, old, new, context)
 
     def conflict_finder(self, arbiters: tuple[int, ...]) -> Callable[..., bytes | None]:
-        """(transaction, row, context) → key of an existing row that collides in one of these unique indexes (none: any)."""
+        """Return a function that finds the existing row that a new row conflicts with, for ON CONFLICT.
+
+        The function takes (transaction, row, context) and returns the conflicting row's key, or None.
+
+        Args:
+            arbiters: OIDs of the unique indexes to check; empty for all of them.
+        """
         found = self._conflicts.get(arbiters)
         if found is None:
             module = Module(plain=True)
@@ -177,9 +193,10 @@ class RowWriter:
         return found
 
     def entry_maker(self, index_oid: int) -> Callable[..., tuple[bytes, bytes, bool] | None]:
-        """(row, row key, context) → (entry key, value, whether unique) of one index, None where the predicate leaves it out.
+        """Return a function that computes a row's entry in one index, for the backfill of CREATE INDEX.
 
-        What CREATE INDEX needs for its backfill: two equal keys of unique entries are a duplicate.
+        The function takes (row, row key, context) and returns (entry key, value, whether the entry must be unique), or
+        None if the index predicate excludes the row. Two unique entries with equal keys are a duplicate.
         """
         found = self._entries.get(index_oid)
         if found is None:
@@ -189,13 +206,20 @@ class RowWriter:
         return found
 
     def scanner(self, index_oid: int | None) -> Scanner:
-        """What an index that is made (None: a table that is written anew) has for stored rows, some hundred at once."""
+        """Return a function that computes the writes for a batch of a few hundred stored rows.
+
+        Args:
+            index_oid: The index being built; None for a table rewrite, which writes the rows and all index entries.
+        """
         module = Module(plain=True)
         _WriterSource(self, module).write_scanned(index_oid)
         return module.execute(f"writer of {self.table.name}")["scanned"]  # type: ignore[no-any-return]
 
     def items_maker(self, index_oid: int) -> Callable[..., list[bytes]]:
-        """(row, row key, context) → the keys of the row's entries in an inverted index; each has the row key's suffix for its value."""
+        """Return a function from (row, row key, context) to the row's entry keys in an inverted index.
+
+        The value of each entry is the row key's suffix.
+        """
         module = Module(plain=True)
         _WriterSource(self, module).write_items(index_oid)
         return module.execute(f"writer of {self.table.name}")["items"]  # type: ignore[no-any-return]
@@ -207,7 +231,7 @@ class RowWriter:
         return {"table": self.table.name, **({"schema": found.name} if found is not None else {})}
 
     def not_null_violation(self, row: Row, context: Context | None) -> SqlError:
-        """23502 for the first column that may not be NULL."""
+        """Build the 23502 error for the first NOT NULL column that is NULL in `row`."""
         for number in sorted({*self.target.not_null, *self.table.row_key}):
             if row[number - 1] is None:
                 column = self.table.columns[number - 1]
@@ -221,7 +245,7 @@ class RowWriter:
         )
 
     def check_violation(self, name: str, row: Row, context: Context | None) -> SqlError:
-        """23514."""
+        """Build the 23514 error for a row that violates the CHECK constraint `name`."""
         return SqlError(
             "23514",
             f'new row for relation "{self.table.name}" violates check constraint "{name}"',
@@ -231,7 +255,7 @@ class RowWriter:
         )
 
     def deferrable_arbiter(self, index: str, context: Context | None) -> SqlError:
-        """55000: who may be in conflict is not known before COMMIT."""
+        """Build the 55000 error for a deferrable ON CONFLICT arbiter, whose conflicts are unknown until COMMIT."""
         return SqlError(
             "55000",
             "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
@@ -242,8 +266,8 @@ class RowWriter:
     def duplicate(
         self, index: Index | None, names: str, types: Sequence[int], values: Sequence[Any], context: Context, key: bytes
     ) -> SqlError:
-        """23505, because of what is stored under `key`."""
-        from frontend.access.privileges import may_tell
+        """Build the 23505 error for a duplicate of the row or index entry stored under `key`."""
+        from frontend.access.privileges import may_reveal_values
 
         name = index.name if index is not None else f"{self.table.name}_pkey"
         numbers = self.table.row_key if index is None else [part.number for part in index.key]
@@ -252,42 +276,45 @@ class RowWriter:
             "23505",
             f'duplicate key value violates unique constraint "{name}"',
             detail=f"Key ({names})=({texts}) already exists."
-            if may_tell(context.principal, self.table, numbers)
+            if may_reveal_values(context.principal, self.table, numbers)
             else None,
             constraint=name,
             **self._names(context),  # type: ignore[arg-type]
         )
-        error.rests_on = key
+        error.violating_key = key
         return error
 
     def _failing_row(self, row: Row, context: Context | None) -> str | None:
-        """The values that the role may see; the columns are named where those are not all."""
-        from frontend.access.privileges import may_tell
+        """Return the "Failing row contains" DETAIL with the values that the role may see, or None if none.
+
+        Column names are included if some columns are hidden.
+        """
+        from frontend.access.privileges import may_reveal_values
 
         live = [column for column in self.table.columns if not column.dropped]
-        told = live
-        if context is not None and not may_tell(context.principal, self.table, [0]):
-            told = [column for column in live if may_tell(context.principal, self.table, [column.number])]
-            if not told:
+        visible = live
+        if context is not None and not may_reveal_values(context.principal, self.table, [0]):
+            visible = [column for column in live if may_reveal_values(context.principal, self.table, [column.number])]
+            if not visible:
                 return None
         texts = []
-        for column in told:
+        for column in visible:
             value = row[column.number - 1]
             text = value_text(column.type, value, context)
             texts.append(text if len(text.encode()) <= 64 else text.encode()[:64].decode(errors="ignore") + "...")
-        names = "" if told is live else f"({', '.join([column.name for column in told])}) = "
+        names = "" if visible is live else f"({', '.join([column.name for column in visible])}) = "
         return f"Failing row contains {names}({', '.join(texts)})."
 
 
 def value_text(type_oid: int, value: Any, context: Context | None) -> str:
-    """A value as error details show it."""
+    """Format a value for the DETAIL of an error."""
     if value is None:
         return "null"
     return type_by_oid(type_oid).output(value, context)  # type: ignore[arg-type]
 
 
 class _Moved(NamedTuple):
-    """The locals of an UPDATE that hold one index's entry before and after, and whether each must be unique."""
+    """Names of the locals that hold one index's old and new entry in an UPDATE, and whether each must be unique."""
 
     old: str
     new: str
@@ -296,7 +323,7 @@ class _Moved(NamedTuple):
 
 
 class _WriterSource:
-    """Writes the functions of one writer."""
+    """Generates the source of a `RowWriter`'s functions."""
 
     def __init__(self, writer: RowWriter, module: Module) -> None:
         self.writer = writer
@@ -324,7 +351,7 @@ class _WriterSource:
     # ── preparing ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _prepare(self, function: Function, row: str, changed: frozenset[int] | None) -> None:
-        """Generated columns, NOT NULL, CHECK; `changed` None: of a new row."""
+        """Emit generated columns and the NOT NULL and CHECK tests. `changed` is None for a new row."""
         expressions = self._expressions(function)
         loose = self._scope(row, False)
         touched = set(changed or ())
@@ -342,7 +369,7 @@ class _WriterSource:
         changed_ids = {self.target.row_ids[number - 1] for number in touched}
         for constraint, expression in self.target.checks:
             used = references(expression)
-            # What was true stays true, if it was made sure of and depends on nothing but columns that keep their values.
+            # Skip a validated, immutable constraint that depends only on unchanged columns: it still holds.
             holds = constraint.validated and changed is not None and used and not used & changed_ids
             if holds and is_immutable(expression):
                 continue
@@ -358,7 +385,7 @@ class _WriterSource:
     # ── keys ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _row_key(self, row: str, row_id: str = "transaction.next_row_id()") -> str:
-        """Source of the primary key's bytes, or those of a hidden row id."""
+        """Return the source of the row's key: the encoded primary key, or a hidden row id."""
         columns = primary_columns(self.table)
         if not columns:
             pack = self.module.bind(_ROW_ID.pack, "pack")
@@ -373,9 +400,10 @@ class _WriterSource:
     def _entry(
         self, function: Function, bound: logical.BoundIndex, row: str, suffix: str, name: str
     ) -> tuple[str, str, list[str]]:
-        """Code that sets `name` to the entry's key (None: not in a partial index); returns (unique test, predicate, values).
+        """Emit code that assigns the index entry's key to `name`; return (unique test, "", key values).
 
-        The unique test is source that is true where the entry must be unique ("" for never, "True" for always).
+        The unique test is source that is true if the entry must be unique: "" for never, "True" for always. The caller
+        tests the predicate of a partial index.
         """
         expressions = self._expressions(function)
         scope = self._scope(row, True)
@@ -407,7 +435,7 @@ class _WriterSource:
         return unique, "", values
 
     def _items(self, function: Function, bound: logical.BoundIndex, row: str) -> str:
-        """Name of the set of a row's entries in an inverted index, each without the suffix that it ends with."""
+        """Emit code that computes a row's inverted index entries without the row suffix; return the set's name."""
         name = self.module.fresh("items")
         make = self.module.bind(
             entry_maker(self.storage, bound.index.index_id, index_classes(bound.index)), "entries_of"
@@ -423,7 +451,7 @@ class _WriterSource:
         return name
 
     def _duplicate(self, bound: logical.BoundIndex | None, values: list[str], row: str, key: str) -> str:
-        """Source that raises 23505, because of what is stored under the local `key`."""
+        """Return source that raises 23505 for a duplicate of the key in the local `key`."""
         writer = self.module.bind(self.writer, "writer")
         if bound is None:
             names = ", ".join([quote_identifier(self.table.columns[number - 1].name) for number in self.table.row_key])
@@ -459,7 +487,7 @@ class _WriterSource:
             puts: list[tuple[str, str, str]] = []
             for bound in self.writer.secondary:
                 entry = self.module.fresh("entry")
-                self._with_predicate(function, bound, "row", partial(self._claim, function, bound, entry, puts))
+                self._with_predicate(function, bound, "row", partial(self._check_entry, function, bound, entry, puts))
             function.line(f"transaction.put(key, {encode}(row), {INSERT})")
             for entry, kind, partial_index in puts:
                 put = f"transaction.put({entry}, suffix, {kind})"
@@ -479,10 +507,10 @@ class _WriterSource:
         with function.block(f"if {test}:"):
             body()
 
-    def _claim(
+    def _check_entry(
         self, function: Function, bound: logical.BoundIndex, entry: str, puts: list[tuple[str, str, str]]
     ) -> None:
-        """The entry's key, and the duplicate read of a unique one."""
+        """Emit code that computes an index entry's key and, if it is unique, checks for a duplicate."""
         unique, _, values = self._entry(function, bound, "row", "suffix", entry)
         if unique:
             test = f"transaction.find({entry}) is not None"
@@ -503,7 +531,7 @@ class _WriterSource:
         puts.append((entry, kind, "" if bound.predicate is None else "partial"))
 
     def write_conflict(self, arbiters: tuple[int, ...]) -> None:
-        """Key of the row that a new row collides with."""
+        """Generate `conflict`, which returns the key of the row that a new row conflicts with, or None."""
         function = self._function("conflict", ["transaction", "row", "context=None"])
         rows_at = self.module.bind(prefix(self.storage, 0), "rows_at")
         for bound in self.target.indexes:
@@ -511,7 +539,7 @@ class _WriterSource:
             if not index.unique or (arbiters and index.oid not in arbiters):
                 continue
             if not index.immediate:
-                # As in PostgreSQL, this is found only where no index before it knows the key.
+                # As in PostgreSQL, this error is raised only if no earlier index has found a conflict.
                 function.line(
                     f"raise {self.module.bind(self.writer.deferrable_arbiter, 'deferrable')}({index.name!r}, context)"
                 )
@@ -549,7 +577,7 @@ class _WriterSource:
         function.finish(f"[item + key[6:] for item in {self._items(function, bound, 'row')}]")
 
     def write_scanned(self, index_oid: int | None) -> None:
-        """Rows stay as they are stored, and only what keys are made of is read."""
+        """Generate `scanned`, which decodes only the columns that keys need and leaves the row bytes as is."""
         moves = index_oid is None
         secondary = [bound for bound in self.writer.secondary if moves or bound.index.oid == index_oid]
         inverted = [bound for bound in self.writer.inverted if moves or bound.index.oid == index_oid]
@@ -567,7 +595,10 @@ class _WriterSource:
         function.finish("found")
 
     def write_insert_many(self) -> None:
-        """Check a batch of rows and buffer it at once. `_DuplicateCheck` saves most reads of the storage view."""
+        """Generate `insert_many`, which checks a batch of rows and buffers it in one step.
+
+        `_DuplicateCheck` avoids most reads of the storage view.
+        """
         if not self.table.row_key and not any(bound.index.exclusive for bound in self.writer.secondary):
             self._write_insert_private()
             return
@@ -594,7 +625,7 @@ class _WriterSource:
             function.line(f"entries[key] = ({encode}(row), row_kind)")
             for bound in self.writer.secondary:
 
-                def claim(bound: logical.BoundIndex = bound) -> None:
+                def add_entry(bound: logical.BoundIndex = bound) -> None:
                     entry = self.module.fresh("entry")
                     unique, _, values = self._entry(function, bound, "row", "suffix", entry)
                     if unique:
@@ -604,11 +635,11 @@ class _WriterSource:
                     kind = f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
                     function.line(f"entries[{entry}] = (suffix, {kind})")
 
-                self._with_predicate(function, bound, "row", claim)
+                self._with_predicate(function, bound, "row", add_entry)
             for bound in self.writer.inverted:
                 items = self._items(function, bound, "row")
                 function.line(f"for item in {items}: entries[item + suffix] = (suffix, {ENTRY_PUT})")
-        # A key deleted by this transaction before is no new key: its kinds must be composed.
+        # A key that this transaction deleted earlier is not new, so the two kinds of write must be combined.
         with function.block("if writes and not writes.keys().isdisjoint(entries):"):
             function.line("put = transaction.put")
             function.line("for key, (value, kind) in entries.items(): put(key, value, kind)")
@@ -616,7 +647,7 @@ class _WriterSource:
         function.finish("len(rows)")
 
     def _write_insert_private(self) -> None:
-        """The same where all keys have new row ids, so that nobody has them."""
+        """Generate `insert_many` for a table whose keys all contain a new row id and so cannot collide."""
         encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
         function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
         function.line("found = []; append = found.append")
@@ -631,7 +662,7 @@ class _WriterSource:
     def _append_entries(
         self, function: Function, secondary: list[logical.BoundIndex], inverted: list[logical.BoundIndex]
     ) -> None:
-        """Code that appends the entries of `row`, whose key is `key`."""
+        """Emit code that appends the index entries for the locals `row` and `key`."""
         if secondary or inverted:
             function.line("suffix = key[6:]")
         for bound in secondary:
@@ -673,7 +704,7 @@ class _WriterSource:
         encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
         self._prepare(function, "new", changed)
         touched = changed | {number for number, _ in self.target.generated}
-        # A row with a row id moves, too: whoever follows changes is told that the old key is gone.
+        # A row stored under a row id also moves when its key changes, so that CDC consumers see the old key deleted.
         moves = bool(touched & set(self.table.key_columns))
         touched_ids = {self.target.row_ids[number - 1] for number in touched}
         function.line("new_key = key")
@@ -684,7 +715,7 @@ class _WriterSource:
                 if self.table.row_key:
                     duplicate = self._duplicate(None, [], "new", "new_key")
                     function.line(
-                        f"if new_key != key and transaction.find(new_key) is not None: {_AFTER_HOLDER}{duplicate}"
+                        f"if new_key != key and transaction.find(new_key) is not None: {_LOCK_OLD_ROW}{duplicate}"
                     )
 
         def concerned(indexes: list[logical.BoundIndex]) -> list[logical.BoundIndex]:
@@ -697,7 +728,7 @@ class _WriterSource:
         affected, inverted = concerned(self.writer.secondary), concerned(self.writer.inverted)
         if affected or inverted:
             function.line("old_suffix = key[6:]; suffix = new_key[6:]")
-        # Every duplicate read comes before the first write.
+        # All duplicate checks run before the first write.
         entries = [_Moved(*[self.module.fresh(word) for word in _Moved._fields]) for _ in affected]
         for bound, names in zip(affected, entries, strict=True):
             function.line(f"{names.old} = {names.new} = None; {names.unique_old} = {names.unique_new} = False")
@@ -712,7 +743,7 @@ class _WriterSource:
                     function.line(f"{names.unique_new} = {unique}")
                     with function.block(f"if {names.new} != {names.old} and {names.unique_new}:"):
                         function.line(
-                            f"if transaction.find({names.new}) is not None: {_AFTER_HOLDER}{self._duplicate(bound, values, 'new', names.new)}"
+                            f"if transaction.find({names.new}) is not None: {_LOCK_OLD_ROW}{self._duplicate(bound, values, 'new', names.new)}"
                         )
 
             self._with_predicate(function, bound, "old", of_old)
@@ -737,7 +768,10 @@ class _WriterSource:
         function.finish("new_key")
 
     def _move_items(self, function: Function, bound: logical.BoundIndex) -> None:
-        """What an UPDATE changes in an inverted index: the items that are gone and those that are new; all where the key is another."""
+        """Emit the changes of an UPDATE to an inverted index: delete removed items and add new ones.
+
+        If the row key changed, all items are rewritten.
+        """
         before, after = self._items(function, bound, "old"), self._items(function, bound, "new")
         function.line(f"same = {before} & {after} if new_key == key else ()")
         with function.block(f"for item in {before}:"):
@@ -746,7 +780,7 @@ class _WriterSource:
             function.line(f"if item not in same: transaction.put(item + suffix, suffix, {ENTRY_PUT})")
 
     def _update_kind(self, touched: frozenset[int]) -> str:
-        """KEY_UPDATE where a column that a foreign key could refer to has really changed, else a non-key update."""
+        """Return the source of the write kind: KEY_UPDATE if a referenceable column changed, else UPDATE."""
         watched = sorted(self.writer.referable & touched)
         if not watched:
             return str(UPDATE)
@@ -755,12 +789,12 @@ class _WriterSource:
 
 
 class _DuplicateCheck:
-    """Looks for the keys of one batch in one table or unique index. It keeps nothing from one batch to the next.
+    """Duplicate check for the keys of one batch in one table or unique index. No state is kept between batches.
 
-    Keys that are loaded in order lie beyond all stored ones, so one short scan proves that none of them is stored.
+    Keys that are loaded in order are greater than all stored keys, so one short scan proves that none of them exists.
 
     Attributes:
-        free: the snapshot has no key from here to the end of the table or index.
+        free: The snapshot has no key between this one and the end of the table or index.
     """
 
     __slots__ = ("_scans_left", "_transaction", "free")
@@ -771,10 +805,10 @@ class _DuplicateCheck:
         self.free = end
 
     def finds(self, key: bytes) -> bool:
-        """Tell whether the transaction sees `key`. Raises KeyIsBusy if another transaction is writing it."""
+        """Check whether the transaction sees `key`. Raises KeyIsBusy if another transaction is writing it."""
         transaction = self._transaction
         if self._scans_left and key < self.free and key not in transaction.writes:
-            # The scan is no part of a serializable read set: COMMIT checks the inserted keys themselves.
+            # The scan is not added to the serializable read set, because COMMIT checks the inserted keys themselves.
             scan = transaction.store.scan(key, self.free, transaction.snapshot)
             if not scan.fetch(1) and scan.done:
                 self._scans_left -= 1
@@ -785,7 +819,7 @@ class _DuplicateCheck:
 
 
 def expression_function(expression: logical.Expression, *columns: logical.ColumnRef) -> Callable[..., Any]:
-    """A function that evaluates an expression; it takes the context, and a value for each of the expression's columns."""
+    """Compile an expression into a function that takes the context and one value for each of `columns`."""
     from frontend.sql.compiler.plan import PlanCompiler
 
     module = Module(plain=True)

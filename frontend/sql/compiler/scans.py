@@ -1,7 +1,7 @@
-"""Reading tables: full scans, point reads, ranges, indexes.
+"""Code generation for table access: full scans, point reads, range scans and index scans.
 
-HOT PATH. A point read is `transaction.get(pack(storage, 0, value + bias))`, a decode and the consumer's code, in a plain
-function; a full scan is one loop over `Scan.fetch_rows`. Guarded by tests/frontend/bench_statements.py.
+Hot path: a point read is `transaction.get(pack(storage, 0, value + bias))`, a decode and the consumer's code, all in a
+plain function. A full scan is one loop over `Scan.fetch_rows`. Benchmarked by tests/frontend/bench_statements.py.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ from storage.optimizations import ENABLED
 
 CHUNK = 256
 INDEX_CHUNK = 128
-FEW = 4  # rows that are read through an index before they are asked for, where few may be enough
+READ_AHEAD_ROWS = 4  # Rows that an index scan reads ahead when only a few rows may be needed.
 FIRST_CHUNK = 4
-"""Where few rows may be enough; the following ones are larger and larger."""
+"""Size of the first chunk when only a few rows may be needed. Later chunks double in size."""
 _SIGNED = (oids.INT2, oids.INT4, oids.INT8)
 
 
 def produce_scan(pipe: Pipeline, node: logical.Scan, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Rows of a table, along the access path that the planner chose."""
+    """Emit a table scan along the access path that the planner chose."""
     path = node.path if isinstance(node.path, AccessPath) else None
-    _along(_Reader(pipe, node, needed, consume), path, scope)
+    _scan_path(_Reader(pipe, node, needed, consume), path, scope)
 
 
-def _along(reader: _Reader, path: AccessPath | None, scope: Scope) -> None:
+def _scan_path(reader: _Reader, path: AccessPath | None, scope: Scope) -> None:
     if path is not None and path.arms:
-        _either(reader, path, scope)
+        _union_of_paths(reader, path, scope)
     elif path is not None and path.search:
         _search(reader, path, scope)
     elif path is None or path.full:
@@ -52,7 +52,7 @@ def _along(reader: _Reader, path: AccessPath | None, scope: Scope) -> None:
 
 
 class _Reader:
-    """What all the ways to a row share: from its bytes to bindings."""
+    """Code generator shared by all access paths, which turns a row's stored bytes into column bindings."""
 
     def __init__(self, pipe: Pipeline, node: logical.Scan, needed: Needed, consume: Consume) -> None:
         self.pipe = pipe
@@ -76,12 +76,12 @@ class _Reader:
             self.with_row = True
         self.row = self.module.fresh("r")
         self.key = self.module.fresh("k")
-        first, pipe.asked_first = pipe.asked_first, None
+        first, pipe.filter_columns = pipe.filter_columns, None
         self._restored: list[str] = []
         self._restored_later: list[str] = []
-        self._asked_first = first
-        self._places: dict[int, int] = {}  # by attribute, where a tuple of columns has it
-        self._made: dict[int, str] = {}  # by attribute, the local that has its value
+        self._filter_columns = first
+        self._places: dict[int, int] = {}  # Index in the tuple of columns, by attribute number.
+        self._made: dict[int, str] = {}  # Local that holds the decoded value, by attribute number.
         self.decode = ""
         self.not_null = {column.number for column in self.table.columns if column.not_null} | set(self.table.row_key)
         if self.with_row and logical.WHOLE_ROW in attributes:
@@ -91,7 +91,11 @@ class _Reader:
             self._restore()
 
     def columns(self) -> tuple[str, str] | None:
-        """From now on rows are tuples of the wanted columns, if they can be. What `scan_columns` needs of it: places and what was added later."""
+        """Switch to reading rows as tuples of only the needed columns, or return None if that is impossible.
+
+        Returns:
+            The source of two arguments for `scan_columns`: the column indexes, and the values of columns added later.
+        """
         asked = {attribute for _, attribute in self.wanted}
         if self.with_key or not self.with_row or logical.WHOLE_ROW in asked:
             return None
@@ -109,11 +113,11 @@ class _Reader:
         return self.module.bind(places, "places"), added
 
     def _is_first(self, attribute: int) -> bool:
-        first = self._asked_first
+        first = self._filter_columns
         return first is None or any(item.id in first for item, number in self.wanted if number == attribute)
 
     def _restoring(self, attribute: int, value: str) -> str | None:
-        """The source that makes a column's value of what msgpack has; None where that is it."""
+        """Return source that converts a column's msgpack value to its SQL value, or None if they are the same."""
         known = self.table.columns[attribute - 1]
         restore: Any = restorer(known.type, known.fields)
         if restore is None:
@@ -125,7 +129,7 @@ class _Reader:
         return f"{self.module.bind(restore, 'restore')}({value})"
 
     def _restore(self) -> None:
-        """Write down what makes the wanted values of a row that is decoded only: those that a filter asks for before the others."""
+        """Prepare the code that converts the needed columns of an unpacked row, the filter's columns first."""
         row, width = self.row, len(self.table.columns)
         added = self.module.bind(values_added_later(self.table.columns), "added")
         self._restored.append(f"if len({row}) < {width}: {row}.extend({added}[len({row}):])")
@@ -137,11 +141,11 @@ class _Reader:
 
     @property
     def reads(self) -> str:
-        """The source of what all scans read, which never shows the statement's own writes."""
+        """Return the source of the reader that all scans use, which never shows the statement's own writes."""
         return self.pipe.reader()
 
     def emit(self, scope: Scope) -> None:
-        """The consumer's code, for the row in `row` and its key in `key`."""
+        """Emit the consumer's code for the row and key in the locals `self.row` and `self.key`."""
         found = dict(scope)
         for column, attribute in self.wanted:
             found[column.id] = self._binding(attribute)
@@ -151,6 +155,7 @@ class _Reader:
         self.consume(found)
 
     def decode_value(self, value: str) -> None:
+        """Emit code that decodes the stored bytes `value` into `self.row`, if the row is needed."""
         if self.with_row:
             self.function.line(f"{self.row} = {self.decode}({value})")
 
@@ -180,7 +185,7 @@ class _Reader:
 
 
 class _Keys(_Reader):
-    """Rows of which only the keys are kept, in a dict, in the order in which they are found."""
+    """A reader that only collects row keys, in a dict, in the order in which they are found."""
 
     def __init__(self, reader: _Reader, found: str) -> None:
         super().__init__(reader.pipe, reader.node, frozenset(), reader.consume)
@@ -191,8 +196,8 @@ class _Keys(_Reader):
         self.function.line(f"if {self.key} not in {self.found}: {self.found}[{self.key}] = None")
 
 
-def _either(reader: _Reader, path: AccessPath, scope: Scope) -> None:
-    """Rows that one of several paths finds: first their keys, so that each comes once."""
+def _union_of_paths(reader: _Reader, path: AccessPath, scope: Scope) -> None:
+    """Emit the union of several access paths. It collects the row keys first to remove duplicates."""
     function = reader.function
     reader.pipe.row_goal = None
     keys = _Keys(reader, reader.module.fresh("found"))
@@ -201,8 +206,8 @@ def _either(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     spill = reader.pipe.spilled(spilling.spill_table, keys.found)
     with function.grows(keys.found, keys.key, spill, hashed=True):
         for arm in path.arms:
-            _along(keys, arm, scope)
-    with function.loop(reader.key, keys.found):  # outside of `grows`: a spill would empty it meanwhile
+            _scan_path(keys, arm, scope)
+    with function.loop(reader.key, keys.found):  # Outside `grows`: a spill would empty the dict mid-loop.
         if reader.with_row:
             function.line(f"{value} = {reader.reads}.get({reader.key})")
             function.line(f"if {value} is None: continue")
@@ -211,7 +216,7 @@ def _either(reader: _Reader, path: AccessPath, scope: Scope) -> None:
 
 
 def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
-    """Rows that an inverted index proposes."""
+    """Emit a loop over the candidate rows from an inverted (GIN) index."""
     function, module, pipe = reader.function, reader.module, reader.pipe
     index = path.index
     assert index is not None
@@ -240,7 +245,7 @@ def _bounds(reader: _Reader, path: AccessPath | None) -> tuple[str, str, bytes]:
 
 
 def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | None) -> None:
-    """A scan between two keys: of rows, or of index entries that lead to rows."""
+    """Emit a scan of a key range, over rows or over index entries that point to rows."""
     function, module, pipe = reader.function, reader.module, reader.pipe
     if bounds is None:
         low, high, _ = _bounds(reader, path)
@@ -256,7 +261,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
         chunk = module.fresh("size")
         function.line(f"{chunk} = {FIRST_CHUNK if goal == SOME else f'{goal} if 0 < {goal} < {whole} else {whole}'}")
     reverse = ", reverse=True" if path is not None and path.reverse else ""
-    # Few rows are read as rows: the columns of a page would be decoded for all of it.
+    # If only a few rows are needed, read by row: a columnar read decodes a whole page.
     columns = reader.columns() if path is None and bounds is None and goal is None else None
     is_counted = bool(counters) and not indexed and bounds is None and not (reader.with_row or reader.with_key)
     if is_counted:
@@ -275,8 +280,10 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
             entry, value, keys = module.fresh("e"), module.fresh("v"), module.fresh("keys")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
             function.line(f"{keys} = [{rows} + {entry} for _, {entry} in {scan}.fetch({chunk})]")
-            at_once = "" if goal is None else f", {FEW}"
-            with function.block(f"for {reader.key}, {value} in zip({keys}, {reader.reads}.get_each({keys}{at_once})):"):
+            read_ahead = "" if goal is None else f", {READ_AHEAD_ROWS}"
+            with function.block(
+                f"for {reader.key}, {value} in zip({keys}, {reader.reads}.get_each({keys}{read_ahead})):"
+            ):
                 function.line(f"if {value} is None: continue")
                 reader.decode_value(value)
                 reader.emit(scope)
@@ -301,13 +308,13 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
         else:
             with function.block(f"for _ in {scan}.fetch({chunk}):"):
                 reader.emit(scope)
-        if goal is not None:  # that was not enough: filters and joins let fewer rows pass
+        if goal is not None:  # More rows are needed, because filters or joins dropped some.
             function.line(f"if {chunk} < {whole}: {chunk} *= 2")
         function.tick()
 
 
 def _guard(name: str, column_type: int, value_type: int) -> list[str]:
-    """Tests that a looked-up value must pass: not NULL, and within the column's integer type."""
+    """Return the source of the tests for a lookup value: not NULL, and in the column's integer range."""
     tests = [f"{name} is not None"]
     if column_type != value_type and column_type in key_ranges.INTEGER_RANGES:
         low, high = key_ranges.INTEGER_RANGES[column_type]
@@ -316,7 +323,7 @@ def _guard(name: str, column_type: int, value_type: int) -> list[str]:
 
 
 def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
-    """IN (…) and = ANY (array): one look-up for each distinct value."""
+    """Emit one lookup per distinct value of IN (…) or = ANY (array)."""
     function, module, pipe = reader.function, reader.module, reader.pipe
     column = path.key[len(path.equals)]
     if path.many is not None:
@@ -339,7 +346,7 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
 
 
 def _one(reader: _Reader, path: AccessPath, scope: Scope, extra: tuple[str, ...]) -> None:
-    """The rows for one combination of key values: a point where they are the whole of a unique key, else a range."""
+    """Emit the lookup for one set of key values: a point read for a full unique key, otherwise a range."""
     function, module, pipe = reader.function, reader.module, reader.pipe
     names: list[str] = []
     tests: list[str] = []
@@ -380,7 +387,10 @@ def _found(reader: _Reader, path: AccessPath, scope: Scope, names: list[str], po
 
 
 def _is_joined(path: AccessPath) -> bool:
-    """Whether other rows or a list say which ones are read. A single row by a parameter is any of millions, and not worth keeping."""
+    """Check whether the lookup keys come from other rows or from a list, so that rows are worth caching.
+
+    A single row selected by a parameter can be any of millions, and is not worth caching.
+    """
     return path.many is not None or path.many_array is not None or bool(references(path.equals))
 
 

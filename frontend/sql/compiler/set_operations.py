@@ -1,4 +1,7 @@
-"""UNION, INTERSECT, EXCEPT: two producers for one consumer, so each is a rows function of its own."""
+"""Code generation for UNION, INTERSECT and EXCEPT.
+
+Two inputs feed one consumer, so each set operation becomes a separate generator function.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +19,9 @@ from storage.optimizations import ENABLED
 def produce_set_operation(
     pipe: Pipeline, node: logical.SetOperation, scope: Scope, needed: Needed, consume: Consume
 ) -> None:
-    """Rows of both sides, counted or marked by key."""
+    """Emit a set operation, which counts or deduplicates the rows of both inputs by key."""
     row = pipe.module.fresh("r")
-    is_appended = node.operation == "union" and node.all  # otherwise all columns are compared
+    is_appended = node.operation == "union" and node.all  # Otherwise all columns are compared.
     goal = SOME if is_appended and pipe.row_goal is not None and ENABLED.early_stop else None
     pipe.row_goal = None
     wanted = [place for place, column in enumerate(node.columns) if column.id in needed or not is_appended]
@@ -55,7 +58,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
 
         pipe.row_goal = goal
         pipe.produce(plan, scope, ids, consume)
-        function.tick()  # a LIMIT may not need the other side
+        function.tick()  # A LIMIT may not need the other input.
 
     def _plain(key: str) -> bool:
         return "hash_key" not in key
@@ -76,7 +79,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
             side(node.left, first)
             side(node.right, first)
         return
-    # The right side is counted, the left side is measured against it.
+    # Count the right input's rows, then match the left input against the counts.
     counts = module.fresh("counts")
     function.line(f"{counts} = {{}}; key = None")
     with function.grows(counts, "key", pipe.spilled(spilling.spill_table, counts), hashed=True):

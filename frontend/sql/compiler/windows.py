@@ -1,4 +1,8 @@
-"""Window nodes: gather the input with keys and arguments, let `executor/windows.py` compute, loop over the outcome."""
+"""Code generation for window functions.
+
+The generated code collects the input rows with their keys and arguments, has `frontend.sql.executor.windows` compute
+the results, and loops over them.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ from frontend.types.registry import sort_key
 
 
 def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """The input's rows in window order, each with its results."""
+    """Emit code that produces the input rows in window order, each with its window function results."""
     function, module = pipe.function, pipe.module
     input_ids = produced(node.input)
     wanted = needed & input_ids
@@ -52,7 +56,7 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
             parts = [(pipe.value(item, inner), item.type) for item in node.partition_by]
             partition = row_key_code(pipe, [(binding.code, kind, binding.nullable) for binding, kind in parts])
         order = "None"
-        if ranged:  # its value is needed twice
+        if ranged:  # The ORDER BY value is needed twice.
             inner = {**inner, ("case", 0): pipe.stored(node.order_by[0].expression, inner)}
             held = replace(node.order_by[0], expression=logical.CaseValue(type=node.order_by[0].expression.type))
             order, window_order.reverse = sort_key_code(pipe, (held,), inner)
@@ -117,7 +121,7 @@ def _call_plan(pipe: Pipeline, call: logical.WindowCall, places: tuple[int, ...]
 
 
 def _shift(pipe: Pipeline, expression: logical.Expression | None) -> Any:
-    """range_add or range_subtract as a function of (value, offset, context)."""
+    """Compile a frame's `range_add` or `range_subtract` into a function of (value, offset, context)."""
     from frontend.sql.compiler.codegen import Module
     from frontend.sql.compiler.expressions import Expressions
 
@@ -127,12 +131,12 @@ def _shift(pipe: Pipeline, expression: logical.Expression | None) -> Any:
     code = Expressions(function, pipe.plans).code(
         expression, {("case", 0): Binding("a", False), ("case", 1): Binding("b", False)}
     )
-    assert not function.preamble  # both operands are given
+    assert not function.preamble  # Both operands are parameters.
     function.finish(code)
     return module.execute("frame")["shift"]
 
 
 _BOUNDED = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.TIME, oids.TIMETZ})
-"""Types whose + and - refuse or wrap what a frame may reach."""
+"""Types whose + and - operators would raise an error or wrap around for values that a frame bound can reach."""
 
 PRODUCERS: dict[type, Any] = {logical.Window: produce_window}

@@ -1,1 +1,1 @@
-"""Definitions: every statement that changes the schema, as changes of a `CatalogDraft` and rows of the transaction."""
+"""DDL execution: each schema change is applied to a `CatalogDraft` and written as rows of the transaction."""

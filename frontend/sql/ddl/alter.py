@@ -1,7 +1,7 @@
-"""ALTER TABLE, INDEX, VIEW, SEQUENCE: one statement is a list of actions, done in PostgreSQL's order.
+"""ALTER TABLE, INDEX, VIEW and SEQUENCE: a statement is a list of actions, executed in PostgreSQL's order.
 
 PostgreSQL sorts the actions into passes (drops first, then type changes, then additions, then constraints), so that
-`ADD COLUMN a …, DROP COLUMN b` means the same in either order; `_PASS` says which action belongs to which pass.
+`ADD COLUMN a …, DROP COLUMN b` has the same effect in either order. `_PASS` maps each action to its pass.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from frontend.access.acl import owned_by
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import alter_columns, constraints, names, policies, storage_options, table_rewrite
-from frontend.sql.ddl.dependencies import Doomed, Removal
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.dependencies import DropTarget, Removal
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import INDEX_OPTIONS, TABLE_OPTIONS, VIEW_OPTIONS, checked_options
 from storage.catalog.objects import CatalogObject, Index, MaterializedView, Relation, Sequence, Table, View
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     Action = syntax_commands.AlterTableAction
     Handler = Callable[[DdlEnvironment, int, Action], Work]
 
-# What each action may be applied to.
+# The relation kinds that each action applies to.
 _TABLE = (Table,)
 _ANY_OWNED = (Table, View, Sequence, Index)
 _APPLIES: dict[str, tuple[type[Relation], ...]] = {
@@ -49,7 +49,7 @@ _OF_MATERIALIZED_VIEWS = frozenset(
     )
 )  # fmt: skip
 
-# The name that messages give an action.
+# The name of each action in error messages.
 _ACTION_NAMES = {
     "add column": "ADD COLUMN",
     "drop column": "DROP COLUMN",
@@ -87,12 +87,12 @@ _PASS = {
     "add constraint": 5,
 }
 
-# What a table is already.
+# Actions that request a state every table is already in.
 _NO_EFFECT = frozenset({"set without oids"})
 
 
 def alter_relation(environment: DdlEnvironment, node: syntax_commands.AlterTable) -> Steps:
-    """ALTER TABLE | INDEX | VIEW | SEQUENCE name action, …"""
+    """Execute ALTER TABLE, INDEX, VIEW, MATERIALIZED VIEW or SEQUENCE with a list of actions."""
     tag = f"ALTER {node.kind.upper()}"
     if node.kind == "foreign table":
         raise SqlError("42P01", f'relation "{names.written(node.relation)}" does not exist')
@@ -116,12 +116,13 @@ def alter_relation(environment: DdlEnvironment, node: syntax_commands.AlterTable
             assert isinstance(found, Table)
             yield from alter_columns.alter_types(environment, found, of_types)
     if isinstance(found, Table) and environment.has_several and any(action.if_exists for action in node.actions):
-        environment.draft.hold(found)  # the next statement relies on what is not there, even where nothing was dropped
+        # Later statements rely on the object being absent, even if IF EXISTS dropped nothing.
+        environment.draft.hold(found)
     return tag
 
 
 def _check_kind(node: syntax_commands.AlterTable, found: Relation) -> None:
-    """ALTER TABLE works on all of them; the others only on their own kind."""
+    """Raise 42809 if the relation is not of the kind that the statement names. ALTER TABLE accepts all."""
     kinds = {"index": Index, "view": View, "materialized view": MaterializedView, "sequence": Sequence}
     wanted = kinds.get(node.kind)
     if wanted is not None and not isinstance(found, wanted):
@@ -175,10 +176,10 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
         )
         return
     removal = Removal(environment, cascade=action.cascade)
-    removal.add(Doomed("constraint", oid, found.oid))
+    removal.add(DropTarget("constraint", oid, found.oid))
     removal.run()
     if found.kind == "p" and table.row_key:
-        # Rows were stored under the key that is gone: they get hidden row ids, in a new storage.
+        # The rows were stored under the dropped primary key. Move them to new storage under hidden row ids.
         current = environment.draft.catalog.table(oid)
         changed = msgspec.structs.replace(
             table_rewrite.in_new_storage(environment, current, only_moves=True), row_key=()
@@ -208,7 +209,7 @@ def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action) 
         yield from table_rewrite.validate_foreign_key(environment, changed, valid)
 
 
-@at_once
+@as_generator
 def _alter_constraint(environment: DdlEnvironment, oid: int, action: Action) -> None:
     assert action.constraint is not None
     table = environment.draft.catalog.table(oid)
@@ -232,7 +233,7 @@ def _alter_constraint(environment: DdlEnvironment, oid: int, action: Action) -> 
 # ── the relation itself ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@at_once
+@as_generator
 def _set_owner(environment: DdlEnvironment, oid: int, action: Action) -> None:
     assert action.role is not None
     owner = names.resolve_role(environment, action.role).oid
@@ -263,7 +264,7 @@ def _set_owner(environment: DdlEnvironment, oid: int, action: Action) -> None:
     draft.put(*changed)
 
 
-@at_once
+@as_generator
 def _set_options(environment: DdlEnvironment, oid: int, action: Action) -> None:
     relation = environment.draft.catalog.objects[oid]
     known = VIEW_OPTIONS if isinstance(relation, View) else TABLE_OPTIONS

@@ -1,8 +1,9 @@
-"""The actions of ALTER TABLE that concern columns.
+"""The ALTER TABLE actions on columns.
 
-ADD COLUMN touches no row: rows that are too short read as the column's `missing` value. Only a default that differs from row
-to row (nextval, random, identity, a generation expression) rewrites the table. DROP COLUMN is a mark in the catalog. ALTER
-TYPE rewrites, unless the stored values stay as they are (varchar to text, a longer varchar).
+ADD COLUMN does not touch existing rows: a stored row that is too short reads as the column's `missing` value. The table
+is rewritten only if the default differs from row to row (nextval, random, identity, a generation expression). DROP
+COLUMN only marks the column in the catalog. ALTER TYPE rewrites the table unless the stored values stay the same
+(varchar to text, or to a longer varchar).
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ from frontend.sql.ddl.columns import (
     table_constraints,
     with_default,
 )
-from frontend.sql.ddl.dependencies import Doomed, Removal, describe_relation
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.indexes import check_indexable
 from frontend.sql.ddl.sequences import altered
 from frontend.sql.parser import syntax, syntax_commands
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
 
 
 def with_column(table: Table, column: Column) -> Table:
-    """The table with one column replaced."""
+    """Return a copy of the table record in which `column` replaces the column with the same number."""
     columns = list(table.columns)
     columns[column.number - 1] = column
     return msgspec.structs.replace(table, columns=tuple(columns))
@@ -77,14 +78,14 @@ def _add_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
                 raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
             column = msgspec.structs.replace(column, not_null=True)
     whole = with_column(whole, column)
-    renames.views_follow(environment, table, whole.columns)
+    renames.update_dependent_views(environment, table, whole.columns)
     yield from _fill_new_column(environment, table, whole, column)
     for node in table_constraints(defined.constraints):
         yield from constraints.add_constraint(environment, oid, node, fresh=False)
 
 
 def _fill_new_column(environment: DdlEnvironment, before: Table, after: Table, column: Column) -> Work:
-    """What existing rows have in the new column: a value for all of them, a value for each, or NULL."""
+    """Give existing rows a value for the new column: one constant, a value computed per row, or NULL."""
     draft = environment.draft
     default = Types(draft.catalog).default_of(column) or ("NULL" if is_user_type(column.type) else None)
     if column.generated:
@@ -102,7 +103,7 @@ def _fill_new_column(environment: DdlEnvironment, before: Table, after: Table, c
         if volatility != "v":
             try:
                 value = compute([None] * len(after.columns))[0]
-            except SqlError:  # of a domain that refuses it; without rows there is nothing to refuse
+            except SqlError:  # A domain rejects the value. That is an error only if the table has rows.
                 draft.put(after)
                 for chunk in table_rewrite.table_rows(environment, after):
                     if chunk:
@@ -143,9 +144,9 @@ def _drop_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
         return
     in_key = column.number in table.row_key
     removal = Removal(environment, cascade=action.cascade)
-    removal.add(Doomed("column", oid, column.number))
+    removal.add(DropTarget("column", oid, column.number))
     removal.run()
-    renames.views_follow(environment, table, environment.draft.catalog.table(oid).columns)
+    renames.update_dependent_views(environment, table, environment.draft.catalog.table(oid).columns)
     if in_key:
         current = environment.draft.catalog.table(oid)
         changed = msgspec.structs.replace(
@@ -158,7 +159,7 @@ def _drop_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
 # ── defaults and identity ───────────────────────────────────────────────────────────────────────────────────────────
 
 
-@at_once
+@as_generator
 def _set_default(environment: DdlEnvironment, oid: int, action: Action) -> None:
     relation = environment.draft.catalog.objects[oid]
     assert isinstance(relation, Table | View)
@@ -188,7 +189,7 @@ def _set_default(environment: DdlEnvironment, oid: int, action: Action) -> None:
     environment.draft.put(msgspec.structs.replace(relation, columns=tuple(columns)))
 
 
-@at_once
+@as_generator
 def _drop_expression(environment: DdlEnvironment, oid: int, action: Action) -> None:
     table = environment.draft.catalog.table(oid)
     column = names.require_column(table, action.name or "")
@@ -201,7 +202,7 @@ def _drop_expression(environment: DdlEnvironment, oid: int, action: Action) -> N
     environment.draft.put(with_column(table, msgspec.structs.replace(column, generated=False, default=None)))
 
 
-@at_once
+@as_generator
 def _add_identity(environment: DdlEnvironment, oid: int, action: Action) -> None:
     assert action.constraint is not None
     table = environment.draft.catalog.table(oid)
@@ -231,7 +232,7 @@ def _identity_column(environment: DdlEnvironment, oid: int, action: Action) -> t
     return table, None
 
 
-@at_once
+@as_generator
 def _set_identity(environment: DdlEnvironment, oid: int, action: Action) -> None:
     table, column = _identity_column(environment, oid, action)
     if column is None:
@@ -249,7 +250,7 @@ def _set_identity(environment: DdlEnvironment, oid: int, action: Action) -> None
         environment.draft.put(altered(environment, sequence, rest))
 
 
-@at_once
+@as_generator
 def _drop_identity(environment: DdlEnvironment, oid: int, action: Action) -> None:
     table, column = _identity_column(environment, oid, action)
     if column is None:
@@ -271,7 +272,7 @@ def _set_not_null(environment: DdlEnvironment, oid: int, action: Action) -> Work
     yield from table_rewrite.validate_not_null(environment, changed, column)
 
 
-@at_once
+@as_generator
 def _drop_not_null(environment: DdlEnvironment, oid: int, action: Action) -> None:
     table = environment.draft.catalog.table(oid)
     column = names.require_column(table, action.name or "")
@@ -286,7 +287,7 @@ def _drop_not_null(environment: DdlEnvironment, oid: int, action: Action) -> Non
     environment.draft.put(with_column(table, msgspec.structs.replace(column, not_null=False)))
 
 
-@at_once
+@as_generator
 def _set_statistics(environment: DdlEnvironment, oid: int, action: Action) -> None:
     relation = environment.draft.catalog.objects[oid]
     if isinstance(relation, Index):
@@ -302,7 +303,7 @@ def _set_statistics(environment: DdlEnvironment, oid: int, action: Action) -> No
 
 
 def _refuse_index_statistics(table: Table, index: Index, number: int) -> None:
-    """Only expressions of an index have statistics of their own."""
+    """Raise an error for SET STATISTICS on index column `number` (1-based), unless it is an expression."""
     if not 0 < number < 32768:
         raise SqlError("22023", "column number must be in range from 1 to 32767")
     if number > len(index.key) + len(index.include):
@@ -323,10 +324,12 @@ def _refuse_index_statistics(table: Table, index: Index, number: int) -> None:
 
 
 def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action]) -> Work:
-    """All ALTER COLUMN … TYPE of a statement at once: each USING sees the rows as they were.
+    """Apply all ALTER COLUMN … TYPE actions of a statement in one pass over the table.
+
+    Every USING expression sees the original row values.
 
     Args:
-        before: the table before the statement, which may have dropped columns that USING reads.
+        before: The table as it was before the statement. USING may read columns that the statement has dropped.
     """
     draft = environment.draft
     source = draft.catalog.table(before.oid)
@@ -338,7 +341,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         if any(other.number == column.number for other, _ in changes):
             raise SqlError("0A000", f'cannot alter type of column "{column.name}" twice')
         if source.storage != before.storage and any(source.columns[number - 1].dropped for number in bound.columns):
-            raise unsupported("USING with a column that goes together with the primary key")
+            raise unsupported("USING with a column that is dropped together with the primary key")
         is_rewritten = is_rewritten or action.expression is not None or not _same_storage(column, changed)
         changes.append((column, changed))
         texts.append(bound.text)
@@ -380,7 +383,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
 def _with_type(
     environment: DdlEnvironment, before: Table, action: Action
 ) -> tuple[Column, Column, expressions.BoundText]:
-    """(column, the column with its new type, what its values become)."""
+    """Return (old column, column with the new type, bound expression that converts the values)."""
     assert action.type is not None
     draft = environment.draft
     table = draft.catalog.table(before.oid)
@@ -392,7 +395,7 @@ def _with_type(
     fields = types.stored_fields(type_oid)
     target = msgspec.structs.replace(column, type=type_oid, typmod=typmod, collation=collation, fields=fields)
     bound = expressions.bind_using(environment, source, before, target, explicit=using is not None)
-    _refuse_users(environment, table, column)
+    _require_no_dependents(environment, table, column)
     default = _converted_default(environment, column, target, types)
     if column.identity:
         if type_oid not in (oids.INT2, oids.INT4, oids.INT8):
@@ -405,8 +408,8 @@ def _with_type(
     return column, msgspec.structs.replace(target, default=default, missing=None, statistics_target=-1), bound
 
 
-def _refuse_users(environment: DdlEnvironment, table: Table, column: Column) -> None:
-    """0A000 where something needs the column as it is."""
+def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Column) -> None:
+    """Raise 0A000 if a generated column, view, policy or publication depends on the column's type."""
     draft, oid = environment.draft, table.oid
     for other in table.columns:
         if other.generated and not other.dropped and other.number != column.number:
@@ -444,7 +447,10 @@ def _refuse_users(environment: DdlEnvironment, table: Table, column: Column) -> 
 
 
 def _with_missing(table: Table, before: Column) -> tuple[Column, ...]:
-    """Where no row is rewritten, short rows still read as before."""
+    """Return the table's columns with the `missing` value of `before` restored.
+
+    When the table is not rewritten, rows that predate the column must still read as that value.
+    """
     return tuple(
         msgspec.structs.replace(column, missing=before.missing) if column.number == before.number else column
         for column in table.columns
@@ -452,7 +458,7 @@ def _with_missing(table: Table, before: Column) -> tuple[Column, ...]:
 
 
 def _same_storage(before: Column, after: Column) -> bool:
-    """Whether stored values and index entries of the one type are those of the other."""
+    """Check whether stored values and index entries of the old type are also valid for the new type."""
     text = (oids.TEXT, oids.VARCHAR)
     if before.type in text and after.type in text:
         return after.typmod == -1 or (before.type == oids.VARCHAR and -1 < before.typmod <= after.typmod)
@@ -479,7 +485,7 @@ def _converted_default(environment: DdlEnvironment, before: Column, after: Colum
 
 
 def _reindexed(environment: DdlEnvironment, before: Table, after: Table, column: Column) -> Table:
-    """Index records with the new type in their keys; 42704 where it cannot be indexed."""
+    """Update the column's type in the key of each index on it. Raise 42704 if the type is not indexable."""
     for index in environment.draft.catalog.indexes_of(before):
         parts = tuple(
             msgspec.structs.replace(part, type=column.type, typmod=column.typmod)
@@ -495,7 +501,7 @@ def _reindexed(environment: DdlEnvironment, before: Table, after: Table, column:
 
 
 def _rebound_checks(environment: DdlEnvironment, table: Table, column: Column) -> Table:
-    """CHECK constraints that use the column mean the same text over the new type."""
+    """Return the table with the CHECK constraints on `column` bound again for the column's new type."""
     rebound = []
     for constraint in table.constraints:
         if constraint.kind == "c" and column.number in constraint.columns and constraint.expression is not None:

@@ -1,4 +1,4 @@
-"""Columns of tables and attributes of composite types as they come and go."""
+"""Catalog updates for added and dropped table columns and composite type attributes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def dropped_column(column: Column) -> Column:
-    """What remains of a dropped column: its number and its type, so that stored rows stay readable."""
+    """Return the placeholder for a dropped column. It keeps number and type so stored rows stay readable."""
     return Column(
         number=column.number,
         name=f"........pg.dropped.{column.number}........",
@@ -26,8 +26,8 @@ def dropped_column(column: Column) -> Column:
     )
 
 
-def tell_columns(environment: DdlEnvironment) -> None:
-    """Bring `Column.fields` up to date everywhere: in types first, from the inside out, then in tables."""
+def refresh_column_fields(environment: DdlEnvironment) -> None:
+    """Recompute `Column.fields` in all composite types (innermost first) and then in all tables."""
     draft = environment.draft
     changed = True
     while changed:

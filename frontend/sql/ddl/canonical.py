@@ -1,8 +1,8 @@
-"""A bound expression as the text that PostgreSQL would show for it: implicit conversions left out, literals with their types.
+"""Prints a bound expression as PostgreSQL would show it: without implicit casts, and with typed literals.
 
-The catalog keeps this text and binds it again when it is used, so it must mean the same under any search path: everything in
-pg_catalog is found without a schema, relations in regclass constants carry theirs. Forms that this module does not print
-(special call syntaxes, subscripts, row values) are printed from the syntax tree instead, which is equivalent.
+The catalog stores this text and binds it again on use, so it must have the same meaning under any search path. Objects
+in pg_catalog need no schema; relations in regclass constants are schema-qualified. Forms that this module cannot print
+(special call syntax, subscripts, row values) are printed from the syntax tree, which gives equivalent text.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ _SPECIAL_FUNCTIONS = frozenset(
 
 
 class Word(str):
-    """A name that is printed as it is: VALUE."""
+    """A name that is printed without quoting, such as VALUE in a domain constraint."""
 
 
 class _NotPrinted(Exception):
-    """The expression has a form that is printed from its syntax tree."""
+    """The expression contains a form that must be printed from the syntax tree instead."""
 
 
 def canonical_text(
@@ -49,9 +49,16 @@ def canonical_text(
     node: syntax.Expression,
     search_path: Sequence[str],
 ) -> str:
-    """The stored text of a bound expression; `columns` names column ids, `node` is what was written, under this search path."""
+    """Return the text that the catalog stores for a bound expression.
+
+    Args:
+        columns: Column names by column id.
+        node: The syntax tree from which `expression` was bound.
+        search_path: The search path under which it was bound.
+    """
     if any(isinstance(item, syntax.SqlValue) for item in walk(node)):
-        return _as_written(node, expression, catalog, search_path)  # CURRENT_DATE and its like keep their names
+        # CURRENT_DATE and similar keywords keep their spelling.
+        return _as_written(node, expression, catalog, search_path)
     try:
         return _Printer(columns, catalog).top(expression)
     except _NotPrinted:
@@ -61,10 +68,10 @@ def canonical_text(
 def _as_written(
     node: syntax.Expression, expression: logical.Expression, catalog: Catalog, search_path: Sequence[str]
 ) -> str:
-    """The syntax tree's text, in which columns are named without their table: it may get another name."""
+    """Return the text of the syntax tree, with columns unqualified because the table may be renamed."""
     tree = deepcopy(node)
     constants = [item for item in walk_bound(expression) if isinstance(item, logical.Constant)]
-    settle_literals(tree, {item.position: (item.type, item.value) for item in constants}, catalog, search_path)
+    normalize_literals(tree, {item.position: (item.type, item.value) for item in constants}, catalog, search_path)
     calls = [item for item in walk_bound(expression) if isinstance(item, logical.Call) and not item.operator]
     schemas = {item.position: written_name(catalog, proc_by_oid(item.proc_oid))[0] for item in calls}
     qualify_functions(tree, {position: schema for position, schema in schemas.items() if schema is not None})
@@ -75,22 +82,25 @@ def _as_written(
 
 
 def qualify_functions(tree: syntax.Node, schemas: Mapping[int, str]) -> None:
-    """Name the functions that extensions bring with their schema, by the positions of their calls."""
+    """Schema-qualify calls of extension functions in place. `schemas` maps call positions to schemas."""
     for node in walk(tree) if schemas else ():
         if isinstance(node, syntax.FunctionCall) and node.position in schemas:
             node.names = [schemas[node.position], node.names[-1]]
 
 
-_MOMENTS = frozenset({oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL})
+_DATETIME_TYPES = frozenset({oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL})
 
 
-def settle_literals(
+def normalize_literals(
     tree: syntax.Node, values: Mapping[int, tuple[int, Any]], catalog: Catalog, search_path: Sequence[str]
 ) -> None:
-    """Write dates, times, relations and types so that they mean the same under any settings, and tomorrow.
+    """Rewrite literals and type names in place so that they do not depend on settings or the current time.
 
-    `values`: type and value of the literals by their positions. Literals of a type that users made, and names of relations, get their type
-    written to them, so that a label or a sequence is found when it gets another name.
+    This covers dates, times, relation names and user-defined types. Literals of a user-defined type and regclass
+    literals get an explicit cast, so that they can be found when an enum label or a sequence is renamed.
+
+    Args:
+        values: (type OID, value) of each literal, by its position in the statement text.
     """
     types = Types(catalog)
     _qualify_types(tree, types, search_path)
@@ -108,7 +118,7 @@ def settle_literals(
                 entry = type_by_oid(type_oid)
                 if type_oid == oids.REGCLASS:
                     node.value = _qualified(catalog, value) or node.value
-                elif type_oid in _MOMENTS or entry.element in _MOMENTS:
+                elif type_oid in _DATETIME_TYPES or entry.element in _DATETIME_TYPES:
                     node.value = entry.output(value, PLAIN_CONTEXT)
 
 
@@ -116,7 +126,7 @@ def _qualify_types(tree: syntax.Node, types: Types, search_path: Sequence[str]) 
     for node in walk(tree):
         if isinstance(node, syntax.TypeName) or (
             isinstance(node, syntax.FunctionCall)
-            and not procs_by_name(node.names[-1])  # it may make ranges of such a type
+            and not procs_by_name(node.names[-1])  # The call may be the constructor of a user-defined range type.
         ):
             oid = types.lookup(node.names, search_path)
             if oid is not None and is_user_type(oid):
@@ -124,7 +134,7 @@ def _qualify_types(tree: syntax.Node, types: Types, search_path: Sequence[str]) 
 
 
 def _write_types(node: object, typed: Mapping[int, int], types: Types) -> None:
-    """Put a cast around each string literal at one of these positions that has none."""
+    """Add a cast to each string literal that has none and whose position is in `typed`."""
 
     def with_type(child: object) -> object:
         if isinstance(child, syntax.Constant) and child.kind == "string" and child.position in typed:
@@ -146,7 +156,7 @@ def _write_types(node: object, typed: Mapping[int, int], types: Types) -> None:
 
 
 def _qualified(catalog: Catalog, oid: int) -> str | None:
-    """A relation's name with its schema; None for those of the system, which need none."""
+    """Return a relation's schema-qualified name, or None for a system relation, which needs no schema."""
     item = catalog.objects.get(oid)
     if not isinstance(item, Relation):
         return None
@@ -160,7 +170,7 @@ class _Printer:
         self.types = Types(catalog)
 
     def top(self, node: logical.Expression) -> str:
-        """The whole expression; an implicit conversion of it is not shown (those of operands and arguments are)."""
+        """Print a whole expression. Top-level implicit casts are omitted; those of operands are printed."""
         while (isinstance(node, logical.Cast) and node.implicit) or (
             isinstance(node, logical.ApplyTypmod) and not node.explicit
         ):
@@ -179,7 +189,7 @@ class _Printer:
             case logical.Cast(operand=logical.ApplyTypmod(operand=operand, typmod=typmod)) if (
                 typmod == self.types.base(node.type)[1]
             ):
-                return self.cast(operand, node.type, node.typmod)  # the domain says the modifier
+                return self.cast(operand, node.type, node.typmod)  # The domain already implies the type modifier.
             case logical.Cast(operand=operand):
                 return self.cast(operand, node.type, node.typmod)
             case logical.ApplyTypmod(operand=operand):
@@ -225,11 +235,11 @@ class _Printer:
 
     def type(self, oid: int, typmod: int) -> str:
         if not (is_known_type(oid) or is_user_type(oid)):
-            raise _NotPrinted  # a relation's row type
+            raise _NotPrinted  # The row type of a relation.
         return self.types.written(oid, (), typmod)
 
     def in_list(self, node: logical.InList) -> str:
-        """x IN (…) is x = ANY (ARRAY[…]), x NOT IN (…) is x <> ALL (ARRAY[…])."""
+        """Print `x IN (…)` as `x = ANY (ARRAY[…])`, and `x NOT IN (…)` as `x <> ALL (ARRAY[…])`."""
         comparison = node.comparison
         if not isinstance(comparison, logical.Call) or comparison.operator not in ("=", "<>"):
             raise _NotPrinted
@@ -249,7 +259,7 @@ class _Printer:
             raise _NotPrinted
         if not name.isidentifier():
             raise _NotPrinted
-        if is_user_type(node.type) and is_known_type(proc.result_type):  # makes ranges of such a type
+        if is_user_type(node.type) and is_known_type(proc.result_type):  # The constructor of a user-defined range type.
             return f"{self.types.written(node.type)}({self.list(node.arguments)})"
         qualifier = "" if schema is None else f"{quote_identifier(schema)}."
         return f"{qualifier}{quote_identifier(name)}({self.list(node.arguments)})"

@@ -1,7 +1,7 @@
-"""Columns as CREATE TABLE and ALTER TABLE ADD COLUMN define them.
+"""Column definitions in CREATE TABLE and ALTER TABLE ADD COLUMN.
 
-A column definition gives a `Column`, at most one sequence that it owns, and the constraints that are the table's business
-(PRIMARY KEY, UNIQUE, CHECK, REFERENCES), which the caller adds once all columns exist.
+A column definition produces a `Column`, at most one owned sequence, and table-level constraints (PRIMARY KEY, UNIQUE,
+CHECK, REFERENCES). The caller adds those constraints after all columns exist.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ _TABLE_CONSTRAINTS = ("check", "primary key", "unique", "foreign key", "exclusio
 
 
 class DefinedColumn(NamedTuple):
-    """What a column definition amounts to.
+    """The result of resolving a column definition.
 
     Attributes:
-        default: DEFAULT or GENERATED expression, still to be bound (when all columns of the table are known).
-        constraints: with `columns` set to this column where the kind has columns.
+        default: The DEFAULT or GENERATED expression. It is bound later, when all columns of the table are known.
+        constraints: Table-level constraints. For kinds that take a column list, `columns` is set to this column.
     """
 
     column: Column
@@ -52,7 +52,11 @@ class DefinedColumn(NamedTuple):
 def column_type(
     environment: DdlEnvironment, name: str, node: syntax.TypeName, collation: list[str]
 ) -> tuple[int, int, int]:
-    """(type, typmod, collation) of a column; 42704 for an unknown type, 42P16 for a pseudo-type."""
+    """Return (type OID, typmod, collation OID) for a column.
+
+    Raises:
+        SqlError: 42704 for an unknown type, 42P16 for a pseudo-type.
+    """
     types = Types(environment.draft.catalog)
     if node.setof:
         raise SqlError("42P16", f'column "{name}" cannot be declared SETOF')
@@ -66,23 +70,26 @@ def column_type(
 
 
 def require_usage(environment: DdlEnvironment, types: Types, type_oid: int) -> None:
-    """42501 without USAGE on the type; an array has its element's rights."""
+    """Raise 42501 unless the current role has USAGE on the type, or on the element type of an array.
+
+    Also record that the transaction depends on that type.
+    """
     asked = types.element(type_oid) or type_oid
-    if "U" not in environment.context.principal.type_rights(asked):
+    if "U" not in environment.context.principal.type_privileges(asked):
         raise denied("type", types.written(asked, tuple(environment.context.search_path)))
     environment.draft.rely_on(asked)
 
 
 def refuse_unstorable(types: Types, type_oid: int, position: int = 0) -> None:
-    """0A000 for types that no table can hold."""
-    # Of a table's row type no column says how to read its values (`Column.fields`).
+    """Raise 0A000 if a table cannot store values of the type."""
+    # For a table's row type, `Column.fields` does not describe how to decode the values.
     of_rows = types.is_row(types.element(type_oid) or type_oid) and not is_user_type(type_oid)
     if of_rows or (type_oid in type_facts() and not is_supported(type_oid)):
         raise unsupported(f"type {types.name(type_oid)}", position=position or None)
 
 
 def resolve_collation(column: str, type_oid: int, collation: list[str], types: Types) -> int:
-    """The OID of a COLLATE clause, or of the type's own collation (0 where it has none)."""
+    """Return the OID of the collation in a COLLATE clause, or else the type's collation (0 if it has none)."""
     own = types.fact(type_oid).collation
     if not collation:
         return own
@@ -98,7 +105,7 @@ _COMPRESSIONS = {"pglz": "p", "lz4": "l"}
 
 
 def stored_as(environment: DdlEnvironment, column: Column, storage: str | None, compression: str | None) -> Column:
-    """The column with what STORAGE and COMPRESSION say (None: nothing)."""
+    """Return the column with its STORAGE and COMPRESSION options applied. None leaves an option as is."""
     layout = layout_of(column.type)
     type_name = Types(environment.draft.catalog).name(column.type)
     if storage is not None:
@@ -121,7 +128,7 @@ def stored_as(environment: DdlEnvironment, column: Column, storage: str | None, 
 def define_column(
     environment: DdlEnvironment, table: Table, node: syntax_commands.ColumnDefinition, number: int
 ) -> DefinedColumn:
-    """Resolve a column definition; `table` gives name, schema and owner (its columns are not looked at)."""
+    """Resolve a column definition. Only the name, schema and owner of `table` are used, not its columns."""
     if node.name in SYSTEM_COLUMN_NAMES:
         raise SqlError("42701", f'column name "{node.name}" conflicts with a system column name')
     if node.type is None:
@@ -194,7 +201,7 @@ def _serial_type(node: syntax.TypeName) -> int:
 
 
 def _of_column(node: syntax_commands.Constraint, column: str) -> syntax_commands.Constraint:
-    """A column constraint as the table constraint that it stands for."""
+    """Convert a column constraint to the equivalent table constraint."""
     if node.kind in ("primary key", "unique", "foreign key"):
         return msgspec.structs.replace(node, columns=[column])
     return node
@@ -203,7 +210,7 @@ def _of_column(node: syntax_commands.Constraint, column: str) -> syntax_commands
 def define_identity(
     environment: DdlEnvironment, table: Table, column: Column, node: syntax_commands.Constraint
 ) -> tuple[Column, Sequence]:
-    """GENERATED … AS IDENTITY: the column and its sequence."""
+    """Return the column marked GENERATED … AS IDENTITY, and the new sequence that it owns."""
     if column.type not in _IDENTITY_TYPES:
         raise SqlError("22023", "identity column type must be smallint, integer, or bigint")
     sequence = owned_sequence(environment, table, column.name, column.number, column.type, node.sequence)
@@ -216,7 +223,10 @@ def define_identity(
 def with_default(
     environment: DdlEnvironment, table: Table, column: Column, expression: syntax.Expression | None
 ) -> Column:
-    """The column with its DEFAULT or generation expression bound to canonical text; `table` has all columns."""
+    """Return the column with its DEFAULT or generation expression bound and stored as canonical text.
+
+    `table` must already contain all columns.
+    """
     if expression is None:
         return column
     if not column.generated:
@@ -239,6 +249,6 @@ def with_default(
 
 
 def table_constraints(elements: list[syntax_commands.Constraint]) -> list[syntax_commands.Constraint]:
-    """In the order in which PostgreSQL makes them: keys first (the primary key before all), then checks, foreign keys."""
+    """Sort constraints into PostgreSQL's creation order: primary key, other keys, checks, foreign keys."""
     rank = {"primary key": 0, "unique": 1, "exclusion": 1, "check": 2, "foreign key": 3}
     return sorted(elements, key=lambda node: rank[node.kind])

@@ -1,4 +1,4 @@
-"""COMMENT ON: the comment is part of the object's record."""
+"""COMMENT ON. A comment is stored in the catalog record of its object."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import composites, domains, extensions, names, policies, publications, user_types
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from storage.catalog.objects import Relation, Role, Table, View
 
 if TYPE_CHECKING:
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from frontend.sql.parser import syntax_commands
 
 
-@at_once
+@as_generator
 def comment(environment: DdlEnvironment, node: syntax_commands.Comment) -> str:
-    """COMMENT ON kind name IS text; the empty text removes it, like NULL."""
+    """Execute COMMENT ON. An empty string removes the comment, as NULL does."""
     text = node.text or None
     draft = environment.draft
     match node.kind:
@@ -86,7 +86,7 @@ def comment(environment: DdlEnvironment, node: syntax_commands.Comment) -> str:
         case "database":
             name = node.names[-1]
             database = draft.catalog.database_named(name)
-            if database is None:  # so that a dump can be restored under another name
+            if database is None:  # Only a warning, so that a dump can be restored under another database name.
                 environment.context.notice("3D000", f'database "{name}" does not exist', severity="WARNING")
                 return "COMMENT"
             names.require_owner(environment, database)

@@ -1,7 +1,8 @@
-"""CREATE TYPE … AS (…), and ALTER TYPE of attributes.
+"""CREATE TYPE … AS (…), and the ALTER TYPE actions on attributes.
 
-Rows hold a composite value as the array of its attributes by number, and each column says in `Column.fields` how to read it. So an attribute may
-be added or dropped without touching a row; what tables know of the type is brought up to date here.
+A row stores a composite value as an array indexed by attribute number, and `Column.fields` describes how to decode it.
+An attribute can therefore be added or dropped without rewriting rows; this module only updates `Column.fields` in the
+tables that use the type.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.attributes import dropped_column, tell_columns
+from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
 from frontend.sql.ddl.columns import column_type
-from frontend.sql.ddl.default_privileges import first_acl
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.stored_texts import with_texts
 from frontend.sql.ddl.user_types import require_free_name, require_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
@@ -31,9 +32,9 @@ if TYPE_CHECKING:
     from storage.catalog.objects import Catalog
 
 
-@at_once
+@as_generator
 def create_composite(environment: DdlEnvironment, node: syntax_types.CreateComposite) -> str:
-    """CREATE TYPE … AS (attributes)."""
+    """Execute CREATE TYPE … AS (attributes)."""
     draft = environment.draft
     name = names.relation_name(node.names)
     schema = names.creation_schema(environment, name)
@@ -52,7 +53,7 @@ def create_composite(environment: DdlEnvironment, node: syntax_types.CreateCompo
             name=name.name,
             schema=schema.oid,
             owner=owner,
-            acl=first_acl(draft.catalog, "T", owner, schema.oid),
+            acl=initial_acl(draft.catalog, "T", owner, schema.oid),
             relation=draft.new_oid(),
             attributes=tuple(attributes),
         )
@@ -69,14 +70,14 @@ def _attribute(environment: DdlEnvironment, node: syntax_commands.ColumnDefiniti
 
 
 def find_composite(environment: DdlEnvironment, parts: list[str]) -> CompositeType | None:
-    """The composite type of this name, if it is one."""
+    """Return the composite type with this name, or None if the name is not that of a composite type."""
     catalog = environment.draft.catalog
     found = catalog.user_type(Types(catalog).lookup(parts, environment.context.search_path) or 0)
     return found if isinstance(found, CompositeType) else None
 
 
 def with_comment(record: CompositeType, name: str, text: str | None) -> CompositeType:
-    """The type with a comment on an attribute; 42703 where it has none of that name."""
+    """Return the type with a comment set on attribute `name`. Raise 42703 if there is no such attribute."""
     attributes = list(record.attributes)
     for place, attribute in enumerate(attributes):
         if attribute.name == name and not attribute.dropped:
@@ -85,30 +86,30 @@ def with_comment(record: CompositeType, name: str, text: str | None) -> Composit
     raise SqlError("42703", f'column "{name}" of relation "{record.name}" does not exist')
 
 
-@at_once
+@as_generator
 def alter_composite(environment: DdlEnvironment, node: syntax_types.AlterComposite) -> str:
-    """ALTER TYPE … ADD, DROP, ALTER and RENAME ATTRIBUTE, one after the other."""
+    """Execute the ADD, DROP, ALTER and RENAME ATTRIBUTE actions of ALTER TYPE, in statement order."""
     for action in node.actions:
         try:
             record = require_type(environment, node.names, "composite")
         except SqlError as error:
-            if error.sqlstate == "42704":  # PostgreSQL looks for the relation that it keeps it as
+            if error.sqlstate == "42704":  # PostgreSQL looks a composite type up as a relation.
                 raise SqlError("42P01", error.message.replace("type", "relation", 1)) from None
             raise
         assert isinstance(record, CompositeType)
         if not environment.context.principal.owns(record):
-            raise not_owner("table", record.name)  # as which PostgreSQL keeps it
+            raise not_owner("table", record.name)  # PostgreSQL reports a composite type as a table here.
         attributes = _altered(environment, record, action)
         if attributes is not None:
             environment.draft.put(msgspec.structs.replace(record, attributes=tuple(attributes)))
-            tell_columns(environment)
+            refresh_column_fields(environment)
     return "ALTER TYPE"
 
 
 def _altered(
     environment: DdlEnvironment, record: CompositeType, action: syntax_types.AttributeAction
 ) -> list[Column] | None:
-    """The attributes afterwards; None where nothing is to be done."""
+    """Return the type's attributes after the action, or None if IF EXISTS skips the action."""
     attributes = list(record.attributes)
     place = next((at for at, item in enumerate(attributes) if item.name == action.name and not item.dropped), -1)
     if action.kind == "add":
@@ -143,7 +144,7 @@ def _altered(
 
 
 def _require_unused(environment: DdlEnvironment, record: CompositeType) -> None:
-    """0A000 where a table has values of the type, be it inside of others."""
+    """Raise 0A000 if a table column stores values of the type, directly or nested in another type."""
     catalog = environment.draft.catalog
     for table in catalog.objects.values():
         if isinstance(table, Table):
@@ -156,7 +157,7 @@ def _require_unused(environment: DdlEnvironment, record: CompositeType) -> None:
 
 
 def _holds(catalog: Catalog, oid: int, record: CompositeType) -> bool:
-    """Whether values of the first type have or are some of the second."""
+    """Check whether the type `oid` is the composite type `record` or contains it."""
     match catalog.user_type(oid):
         case CompositeType() as found:
             return found is record or any(
@@ -168,7 +169,7 @@ def _holds(catalog: Catalog, oid: int, record: CompositeType) -> bool:
 
 
 def _require_unselected(environment: DdlEnvironment, record: CompositeType, name: str) -> None:
-    """0A000 where a stored expression selects an attribute of this name: its text would not be true any more."""
+    """Raise 0A000 if a stored expression selects a field called `name`: its text would become invalid."""
     found = False
 
     def look(tree: syntax.Node) -> None:
@@ -189,5 +190,5 @@ def _require_unselected(environment: DdlEnvironment, record: CompositeType, name
         with_texts(item, expression, query)
         if found:
             raise unsupported(
-                f'changing attribute "{name}" of type {record.name} while "{item.name}" selects one of this name'
+                f'changing attribute "{name}" of type {record.name} while "{item.name}" references a field with that name'
             )

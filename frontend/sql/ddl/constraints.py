@@ -1,8 +1,9 @@
-"""Adding constraints to a table: keys, checks, foreign keys.
+"""Adds key, check and foreign key constraints to a table.
 
-CREATE TABLE and ALTER TABLE use the same functions; `fresh` says that the table has no rows yet, so that nothing needs to be
-built or checked. PRIMARY KEY and UNIQUE make an index of the constraint's name. A table that has no rows yet will store them under its primary
-key. Rows that are there already stay where they are, and the key is an index beside them.
+CREATE TABLE and ALTER TABLE share these functions. `fresh` means that the table has no rows yet, so there is nothing to
+build or validate. PRIMARY KEY and UNIQUE create an index named after the constraint. An empty table stores its future
+rows under the primary key. If the table already has rows, they stay where they are and the primary key is a secondary
+index.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, indexes, names, table_rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
-from frontend.transaction.write_only_buffer import keep_readable
+from frontend.transaction.write_only_buffer import make_readable
 from frontend.types import oids
 from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Schema, Table, is_temporary
 from storage.optimizations import ENABLED
@@ -41,7 +42,7 @@ _ACTIONS: dict[str, Action] = {
 def add_constraint(
     environment: DdlEnvironment, table_oid: int, node: syntax_commands.Constraint, *, fresh: bool
 ) -> Work:
-    """Add one table constraint, and build or check what it asks of existing rows unless the table is `fresh`."""
+    """Add one table constraint. Unless the table is `fresh` (empty), build its index or validate the rows."""
     table = environment.draft.catalog.table(table_oid)
     if node.name is not None and any(constraint.name == node.name for constraint in table.constraints):
         raise SqlError("42710", f'constraint "{node.name}" for relation "{table.name}" already exists')
@@ -57,13 +58,16 @@ def add_constraint(
 
 
 def with_constraint(table: Table, constraint: Constraint) -> Table:
-    """The table with one more constraint; they are kept by name, the order in which they are checked."""
+    """Return the table with a constraint added. Constraints are sorted by name, which is the check order."""
     ordered = sorted((*table.constraints, constraint), key=lambda item: item.name)
     return msgspec.structs.replace(table, constraints=tuple(ordered))
 
 
 def constraint_is_taken(environment: DdlEnvironment, table: Table, name: str) -> bool:
-    """Whether a name is in use by a constraint of the table's schema, as PostgreSQL avoids when it invents one."""
+    """Check whether a constraint in the table's schema has this name.
+
+    Like PostgreSQL, Boreal avoids such names when it generates a constraint name.
+    """
     for item in environment.draft.catalog.objects.values():
         if (
             isinstance(item, Table)
@@ -106,7 +110,7 @@ def _add_key(environment: DdlEnvironment, table: Table, node: syntax_commands.Co
     )
     changed = indexes.attach(environment, with_constraint(table, _key_constraint(index, node)), index)
     if primary and (fresh or (yield from table_rewrite.is_empty(environment, changed))):
-        if not fresh:  # older snapshots and other transactions may know of rows there
+        if not fresh:  # Older snapshots and other transactions may still see rows in the old storage.
             changed = table_rewrite.in_new_storage(environment, changed, only_moves=True)
         changed = msgspec.structs.replace(_not_null(changed, index), next_index_id=table.next_index_id)
         environment.draft.put(*table_rewrite.under_primary_key(environment, changed))
@@ -116,7 +120,7 @@ def _add_key(environment: DdlEnvironment, table: Table, node: syntax_commands.Co
             changed = _not_null(changed, index)
             environment.draft.put(changed)
             if not ENABLED.late_keys:
-                for _ in keep_readable(environment.transaction):
+                for _ in make_readable(environment.transaction):
                     yield []
                 yield from table_rewrite.cluster_on_primary_key(environment, changed)
 
@@ -134,7 +138,7 @@ def _key_constraint(index: Index, node: syntax_commands.Constraint) -> Constrain
 
 
 def _not_null(table: Table, index: Index) -> Table:
-    """The table with the columns of its primary key marked."""
+    """Return the table with the key columns of `index` marked NOT NULL."""
     numbers = {part.number for part in index.key}
     marked = [
         msgspec.structs.replace(column, not_null=True) if column.number in numbers else column
@@ -162,7 +166,10 @@ def _key_columns(table: Table, node: syntax_commands.Constraint) -> list[Column]
 
 
 def _adopt_index(environment: DdlEnvironment, table: Table, node: syntax_commands.Constraint, primary: bool) -> Work:
-    """ADD PRIMARY KEY | UNIQUE USING INDEX: an existing unique index becomes the constraint's, and takes its name."""
+    """Execute ADD PRIMARY KEY | UNIQUE USING INDEX.
+
+    The constraint takes over an existing unique index, which is renamed to the constraint's name.
+    """
     catalog = environment.draft.catalog
     found = catalog.relation(table.schema, node.index or "")
     if not isinstance(found, Index):
@@ -244,7 +251,8 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: syntax_com
         raise SqlError("0A000", "MATCH PARTIAL not yet implemented", position=node.position or None)
     schema = environment.draft.catalog.objects[table.schema]
     assert isinstance(schema, Schema)
-    environment.context.principal.require_schema(schema, "U")  # PostgreSQL looks the table up by its name again
+    # PostgreSQL looks the table up by name again, which requires USAGE on its schema.
+    environment.context.principal.require_schema(schema, "U")
     found = names.require_relation(environment, reference.relation)
     if not isinstance(found, Table) or isinstance(found, MaterializedView):
         raise SqlError("42809", f'referenced relation "{found.name}" is not a table')
@@ -305,7 +313,10 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: syntax_com
 
 
 def _check_persistence(table: Table, referenced: Table) -> None:
-    """42P16 where the referenced rows may be gone when those that refer to them are not."""
+    """Raise 42P16 if the persistence (temporary, unlogged, permanent) of the two tables is incompatible.
+
+    Referenced rows must not be able to disappear while the referencing rows remain.
+    """
     if is_temporary(table.oid):
         if not is_temporary(referenced.oid):
             raise SqlError("42P16", "constraints on temporary tables may reference only temporary tables")
@@ -317,10 +328,10 @@ def _check_persistence(table: Table, referenced: Table) -> None:
 
 
 def _require_references(environment: DdlEnvironment, table: Table, columns: Sequence[Column]) -> None:
-    """42501 unless the role may refer to the table, or to each of the columns."""
+    """Raise 42501 unless the current role has REFERENCES on the table or on each of the columns."""
     principal = environment.context.principal
-    if "x" not in principal.relation_rights(table) and not all(
-        "x" in principal.column_rights(table, column.number) for column in columns
+    if "x" not in principal.relation_privileges(table) and not all(
+        "x" in principal.column_privileges(table, column.number) for column in columns
     ):
         raise denied("table", table.name)
 
@@ -332,7 +343,10 @@ def _referenced_by(table: Table, other: int) -> Table:
 
 
 def without_reference(environment: DdlEnvironment, table: Table, referenced_oid: int) -> None:
-    """After a foreign key of `table` is gone: forget the back reference unless another one still needs it."""
+    """Remove `table` from the referenced table's `referenced_by` after one of its foreign keys is dropped.
+
+    The entry is kept if another foreign key of `table` references the same table.
+    """
     current = environment.draft.catalog.objects.get(referenced_oid)
     if not isinstance(current, Table):
         return
@@ -363,7 +377,7 @@ def _check_generated_action(column: Column, reference: syntax_commands.ForeignKe
 
 
 def _referenced_key(environment: DdlEnvironment, table: Table, columns: list[str]) -> tuple[Index, list[Column]]:
-    """The unique index that the referenced columns are the key of."""
+    """Return (unique index, columns) for the referenced columns. An empty list means the primary key."""
     catalog = environment.draft.catalog
     if not columns:
         key = table.primary_key
@@ -407,7 +421,11 @@ def _check_types(environment: DdlEnvironment, name: str, columns: list[Column], 
 
 
 def check_reference_types(environment: DdlEnvironment, table: Table, column: Column) -> list[tuple[int, Constraint]]:
-    """(child's OID, constraint) of the foreign keys that a column takes part in; 42804 where its new type breaks one."""
+    """Return (referencing table OID, constraint) for each foreign key that involves the column.
+
+    Raises:
+        SqlError: 42804 if the column's new type is incompatible with one of these foreign keys.
+    """
     catalog = environment.draft.catalog
     found: list[tuple[int, Constraint]] = []
     for oid in {table.oid, *table.referenced_by}:

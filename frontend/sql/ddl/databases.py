@@ -1,10 +1,13 @@
 """CREATE, ALTER and DROP DATABASE.
 
-A database is a record, and whatever names it (`storage.catalog.databases`). So these statements are transactions like any other, and what they make or remove is there
-or gone for everybody at once. As in PostgreSQL they stand alone, outside of blocks.
+A database is a catalog record plus the records that refer to it (`storage.catalog.databases`). These statements are therefore
+ordinary transactions, and their effect becomes visible to all sessions atomically. As in PostgreSQL, they cannot run
+inside a transaction block.
 
-Nobody may be connected to a database that is dropped, renamed or copied. Of this node's sessions that is known; of other nodes it is known a second or two later in
-which databases they have some (`frontend.gateway.database_usage`). Who has slipped through ends when his node hears that the database is gone (`frontend.session.protocol.dropped_databases`).
+No other session may be connected to a database that is dropped, renamed or copied. A node knows its own sessions
+exactly, and learns with a delay of a second or two which databases are in use on other nodes
+(`frontend.gateway.database_usage`). A session that this check misses is terminated when its node learns that the database is
+gone (`frontend.session.protocol.dropped_databases`).
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ import msgspec
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.setting_values import changed_settings
 from frontend.sql.ddl.templates import copy_database
 from frontend.sql.ddl.utility_options import boolean_option
@@ -33,7 +36,9 @@ if TYPE_CHECKING:
 
 WAIT_SECONDS = 0.1
 WAITS_MAX = 50
-"""So long may others take to leave: a program that has just closed its connections need not wait itself."""
+"""Maximum number of waits for other sessions to disconnect, so that a client need not pause after closing its
+connections.
+"""
 
 _LOCALES = ("C", "POSIX")
 _STRATEGIES = ("wal_log", "file_copy")
@@ -44,7 +49,7 @@ _REFUSED = ("icu_locale", "icu_rules", "collation_version", "oid", "location")
 
 
 def create_database(environment: DdlEnvironment, node: syntax_upkeep.CreateDatabase) -> Steps:
-    """CREATE DATABASE: a copy of its template."""
+    """Execute CREATE DATABASE by copying the template database."""
     draft = environment.draft
     options = {option.name: option for option in node.options}
     for option in node.options:
@@ -59,7 +64,7 @@ def create_database(environment: DdlEnvironment, node: syntax_upkeep.CreateDatab
     if draft.catalog.database_named(node.name) is not None:
         raise _exists(node.name)
     message = f'source database "{template.name}" is being accessed by other users'
-    yield from _departure(environment, template, message)
+    yield from _wait_until_unused(environment, template, message)
     made = Database(
         oid=draft.new_oid(),
         name=node.name,
@@ -109,7 +114,10 @@ def _connection_limit(option: Option | None) -> int:
 
 
 def _check_option(option: Option) -> None:
-    """What concerns how a database keeps its texts and files is the same for all; whoever asks for something else is told."""
+    """Validate a CREATE DATABASE option.
+
+    Encoding, locale and tablespace are the same for all databases, so a request for any other value raises an error.
+    """
     name, value, position = option.name, option.value, option.position or None
     text = "" if value is None else str(value)
     match name:
@@ -125,7 +133,7 @@ def _check_option(option: Option) -> None:
                 raise unsupported(f"a database with the encoding {encoding.name}", position=position)
         case "locale" | "lc_collate" | "lc_ctype":
             if text not in _LOCALES:
-                hint = "Texts are ordered as with the locale C in all databases."
+                hint = "All databases sort text by the C locale."
                 raise unsupported(f"a database with the locale {text}", position=position, hint=hint)
         case "locale_provider":
             if text.lower() == "icu":
@@ -151,35 +159,35 @@ def _require_tablespace(name: str) -> None:
         raise SqlError("42704", f'tablespace "{name}" does not exist')
 
 
-# ── who is there ────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── connected sessions ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _others(environment: DdlEnvironment, database: Database) -> list[int]:
-    """Process ids of the database's sessions but this one."""
+def _other_sessions(environment: DdlEnvironment, database: Database) -> list[int]:
+    """Return the process ids of the other sessions on this node that are connected to the database."""
     context = environment.context
     sessions = [session for session in context.system.sessions() if session.database == database.oid]
     return [session.process_id for session in sessions if session.process_id != context.backend_pid]
 
 
-def _departure(
+def _wait_until_unused(
     environment: DdlEnvironment, database: Database, message: str, *, force: bool = False
 ) -> Generator[Sleep, None, None]:
-    """Wait a little until nobody else is there; 55006 with this message if somebody stays.
+    """Wait briefly for other sessions to leave the database. Raise 55006 with `message` if any remain.
 
     Args:
-        force: those of other nodes do not count.
+        force: Ignore sessions on other nodes.
     """
     system = environment.context.system
     for _ in range(WAITS_MAX):
-        if not _others(environment, database) and (force or not system.other_nodes_in(database.oid)):
+        if not _other_sessions(environment, database) and (force or not system.other_nodes_in(database.oid)):
             return
         yield Sleep(WAIT_SECONDS)
-    count, nodes = len(_others(environment, database)), system.other_nodes_in(database.oid)
+    count, nodes = len(_other_sessions(environment, database)), system.other_nodes_in(database.oid)
     if count:
         detail = f"There {'is' if count == 1 else 'are'} {count} other session{'' if count == 1 else 's'} using the database."
         raise SqlError("55006", message, detail=detail)
     detail = f"There are sessions at {nodes} other node{'' if nodes == 1 else 's'} using the database."
-    raise SqlError("55006", message, detail=detail, hint="DROP DATABASE … WITH (FORCE) ends them.")
+    raise SqlError("55006", message, detail=detail, hint="DROP DATABASE … WITH (FORCE) terminates these sessions.")
 
 
 def _exists(name: str) -> SqlError:
@@ -187,7 +195,7 @@ def _exists(name: str) -> SqlError:
 
 
 def find_database(environment: DdlEnvironment, name: str) -> Database:
-    """The database of this name; 3D000 where there is none."""
+    """Return the database with this name. Raise 3D000 if it does not exist."""
     found = environment.draft.catalog.database_named(name)
     if found is None:
         raise SqlError("3D000", f'database "{name}" does not exist')
@@ -198,7 +206,7 @@ def find_database(environment: DdlEnvironment, name: str) -> Database:
 
 
 def drop_database(environment: DdlEnvironment, node: syntax_upkeep.DropDatabase) -> Steps:
-    """DROP DATABASE, with all that is in it."""
+    """Execute DROP DATABASE, which drops all objects in the database."""
     context, draft = environment.context, environment.draft
     if node.if_exists and draft.catalog.database_named(node.name) is None:
         context.notice("00000", f'database "{node.name}" does not exist, skipping')
@@ -210,14 +218,17 @@ def drop_database(environment: DdlEnvironment, node: syntax_upkeep.DropDatabase)
     if database.oid == draft.catalog.database_oid:
         raise SqlError("55006", "cannot drop the currently open database")
     if database.oid == DATABASE_OID:
-        raise unsupported(f"DROP DATABASE of {database.name}", hint="It has what all databases share.")
+        raise unsupported(
+            f"DROP DATABASE of {database.name}",
+            hint="This database holds the objects that are shared by all databases.",
+        )
     _require_no_consumers(environment, database)
     if node.force:
-        for process_id in _others(environment, database):
+        for process_id in _other_sessions(environment, database):
             for pause in pg_terminate_backend(context, process_id, 0):
                 yield Sleep(pause)
     message = f'database "{database.name}" is being accessed by other users'
-    yield from _departure(environment, database, message, force=node.force)
+    yield from _wait_until_unused(environment, database, message, force=node.force)
     inside = environment.catalogs.by_database[database.oid]
     objects = [oid for oid, item in inside.objects.items() if not isinstance(item, Role | Database)]
     draft.elsewhere(inside).drop(*objects)
@@ -233,7 +244,7 @@ def _require_no_consumers(environment: DdlEnvironment, database: Database) -> No
     for webhook in [slot.name for slot in slots if slot.plugin == "webhook"]:
         message, hint = (
             f'database "{database.name}" is used by a webhook',
-            f"SELECT sys.drop_webhook('{webhook}') there.",
+            f"Run SELECT sys.drop_webhook('{webhook}') in that database.",
         )
         raise SqlError("55006", message, hint=hint)
     count = sum(slot.active_pid is not None for slot in slots)
@@ -246,9 +257,9 @@ def _require_no_consumers(environment: DdlEnvironment, database: Database) -> No
 # ── ALTER ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@at_once
+@as_generator
 def alter_database(environment: DdlEnvironment, node: syntax_upkeep.AlterDatabase) -> str:
-    """ALTER DATABASE … SET | RESET, and its options."""
+    """Execute ALTER DATABASE … SET | RESET, or ALTER DATABASE with a list of options."""
     draft = environment.draft
     if node.setting is not None:
         database = find_database(environment, node.name)
@@ -288,7 +299,7 @@ def _check_changes(options: Sequence[Option]) -> None:
 
 
 def rename_database(environment: DdlEnvironment, node: syntax_commands.Rename) -> Steps:
-    """ALTER DATABASE … RENAME TO."""
+    """Execute ALTER DATABASE … RENAME TO."""
     draft = environment.draft
     database = find_database(environment, node.names[-1])
     names.require_owner(environment, database)
@@ -298,13 +309,13 @@ def rename_database(environment: DdlEnvironment, node: syntax_commands.Rename) -
         raise _exists(node.new_name)
     if database.oid == draft.catalog.database_oid:
         raise SqlError("0A000", "current database cannot be renamed")
-    yield from _departure(environment, database, f'database "{database.name}" is being accessed by other users')
+    yield from _wait_until_unused(environment, database, f'database "{database.name}" is being accessed by other users')
     draft.put(msgspec.structs.replace(database, name=node.new_name))
     return "ALTER DATABASE"
 
 
 def set_owner(environment: DdlEnvironment, name: str, role: syntax_commands.RoleName) -> None:
-    """ALTER DATABASE … OWNER TO."""
+    """Execute ALTER DATABASE … OWNER TO."""
     database = find_database(environment, name)
     owner = names.resolve_role(environment, role)
     if database.owner == owner.oid:

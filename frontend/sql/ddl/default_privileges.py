@@ -1,6 +1,6 @@
-"""ALTER DEFAULT PRIVILEGES, and the access lists that new objects begin with because of it (PostgreSQL's pg_default_acl).
+"""ALTER DEFAULT PRIVILEGES, and the initial ACLs that it gives to new objects (PostgreSQL's pg_default_acl).
 
-A role's list for all schemas stands in place of the kind's default; one for a single schema adds to it.
+A role's global default ACL replaces the built-in default for the object kind. A per-schema default ACL adds to it.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.access import acl as access_lists
-from frontend.access.acl import GRANTABLE_LETTERS, Access, Acl, AclKind, default_acl
+from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, default_acl
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.sql.ddl import names, privileges
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from storage.catalog.objects import Catalog, DefaultAcl
 
 if TYPE_CHECKING:
@@ -36,8 +36,8 @@ _KINDS: dict[str, tuple[ObjectKind, AclKind]] = {
 _ACL_KINDS: dict[ObjectKind, AclKind] = {"r": "table", "S": "sequence", "n": "schema", "T": "type"}
 
 
-def first_acl(catalog: Catalog, kind: ObjectKind, owner: int, schema: int = 0) -> Acl | None:
-    """The access list of a new object; None: what its kind allows by default."""
+def initial_acl(catalog: Catalog, kind: ObjectKind, owner: int, schema: int = 0) -> Acl | None:
+    """Return the initial ACL of a new object, or None if it equals the built-in default for its kind."""
     everywhere = _stored(catalog, kind, owner, 0)
     here = _stored(catalog, kind, owner, schema) if schema else None
     if everywhere is None and here is None:
@@ -54,25 +54,25 @@ def _stored(catalog: Catalog, kind: ObjectKind, role: int, schema: int) -> Acl |
     return None
 
 
-@at_once
+@as_generator
 def alter_default_privileges(environment: DdlEnvironment, node: syntax_commands.AlterDefaultPrivileges) -> str:
-    """ALTER DEFAULT PRIVILEGES [FOR ROLE …] [IN SCHEMA …] GRANT | REVOKE …"""
+    """Execute ALTER DEFAULT PRIVILEGES [FOR ROLE …] [IN SCHEMA …] GRANT | REVOKE."""
     action = node.action
     kind, acl_kind = _KINDS[action.object_kind]
     if any(privilege.columns for privilege in action.privileges):
         raise SqlError("0LP01", "default privileges cannot be set for columns")
     grantees = privileges.grantees_of(environment, action)
-    letters = privileges.letters_named(action)
+    letters = privileges.named_codes(action)
     privileges.require_possible(
-        letters or (), GRANTABLE_LETTERS[acl_kind], "relation" if acl_kind == "table" else acl_kind
+        letters or (), GRANTABLE_PRIVILEGES[acl_kind], "relation" if acl_kind == "table" else acl_kind
     )
     if kind == "n" and node.schemas:
         raise SqlError("0LP01", "cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS")
-    chosen = privileges.all_letters(acl_kind, is_grant=action.grant) if letters is None else letters
+    chosen = privileges.all_codes(acl_kind, is_grant=action.grant) if letters is None else letters
     context = environment.context
     roles = [names.resolve_role(environment, role).oid for role in node.roles] or [context.role_oid]
     for role in roles:
-        if not context.principal.has_rights_of(role):
+        if not context.principal.has_privileges_of(role):
             raise SqlError("42501", "permission denied to change default privileges")
         for schema in [names.find_schema(environment, name).oid for name in node.schemas] or [0]:
             before = _stored(environment.draft.catalog, kind, role, schema)

@@ -1,12 +1,12 @@
-"""What depends on what, and dropping with it: RESTRICT's 2BP01 and CASCADE's notices.
+"""Dependency tracking for DROP: the 2BP01 error of RESTRICT and the notices of CASCADE.
 
-Dependencies are not stored; they are read off the catalog's records when something is dropped. An object is named in messages
-as PostgreSQL describes it («constraint c on table t»). Three things may depend on a dropped object:
+Dependencies are not stored. They are derived from the catalog records when an object is dropped. Messages describe
+objects as PostgreSQL does ("constraint c on table t"). A dropped object has three kinds of dependents:
 
-- parts of it (a table's indexes, its own constraints, sequences that its columns own), which go silently;
-- other objects that need it (views, foreign keys of other tables, defaults that draw from a sequence), which RESTRICT
-  refuses and CASCADE drops, with a notice;
-- for a schema, everything in it, in the same way.
+- Its own parts (a table's indexes and constraints, sequences owned by its columns), which are dropped silently.
+- Other objects that need it (views, foreign keys of other tables, defaults that use a sequence). RESTRICT raises an
+  error for them; CASCADE drops them with a notice.
+- The contents of a schema, which are treated like the previous kind.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import constraints, names
-from frontend.sql.ddl.attributes import dropped_column, tell_columns
+from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
@@ -60,48 +60,50 @@ NOTICE_LINES_MAX = 100
 
 
 @dataclass(frozen=True)
-class Doomed:
-    """Something to be dropped: a whole object, or a column, constraint or default of a table, a table's place in a publication, or an
-    extension's function.
+class DropTarget:
+    """An object to drop, or a part of one: a column, constraint, default, publication entry or extension function.
 
     Attributes:
-        part: attribute number, or OID of a constraint, policy, function or publication's entry, or attribute number of a default, or type of an operator class, by `kind`.
+        part: Depends on `kind`. The attribute number of a column or default; the OID of a constraint, policy, function
+            or publication entry; or the type OID of an operator class.
     """
 
-    kind: str  # relation, schema, type, attribute, extension, function, operator class, column, constraint, policy, default, publication entry
+    # One of: relation, schema, type, attribute, extension, function, operator class, column, constraint, policy,
+    # default, publication entry.
+    kind: str
     oid: int
     part: int = 0
 
 
-def _oldest_first(item: Doomed) -> int:
-    """PostgreSQL lists dependents by OID."""
+def _oldest_first(item: DropTarget) -> int:
+    """Return the sort key for dependents. PostgreSQL lists them in OID order."""
     return item.part if item.kind in ("constraint", "policy", "publication entry") else item.oid
 
 
 class Removal:
-    """Collects all that a DROP takes with it, asks or announces, and then does it.
+    """One DROP operation: collects the dependents of its targets, rejects or reports them, and drops everything.
 
     Args:
-        cascade: also drop what depends on the targets; otherwise 2BP01.
+        cascade: Also drop the objects that depend on the targets. If False, such objects cause error 2BP01.
     """
 
     def __init__(self, environment: DdlEnvironment, *, cascade: bool) -> None:
         self.environment = environment
         self.cascade = cascade
         self.catalog = environment.draft.catalog
-        self._targets: list[Doomed] = []
-        self._chosen: dict[Doomed, None] = {}  # in order of discovery
-        self._silent: set[Doomed] = set()
-        self._causes: dict[Doomed, Doomed] = {}
+        self._targets: list[DropTarget] = []
+        self._chosen: dict[DropTarget, None] = {}  # In order of discovery.
+        self._silent: set[DropTarget] = set()
+        self._causes: dict[DropTarget, DropTarget] = {}
 
-    def add(self, target: Doomed) -> None:
-        """A target that the statement names."""
+    def add(self, target: DropTarget) -> None:
+        """Add an object that the statement names explicitly."""
         self._targets.append(target)
         self._chosen[target] = None
         self._silent.add(target)
 
     def run(self) -> None:
-        """Find all dependents, refuse or announce them, and drop."""
+        """Drop the targets and their dependents. Raise 2BP01 if there are dependents and `cascade` is off."""
         waiting = list(self._targets)
         while waiting:
             cause = waiting.pop(0)
@@ -126,46 +128,47 @@ class Removal:
                 names.require_no_pending(self.environment, relation, "DROP TABLE")
         self._execute()
 
-    def _covered(self, item: Doomed) -> bool:
-        """Whether a part goes anyway, because the whole does."""
+    def _covered(self, item: DropTarget) -> bool:
+        """Check whether `item` is part of a relation that is being dropped as a whole."""
         return (
-            item.kind in ("column", "constraint", "policy", "default") and Doomed("relation", item.oid) in self._chosen
+            item.kind in ("column", "constraint", "policy", "default")
+            and DropTarget("relation", item.oid) in self._chosen
         )
 
-    # ── the graph ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── dependency graph ───────────────────────────────────────────────────────────────────────────────────────────
 
-    def _parts(self, item: Doomed) -> Iterator[Doomed]:
-        """What goes without a word when `item` goes."""
+    def _parts(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the parts of `item`, which are dropped with it without a notice."""
         objects = self.catalog.objects
         if item.kind == "relation":
             relation = objects[item.oid]
             if isinstance(relation, Table):
                 for oid in relation.indexes:
-                    yield Doomed("relation", oid)
+                    yield DropTarget("relation", oid)
                 for constraint in relation.constraints:
-                    yield Doomed("constraint", relation.oid, constraint.oid)
+                    yield DropTarget("constraint", relation.oid, constraint.oid)
                 yield from self._owned(relation.oid, None)
             elif isinstance(relation, Index) and relation.constraint:
-                yield Doomed("constraint", relation.table, relation.constraint)
+                yield DropTarget("constraint", relation.table, relation.constraint)
         elif item.kind == "type":
             made = objects[item.oid]
             if isinstance(made, UserRange):
-                yield Doomed("type", made.multirange)
+                yield DropTarget("type", made.multirange)
         elif item.kind == "extension":
             extension = objects[item.oid]
             assert isinstance(extension, Extension)
             yield from self._functions(item.oid)
             for _, type_oid in EXTENSIONS[extension.name].types:
                 if type_oid in objects:
-                    yield Doomed("type", type_oid)
+                    yield DropTarget("type", type_oid)
             for relation_oid in extension.relations:
-                yield Doomed("relation", relation_oid)
+                yield DropTarget("relation", relation_oid)
             for type_oid in sorted({type_oid for _, type_oid in self._classed_indexes(item.oid)}):
-                yield Doomed("operator class", item.oid, type_oid)
+                yield DropTarget("operator class", item.oid, type_oid)
         elif item.kind == "constraint":
             constraint = self._constraint(item)
             if constraint.kind in "pu":
-                yield Doomed("relation", constraint.index)
+                yield DropTarget("relation", constraint.index)
         elif item.kind == "column":
             table = objects[item.oid]
             if not isinstance(table, Table):
@@ -173,27 +176,27 @@ class Removal:
             yield from self._owned(table.oid, item.part)
             for constraint in table.constraints:
                 if item.part in constraint.columns:
-                    yield Doomed("constraint", table.oid, constraint.oid)
+                    yield DropTarget("constraint", table.oid, constraint.oid)
             for index in self.catalog.indexes_of(table):
                 used = {part.number for part in index.key} | set(index.include) | self._expression_columns(table, index)
                 if item.part in used:
-                    yield Doomed("relation", index.oid)
-            yield Doomed("default", table.oid, item.part)
+                    yield DropTarget("relation", index.oid)
+            yield DropTarget("default", table.oid, item.part)
 
-    def _functions(self, extension: int) -> Iterator[Doomed]:
-        """What an extension brings."""
+    def _functions(self, extension: int) -> Iterator[DropTarget]:
+        """Yield the functions that an extension provides."""
         for owner, proc in installed_functions(self.catalog):
             if owner.oid == extension:
-                yield Doomed("function", extension, proc.oid)
+                yield DropTarget("function", extension, proc.oid)
 
-    def _owned(self, table: int, column: int | None) -> Iterator[Doomed]:
+    def _owned(self, table: int, column: int | None) -> Iterator[DropTarget]:
         for item in self.catalog.objects.values():
             if (
                 isinstance(item, Sequence)
                 and item.owned_by_table == table
                 and (column is None or item.owned_by_column == column)
             ):
-                yield Doomed("relation", item.oid)
+                yield DropTarget("relation", item.oid)
 
     def _expression_columns(self, table: Table, index: Index) -> set[int]:
         from frontend.sql.ddl import expressions
@@ -206,18 +209,18 @@ class Removal:
             found |= expressions.columns_of_text(self.environment, text, table)
         return found
 
-    def _dependents(self, item: Doomed) -> Iterator[Doomed]:
-        """What needs `item` and is not a part of it."""
+    def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
         match item.kind:
             case "schema":
                 for other in objects.values():
                     if isinstance(other, Table | View | Sequence) and other.schema == item.oid:
-                        yield Doomed("relation", other.oid)
+                        yield DropTarget("relation", other.oid)
                     elif isinstance(other, UserType) and other.schema == item.oid:
-                        yield Doomed("type", other.oid)
+                        yield DropTarget("type", other.oid)
                     elif isinstance(other, Extension) and other.schema == item.oid:
-                        yield Doomed("extension", other.oid)
+                        yield DropTarget("extension", other.oid)
             case "type":
                 yield from self._type_users(item.oid)
             case "function":
@@ -226,21 +229,21 @@ class Removal:
             case "operator class":
                 for index, type_oid in self._classed_indexes(item.oid):
                     if type_oid == item.part:
-                        yield Doomed("relation", index)
+                        yield DropTarget("relation", index)
             case "relation":
                 relation = objects[item.oid]
                 for other in objects.values():
                     if isinstance(other, AnyView) and item.oid in other.depends_on:
-                        yield Doomed("relation", other.oid)
+                        yield DropTarget("relation", other.oid)
                     elif isinstance(other, Table) and other.oid != item.oid:
                         for policy in other.policies:
                             if item.oid in policy.depends_on:
-                                yield Doomed("policy", other.oid, policy.oid)
+                                yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(relation, Table):
                     for oid in relation.referenced_by:
                         for constraint in self.catalog.table(oid).constraints:
                             if constraint.kind == "f" and constraint.foreign_table == item.oid and oid != item.oid:
-                                yield Doomed("constraint", oid, constraint.oid)
+                                yield DropTarget("constraint", oid, constraint.oid)
                 if isinstance(relation, Relation):
                     yield from named_in_constants(self.catalog).get(regclass_literal(self.environment, relation), ())
                 if isinstance(relation, Table | View):
@@ -250,32 +253,32 @@ class Removal:
             case "constraint":
                 for other in objects.values():
                     if isinstance(other, AnyView) and item.part in other.grouped_keys:
-                        yield Doomed("relation", other.oid)
+                        yield DropTarget("relation", other.oid)
             case "column":
                 table = objects[item.oid]
                 for other in objects.values():
                     if isinstance(other, AnyView) and (item.oid, item.part) in other.column_uses:
-                        yield Doomed("relation", other.oid)
+                        yield DropTarget("relation", other.oid)
                     elif isinstance(other, Table):
                         for policy in other.policies:
                             if (item.oid, item.part) in policy.column_uses:
-                                yield Doomed("policy", other.oid, policy.oid)
+                                yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
                     for oid in table.referenced_by:
                         for constraint in self.catalog.table(oid).constraints:
                             if constraint.foreign_table == table.oid and item.part in constraint.foreign_columns:
-                                yield Doomed("constraint", oid, constraint.oid)
+                                yield DropTarget("constraint", oid, constraint.oid)
                     for column in table.columns:
                         if column.generated and column.number != item.part and not column.dropped:
                             from frontend.sql.ddl import expressions
 
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):
-                                yield Doomed("column", table.oid, column.number)
+                                yield DropTarget("column", table.oid, column.number)
 
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
-        """(index, type of a part) of the indexes that need an operator class of the extension."""
+        """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
         name = self.catalog.objects[extension].name
         for other in self.catalog.objects.values():
             for part in other.key if isinstance(other, Index) and other.method == "gin" else ():
@@ -283,28 +286,28 @@ class Removal:
                 if part.operator_class in EXTENSIONS[name].operator_classes or (name == "btree_gin" and is_extended):
                     yield other.oid, part.type
 
-    def _publication_entries(self, table: Table, column: int) -> Iterator[Doomed]:
-        """Where a column list or a row filter needs the column."""
+    def _publication_entries(self, table: Table, column: int) -> Iterator[DropTarget]:
+        """Yield the publication entries whose column list or row filter uses the column."""
         for publication in self.catalog.publications:
             for entry in publication.tables:
                 if entry.table == table.oid and column in needed_columns(self.catalog, entry):
-                    yield Doomed("publication entry", publication.oid, entry.oid)
+                    yield DropTarget("publication entry", publication.oid, entry.oid)
 
-    def _foreign_keys_on(self, table: Table, index_oid: int) -> Iterator[Doomed]:
+    def _foreign_keys_on(self, table: Table, index_oid: int) -> Iterator[DropTarget]:
         for oid in table.referenced_by:
             for constraint in self.catalog.table(oid).constraints:
                 if constraint.kind == "f" and constraint.index == index_oid:
-                    yield Doomed("constraint", oid, constraint.oid)
+                    yield DropTarget("constraint", oid, constraint.oid)
 
-    def _row_type_users(self, relation: Table | View) -> Iterator[Doomed]:
+    def _row_type_users(self, relation: Table | View) -> Iterator[DropTarget]:
         for other in self.catalog.objects.values():
             if isinstance(other, Table) and other.oid != relation.oid:
                 for column in other.columns:
                     if not column.dropped and column.type in (relation.type, relation.array_type) and relation.type:
-                        yield Doomed("column", other.oid, column.number)
+                        yield DropTarget("column", other.oid, column.number)
 
-    def _type_users(self, oid: int) -> Iterator[Doomed]:
-        """Columns of a type that users made or of its array type, and all whose text names it."""
+    def _type_users(self, oid: int) -> Iterator[DropTarget]:
+        """Yield the objects that use a user-defined type or its array type, or name it in stored SQL text."""
         record = self.catalog.user_type(oid)
         assert record is not None
         name = (self.catalog.objects[record.schema].name, record.name)
@@ -316,48 +319,48 @@ class Removal:
             match other:
                 case CompositeType():
                     for attribute in filter(is_of_type, other.attributes):
-                        yield Doomed("attribute", other.oid, attribute.number)
+                        yield DropTarget("attribute", other.oid, attribute.number)
                 case UserRange():
                     if self.catalog.user_type(other.subtype) is record:
-                        yield Doomed("type", other.oid)
+                        yield DropTarget("type", other.oid)
                 case Domain():
                     texts = [other.default, *[constraint.expression for constraint in other.constraints]]
                     is_over = self.catalog.user_type(other.type) is record
                     if is_over or any(names_type(text, *name) for text in texts):
-                        yield Doomed("type", other.oid)
+                        yield DropTarget("type", other.oid)
                 case Table():
                     for column in other.columns:
                         if is_of_type(column):
-                            yield Doomed("column", other.oid, column.number)
+                            yield DropTarget("column", other.oid, column.number)
                         elif not column.dropped and names_type(column.default, *name):
-                            yield Doomed("column" if column.generated else "default", other.oid, column.number)
+                            yield DropTarget("column" if column.generated else "default", other.oid, column.number)
                     for constraint in other.constraints:
                         if names_type(constraint.expression, *name):
-                            yield Doomed("constraint", other.oid, constraint.oid)
+                            yield DropTarget("constraint", other.oid, constraint.oid)
                     for policy in other.policies:
                         if names_type(policy.using, *name) or names_type(policy.check, *name):
-                            yield Doomed("policy", other.oid, policy.oid)
+                            yield DropTarget("policy", other.oid, policy.oid)
                 case View():
                     if any(map(is_of_type, other.columns)) or names_type(other.query, *name, is_query=True):
-                        yield Doomed("relation", other.oid)
+                        yield DropTarget("relation", other.oid)
                 case Index():
                     texts = [other.predicate, *[part.expression for part in other.key]]
                     if any(names_type(text, *name) for text in texts):
-                        yield Doomed("relation", other.oid)
+                        yield DropTarget("relation", other.oid)
 
-    def _constraint(self, item: Doomed) -> Constraint:
+    def _constraint(self, item: DropTarget) -> Constraint:
         for constraint in self.catalog.table(item.oid).constraints:
             if constraint.oid == item.part:
                 return constraint
         raise KeyError(item.part)
 
-    def _policy(self, item: Doomed) -> Policy:
+    def _policy(self, item: DropTarget) -> Policy:
         return next(policy for policy in self.catalog.table(item.oid).policies if policy.oid == item.part)
 
-    # ── words ──────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── messages ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def describe(self, item: Doomed) -> str:
-        """The object as messages name it: «view v», «constraint c on table t»."""
+    def describe(self, item: DropTarget) -> str:
+        """Describe an object for a message, such as "view v" or "constraint c on table t"."""
         if item.kind == "schema":
             return f"schema {quote_identifier(self.catalog.objects[item.oid].name)}"
         if item.kind == "operator class":
@@ -394,7 +397,7 @@ class Removal:
         column = f"column {quote_identifier(relation.columns[item.part - 1].name)} of {whole}"
         return f"default value for {column}" if item.kind == "default" else column
 
-    def _refusal(self, others: list[Doomed]) -> SqlError:
+    def _refusal(self, others: list[DropTarget]) -> SqlError:
         lines = [f"{self.describe(item)} depends on {self.describe(self._causes[item])}" for item in others]
         if len(lines) > NOTICE_LINES_MAX:
             extra = len(lines) - NOTICE_LINES_MAX
@@ -413,7 +416,7 @@ class Removal:
             hint="Use DROP ... CASCADE to drop the dependent objects too.",
         )
 
-    def _announce(self, others: list[Doomed]) -> None:
+    def _announce(self, others: list[DropTarget]) -> None:
         lines = [f"drop cascades to {self.describe(item)}" for item in others]
         if len(lines) == 1:
             self.environment.context.notice("00000", lines[0])
@@ -422,10 +425,10 @@ class Removal:
             "00000", f"drop cascades to {len(lines)} other objects", detail="\n".join(lines[:NOTICE_LINES_MAX])
         )
 
-    # ── doing it ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── execution ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _execute(self) -> None:
-        """Parts first, whole objects after them."""
+        """Drop the collected items: parts first, then whole objects."""
         draft = self.environment.draft
         for item in self._chosen:
             if self._covered(item):
@@ -462,18 +465,18 @@ class Removal:
 
     def _drop_attributes(self) -> None:
         draft = self.environment.draft
-        doomed = [item for item in self._chosen if item.kind == "attribute"]
-        for item in doomed:
+        targets = [item for item in self._chosen if item.kind == "attribute"]
+        for item in targets:
             record = draft.catalog.objects.get(item.oid)
             if isinstance(record, CompositeType):
                 attributes = list(record.attributes)
                 attributes[item.part - 1] = dropped_column(attributes[item.part - 1])
                 draft.put(msgspec.structs.replace(record, attributes=tuple(attributes)))
-        if doomed:
-            tell_columns(self.environment)
+        if targets:
+            refresh_column_fields(self.environment)
 
     def _unpublish(self, gone: list[int]) -> None:
-        """Publications forget the tables and schemas that are gone, and their entries that needed a dropped column."""
+        """Remove dropped tables and schemas from publications, and the entries that used a dropped column."""
         draft = self.environment.draft
         gone = gone + [item.part for item in self._chosen if item.kind == "publication entry"]
         for publication in list(draft.catalog.publications):
@@ -481,7 +484,7 @@ class Removal:
             schemas = [entry for entry in publication.schemas if entry.schema not in gone]
             draft.put(msgspec.structs.replace(publication, tables=tuple(tables), schemas=tuple(schemas)))
 
-    def _drop_constraint(self, item: Doomed) -> None:
+    def _drop_constraint(self, item: DropTarget) -> None:
         draft = self.environment.draft
         table = draft.catalog.objects.get(item.oid)
         if isinstance(table, Domain):
@@ -499,10 +502,10 @@ class Removal:
         if constraint.kind == "f":
             constraints.without_reference(self.environment, changed, constraint.foreign_table)
 
-    def _forget_reference(self, item: Doomed) -> None:
-        """A foreign key that goes with its table: its target must not name the table any more."""
+    def _forget_reference(self, item: DropTarget) -> None:
+        """Remove a dropped table from `referenced_by` of the table that its foreign key references."""
         constraint = self._constraint(item)
-        if constraint.kind != "f" or Doomed("relation", constraint.foreign_table) in self._chosen:
+        if constraint.kind != "f" or DropTarget("relation", constraint.foreign_table) in self._chosen:
             return
         draft = self.environment.draft
         target = draft.catalog.objects.get(constraint.foreign_table)
@@ -513,7 +516,7 @@ class Removal:
                 )
             )
 
-    def _change_column(self, item: Doomed, *, default: bool) -> None:
+    def _change_column(self, item: DropTarget, *, default: bool) -> None:
         draft = self.environment.draft
         relation = draft.catalog.objects.get(item.oid)
         if not isinstance(relation, Table):
@@ -529,60 +532,66 @@ class Removal:
 
 
 @lru_cache(maxsize=1)
-def named_in_constants(catalog: Catalog) -> dict[str, list[Doomed]]:
-    """What names relations in constants of type regclass, as nextval(…) does, by the constant."""
-    found: dict[str, list[Doomed]] = {}
+def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
+    """Map each regclass literal, such as the argument of nextval(), to the views and defaults that use it."""
+    found: dict[str, list[DropTarget]] = {}
     for item in catalog.objects.values():
         if isinstance(item, AnyView):
             for literal in regclass_literals(item.query):
-                found.setdefault(literal, []).append(Doomed("relation", item.oid))
+                found.setdefault(literal, []).append(DropTarget("relation", item.oid))
         elif isinstance(item, Table):
             for column in item.columns:
                 for literal in () if column.dropped else regclass_literals(column.default):
-                    found.setdefault(literal, []).append(Doomed("default", item.oid, column.number))
+                    found.setdefault(literal, []).append(DropTarget("default", item.oid, column.number))
     return found
 
 
 @lru_cache(maxsize=1)
-def callers(catalog: Catalog) -> dict[tuple[str, str], list[Doomed]]:
-    """What calls functions outside of pg_catalog, by (schema, function)."""
-    found: dict[tuple[str, str], list[Doomed]] = {}
+def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
+    """Map (schema, function name) to the objects whose stored text calls that function with a schema.
 
-    def look(caller: Doomed, tree: syntax.Node) -> None:
+    Stored text qualifies only functions outside pg_catalog.
+    """
+    found: dict[tuple[str, str], list[DropTarget]] = {}
+
+    def look(caller: DropTarget, tree: syntax.Node) -> None:
         for node in walk(tree):
             if isinstance(node, syntax.FunctionCall) and len(node.names) == 2:
                 found.setdefault((node.names[0], node.names[1]), []).append(caller)
 
     for item in catalog.objects.values():
         if isinstance(item, View):
-            look(Doomed("relation", item.oid), parse_view(item.query))
+            look(DropTarget("relation", item.oid), parse_view(item.query))
         elif isinstance(item, Index):
             for text in (item.predicate, *[part.expression for part in item.key]):
                 if text is not None:
-                    look(Doomed("relation", item.oid), parsed_expression(text))
+                    look(DropTarget("relation", item.oid), parsed_expression(text))
         elif isinstance(item, Domain):
             for constraint in item.constraints:
                 if constraint.expression is not None:
-                    look(Doomed("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))
+                    look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))
         elif isinstance(item, Table):
             for column in item.columns:
                 if column.default is not None and not column.dropped:
                     kind = "column" if column.generated else "default"
-                    look(Doomed(kind, item.oid, column.number), parsed_expression(column.default))
+                    look(DropTarget(kind, item.oid, column.number), parsed_expression(column.default))
             for constraint in item.constraints:
                 if constraint.expression is not None:
-                    look(Doomed("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))
+                    look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))
             for policy in item.policies:
                 for text in (policy.using, policy.check):
                     if text is not None:
-                        look(Doomed("policy", item.oid, policy.oid), parsed_expression(text))
+                        look(DropTarget("policy", item.oid, policy.oid), parsed_expression(text))
     return found
 
 
 def describe_relation(
     environment: DdlEnvironment, relation: Relation | Schema | Database | Publication | UserType | Extension
 ) -> str:
-    """«table t», with its schema where it is not found on the search path; what is no relation, too."""
+    """Describe a relation or other catalog object for a message, such as "table t".
+
+    The name is schema-qualified if the object is not visible in the search path.
+    """
     if isinstance(relation, Schema | Database | Publication | Extension):
         return f"{type(relation).__name__.lower()} {quote_identifier(relation.name)}"
     catalog = environment.draft.catalog

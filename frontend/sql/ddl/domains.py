@@ -1,7 +1,8 @@
 """CREATE DOMAIN and ALTER DOMAIN.
 
-What a domain demands is kept in its record and compiled by `frontend/sql/compiler/domains.py`. A new demand is checked against every column of the
-domain, and of domains over it; a statement that was planned before depends on the old version (OC001).
+A domain's constraints are stored in its catalog record and compiled by `frontend/sql/compiler/domains.py`. A new
+constraint is validated against every column of the domain and of domains based on it. A statement planned earlier
+depends on the old version of the domain and gets a schema conflict (OC001).
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from frontend.sql.compiler.domains import domains_of, value_row
 from frontend.sql.ddl import expressions, names, table_rewrite
 from frontend.sql.ddl.canonical import Word, canonical_text
 from frontend.sql.ddl.columns import refuse_unstorable, require_usage, resolve_collation
-from frontend.sql.ddl.default_privileges import first_acl
+from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.user_types import require_free_name, require_type
 from frontend.sql.system_catalog import registry
 from frontend.types.user_types import checked_in_domain
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 
 
 def create_domain(environment: DdlEnvironment, node: syntax_types.CreateDomain) -> Steps:
-    """CREATE DOMAIN."""
+    """Execute CREATE DOMAIN."""
     yield from ()
     draft, types = environment.draft, Types(environment.draft.catalog)
     name = names.relation_name(node.names)
@@ -54,7 +55,7 @@ def create_domain(environment: DdlEnvironment, node: syntax_types.CreateDomain) 
         name=name.name,
         schema=schema.oid,
         owner=owner,
-        acl=first_acl(draft.catalog, "T", owner, schema.oid),
+        acl=initial_acl(draft.catalog, "T", owner, schema.oid),
         type=base,
         typmod=typmod,
         collation=resolve_collation(name.name, base, node.collation, types),
@@ -128,7 +129,11 @@ def _with_check(environment: DdlEnvironment, domain: Domain, node: syntax_comman
 
 
 def require_domain(environment: DdlEnvironment, parts: list[str]) -> Domain:
-    """The domain of this name. 42809 where the type is none; 42501 where it belongs to somebody else."""
+    """Return the domain with this name.
+
+    Raises:
+        SqlError: 42809 if the type is not a domain, 42501 if the current role does not own it.
+    """
     found = require_type(environment, parts, "domain")
     assert isinstance(found, Domain)
     names.require_owner(environment, found)
@@ -136,7 +141,7 @@ def require_domain(environment: DdlEnvironment, parts: list[str]) -> Domain:
 
 
 def with_comment(domain: Domain, name: str, text: str | None) -> Domain:
-    """The domain with a comment on one of its constraints; 42704 where it has none of that name."""
+    """Return the domain with a comment set on constraint `name`. Raise 42704 if there is none."""
     if all(constraint.name != name for constraint in domain.constraints):
         raise SqlError("42704", f'constraint "{name}" for domain {domain.name} does not exist')
     constraints = [
@@ -147,7 +152,7 @@ def with_comment(domain: Domain, name: str, text: str | None) -> Domain:
 
 
 def alter_domain(environment: DdlEnvironment, node: syntax_types.AlterDomain) -> Steps:
-    """ALTER DOMAIN, but for its name, owner and schema."""
+    """Execute ALTER DOMAIN, except for RENAME TO, OWNER TO and SET SCHEMA."""
     domain = require_domain(environment, node.names)
     put = environment.draft.put
     match node.action:
@@ -161,7 +166,7 @@ def alter_domain(environment: DdlEnvironment, node: syntax_types.AlterDomain) ->
             yield from _validate(environment, changed)
         case "add constraint":
             assert node.constraint is not None
-            assert node.constraint.kind == "check"  # the grammar has no other
+            assert node.constraint.kind == "check"  # The grammar accepts no other kind.
             changed = _with_check(environment, domain, node.constraint)
             put(changed)
             if not node.constraint.not_valid:
@@ -172,7 +177,7 @@ def alter_domain(environment: DdlEnvironment, node: syntax_types.AlterDomain) ->
 
 
 def _alter_constraint(environment: DdlEnvironment, domain: Domain, node: syntax_types.AlterDomain) -> Work:
-    """DROP, VALIDATE and RENAME CONSTRAINT."""
+    """Execute DROP, VALIDATE or RENAME CONSTRAINT on a domain."""
     name = node.constraint_name
     found = next((constraint for constraint in domain.constraints if constraint.name == name), None)
     if found is None:
@@ -196,7 +201,11 @@ def _alter_constraint(environment: DdlEnvironment, domain: Domain, node: syntax_
 
 
 def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[Table, Column]]:
-    """The columns of a domain and of domains over it. 0A000 where one has such values as parts of others: arrays, ranges, composite values."""
+    """Yield (table, column) for each column whose type is the domain or a domain based on it.
+
+    Raises:
+        SqlError: 0A000 if a column contains the domain inside an array, range or composite type.
+    """
     catalog = environment.draft.catalog
 
     def is_of_domain(oid: int) -> bool:
@@ -224,7 +233,7 @@ def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[T
 
 
 def _validate(environment: DdlEnvironment, domain: Domain) -> Work:
-    """23502 or 23514 where a stored value is none of the domain as it is now."""
+    """Raise 23502 or 23514 if a stored value violates the domain's current constraints."""
     for table, column in list(_columns_of(environment, domain)):
         for chunk in table_rewrite.table_rows(environment, table):
             for _, row in chunk:

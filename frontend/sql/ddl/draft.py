@@ -1,33 +1,39 @@
-"""A transaction's draft of the catalog: the schema at its snapshot plus its own, uncommitted DDL.
+"""A transaction's draft of the catalog: the schema at its snapshot plus its own uncommitted DDL.
 
     Catalog @ snapshot ──put / drop──▶ CatalogDraft.catalog          what the transaction's later statements see
                               └──────▶ Transaction.put               the same change as rows of the catalog relation
 
-A change is a row like any other, so COMMIT, savepoints (the write buffer's undo list), adjudication, replay and `AS OF`
-need nothing of their own. These kinds of key are written, all in the reserved storage id 1:
+A catalog change is an ordinary row, so COMMIT, savepoints (the write buffer's undo list), adjudication, replay and `AS
+OF` need no special handling for DDL. The draft writes these keys, all under the reserved storage id 1:
 
-| index | key | value | what it is for |
-| --- | --- | --- | --- |
-| 0 | OID | the record (`storage.catalog.objects.encode_object`), empty when dropped | the catalog itself; two DDL transactions on one object conflict (first committer wins) |
-| 1 | namespace OID, name | OID | two concurrent `CREATE TABLE x` conflict although their OIDs differ |
-| 2 | storage id | OID of the table | a storage id is never given out twice, also not after a DROP, since rows of the dropped table stay readable by older snapshots |
-| 3 | OID | – | an OID is never given out twice, to whatever kind of object: statistics, settings and open transactions may still know the former one |
-| 4 | number | OID | the same for the numbers that types' OIDs are made of (`storage/catalog/type_oids.py`) |
-| 5 | database OID, kind, name | OID | as 1, for schemas, publications and extensions of other databases than `postgres` |
+- Index 0: OID → the record (`storage.catalog.objects.encode_object`), empty once dropped. This is the catalog itself. Two DDL
+  transactions on the same object conflict, and the first committer wins.
+- Index 1: (namespace OID, name) → OID. Makes two concurrent `CREATE TABLE x` conflict although their OIDs differ.
+- Index 2: storage id → table OID. Prevents reuse of a storage id even after a DROP, because older snapshots can still
+  read the dropped table's rows.
+- Index 3: OID → no value. Prevents reuse of an OID by any kind of object, because statistics, settings and open
+  transactions may still refer to the former object.
+- Index 4: type number → OID. Does the same for the numbers that type OIDs are built from (`storage/catalog/type_oids.py`).
+- Index 5: (database OID, kind, name) → OID. Like index 1, for the schemas, publications and extensions of databases
+  other than `postgres`.
 
-What an object merely needs (its schema, a referenced table) is locked FOR KEY SHARE, so that dropping it concurrently
-conflicts in either order while two users of it do not. So does a new schema with its database, unless that is `postgres`, which stays.
+An object that is only depended on (a schema, a referenced table) is locked FOR KEY SHARE. A concurrent DROP then
+conflicts in either commit order, while two transactions that depend on the object do not conflict. A new schema locks
+its database in the same way, except for `postgres`, which cannot be dropped.
 
-**Identifiers.** OIDs and storage ids come from `IdentifierAllocator`, one a node, shared by its sessions: ascending, so that
-creation order is OID order as clients expect (pg_dump, \\d), and never equal for two concurrent transactions of a node. Each begins after
-the newest one in the journal, whichever node gave it, and uses its own residue modulo `STRIDE`, so that nodes do not meet. That is manners;
-the keys 2 and 3 are the proof: should two nodes choose the same one all the same, the second to commit gets 40001. No counter is written,
-so that concurrent DDL does not conflict over one. Gaps are harmless.
+**Identifiers.** OIDs and storage ids come from the node's `IdentifierAllocator`, which all its sessions share. They
+ascend, so that OID order is creation order as clients expect (pg_dump, \\d), and two concurrent transactions on a node
+never get the same one. Each identifier is greater than the newest one in the journal, whichever node allocated that,
+and each node uses its own residue modulo `STRIDE` to avoid collisions. That is only an optimization. Correctness rests
+on indexes 2 and 3: if two nodes do choose the same identifier, the second to commit gets 40001. No counter is written,
+so concurrent DDL does not conflict on one. Gaps are harmless.
 
-What is temporary has numbers of ranges of their own, from `FIRST_TEMPORARY_OID` and `keys.FIRST_TEMPORARY_STORAGE_ID` on, ascending likewise. It is in the draft like
-everything else, and nothing of it is written: no key, and no lock on what it needs.
+Temporary objects take ascending numbers from separate ranges, which start at `FIRST_TEMPORARY_OID` and
+`keys.FIRST_TEMPORARY_STORAGE_ID`. They are in the draft like other objects, but no key is written for them and their
+dependencies are not locked.
 
-The rejected alternatives: a counter row (every pair of concurrent DDL transactions would conflict); random OIDs (no order).
+Rejected alternatives: a counter row (every pair of concurrent DDL transactions would conflict) and random OIDs (no
+creation order).
 """
 
 from __future__ import annotations
@@ -74,10 +80,10 @@ from storage.catalog.objects import (
 from storage.encoding import keys
 
 STRIDE = 16
-"""Distance between two identifiers of one node; up to this many nodes run DDL without ever choosing the same one."""
+"""Step between consecutive identifiers of a node. Up to this many nodes can run DDL without collisions."""
 
 LAST_TEMPORARY_OID = 0x7FFFFFFF
-"""Clients take larger OIDs for negative numbers, and the system catalogue makes them up."""
+"""Clients read larger OIDs as negative numbers, and the system catalog uses them for synthetic OIDs."""
 LAST_TEMPORARY_STORAGE_ID = 0xFFFFFFFE
 
 OBJECT_INDEX = 0
@@ -87,13 +93,13 @@ IDENTIFIER_INDEX = 3
 TYPE_INDEX = 4
 DATABASE_NAME_INDEX = 5
 
-# Namespaces of names that are in no schema.
+# Namespaces for the names of objects that are not in a schema.
 SCHEMA_NAMES = 0
 ROLE_NAMES = 0xFFFFFFFF
 DATABASE_NAMES = 0xFFFFFFFE
 PUBLICATION_NAMES = 0xFFFFFFFD
 TYPE_NAMES = 0x80000000
-"""Added to the schema's OID: an index may be named like a type."""
+"""Added to the schema OID to give types their own namespace, because an index may have the name of a type."""
 EXTENSION_NAMES = 0xFFFFFFFC
 
 _U32 = struct.Struct(">I")
@@ -104,17 +110,17 @@ _IDENTIFIER_PREFIX = keys.prefix(CATALOG_STORAGE_ID, IDENTIFIER_INDEX)
 _TYPE_PREFIX = keys.prefix(CATALOG_STORAGE_ID, TYPE_INDEX)
 _DATABASE_NAME_PREFIX = keys.prefix(CATALOG_STORAGE_ID, DATABASE_NAME_INDEX)
 _IN_DATABASES = Schema | Publication | Extension
-"""What names its database itself."""
+"""The record types that store the OID of their database."""
 _KINDS_IN_DATABASES: dict[type[CatalogObject], bytes] = {Schema: b"s", Publication: b"p", Extension: b"e"}
 
 
 def object_key(oid: int) -> bytes:
-    """The view key of a catalog object."""
+    """Return the storage key of a catalog object's record."""
     return _OBJECT_PREFIX + _U32.pack(oid)
 
 
 def name_key(item: CatalogObject) -> bytes:
-    """The view key under which the object's name is taken."""
+    """Return the storage key that reserves the object's name."""
     name = item.name.encode() + b"\x00"
     if isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
         return _DATABASE_NAME_PREFIX + _U32.pack(item.database) + _KINDS_IN_DATABASES[type(item)] + name
@@ -122,7 +128,7 @@ def name_key(item: CatalogObject) -> bytes:
 
 
 def _names_of(item: CatalogObject | None) -> dict[bytes, int]:
-    """The keys under which its name is taken, and the names of what its record has in it; with the OIDs."""
+    """Map the name keys of an object and of the extension types in its record to their OIDs."""
     if item is None:
         return {}
     types = item.types if isinstance(item, Extension) else ()
@@ -130,17 +136,17 @@ def _names_of(item: CatalogObject | None) -> dict[bytes, int]:
 
 
 def storage_key(storage_id: int) -> bytes:
-    """The view key that says which table a storage id was given to."""
+    """Return the storage key that records which table a storage id was allocated to."""
     return _STORAGE_PREFIX + _U32.pack(storage_id)
 
 
 def identifier_key(oid: int) -> bytes:
-    """The view key that says that an OID was given to something."""
+    """Return the storage key that marks an OID as allocated."""
     return _IDENTIFIER_PREFIX + _U32.pack(oid)
 
 
 def _namespace_of(item: CatalogObject) -> int:
-    """Where the object's name must be unique."""
+    """Return the namespace in which the object's name must be unique."""
     if isinstance(item, Schema):
         return SCHEMA_NAMES
     if isinstance(item, Database):
@@ -155,10 +161,10 @@ def _namespace_of(item: CatalogObject) -> int:
 
 
 class IdentifierAllocator:
-    """Gives out OIDs and storage ids of one node.
+    """Allocates the OIDs and storage ids of one node.
 
     Args:
-        node: number of the node in the cluster; its residue modulo STRIDE is what it allocates from.
+        node: The node's number in the cluster. The node allocates identifiers congruent to it modulo `STRIDE`.
     """
 
     def __init__(self, node: int = 0) -> None:
@@ -170,28 +176,35 @@ class IdentifierAllocator:
         self._last_temporary_storage_id = keys.FIRST_TEMPORARY_STORAGE_ID - 1
 
     def oid(self, transaction: Transaction, catalog: Catalog) -> int:
-        """An OID that nothing has or had, and that no other call on this node gets."""
-        if not self._last_oid:  # objects from before OIDs were noted
+        """Return an OID that has never been used and that no other call on this node returns."""
+        if not self._last_oid:  # Account for objects whose OIDs have no identifier key.
             self._last_oid = max(_used_oids(catalog), default=0)
         self._last_oid = max(self._last_oid, _newest(transaction, _IDENTIFIER_PREFIX))
         self._last_oid = self._after(self._last_oid, FIRST_USER_OID)
         return self._last_oid
 
     def storage_id(self, transaction: Transaction) -> int:
-        """A storage id that no table has or had."""
+        """Return a storage id that has never been used by any table."""
         self._last_storage_id = max(self._last_storage_id, _newest(transaction, _STORAGE_PREFIX))
         self._last_storage_id = self._after(self._last_storage_id, FIRST_USER_STORAGE_ID)
         return self._last_storage_id
 
     def type_number(self, transaction: Transaction) -> int:
-        """A number that no type has or had. All nodes draw from the same ones: there are but four million, and CREATE TYPE is rare."""
+        """Return a type number that has never been used. Raise 54000 if the numbers are exhausted.
+
+        All nodes allocate from the same series, without a stride: there are only four million numbers, and CREATE TYPE
+        is rare.
+        """
         self._last_type = max(self._last_type, _newest(transaction, _TYPE_PREFIX)) + 1
         if self._last_type > type_oids.NUMBER_MAX:
-            raise SqlError("54000", f"a database can have {type_oids.NUMBER_MAX} types in all its life")
+            raise SqlError("54000", f"cannot create more than {type_oids.NUMBER_MAX} types, including dropped ones")
         return self._last_type
 
     def temporary_oid(self, catalog: Catalog) -> int:
-        """An OID that nothing of this session has. They begin again after some weeks of a million an hour."""
+        """Return a temporary OID that is not in use in this session's catalog.
+
+        The counter wraps around, which takes several weeks at a million allocations per hour.
+        """
         while True:
             self._last_temporary_oid += 1
             if self._last_temporary_oid > LAST_TEMPORARY_OID:
@@ -200,20 +213,23 @@ class IdentifierAllocator:
                 return self._last_temporary_oid
 
     def temporary_storage_id(self) -> int:
-        """A storage id that no temporary table of this node has or had: rows are found by nothing else."""
+        """Return a storage id that no temporary table on this node has used. Raise 54000 if none is left.
+
+        These ids cannot be reused, because the storage id alone determines which table a row belongs to.
+        """
         if self._last_temporary_storage_id == LAST_TEMPORARY_STORAGE_ID:
             raise SqlError("54000", "this node has no more identifiers for temporary tables until it is restarted")
         self._last_temporary_storage_id += 1
         return self._last_temporary_storage_id
 
     def _after(self, last: int, first: int) -> int:
-        """The smallest identifier of this node that is greater than `last` and not below `first`."""
+        """Return this node's smallest identifier that is greater than `last` and at least `first`."""
         value = max(last + 1, first)
         return value + (self._residue - value) % STRIDE
 
 
 def _newest(transaction: Transaction, prefix: bytes) -> int:
-    """The greatest identifier under a prefix, whatever the transaction's snapshot is; 0 where there is none."""
+    """Return the greatest identifier under `prefix`, regardless of the snapshot, or 0 if there is none."""
     scan = transaction.store.scan(prefix, keys.successor(prefix), 2**63 - 1, reverse=True)
     for key, _ in scan.fetch(1):
         return int(_U32.unpack_from(key, keys.PREFIX_LENGTH)[0])
@@ -223,7 +239,7 @@ def _newest(transaction: Transaction, prefix: bytes) -> int:
 def _used_oids(catalog: Catalog) -> Iterable[int]:
     for item in catalog.objects.values():
         if isinstance(item, UserType) or is_temporary(item.oid):
-            continue  # their OIDs are numbered by themselves
+            continue  # These have separate OID ranges.
         yield item.oid
         if isinstance(item, Table | View):
             yield item.type
@@ -236,7 +252,10 @@ def _used_oids(catalog: Catalog) -> Iterable[int]:
 
 
 def _mentions(value: object, catalog: Catalog, text: str) -> bool:
-    """Whether a part of a record names something temporary: by its OID, that of its row type, or in a stored text. Nobody else would find that."""
+    """Check whether part of a record refers to a temporary object, which other sessions cannot resolve.
+
+    The reference may be the object's OID, the OID of its row type, or the schema prefix `text` in stored SQL text.
+    """
     if isinstance(value, int):
         return is_temporary(value) and (value in catalog.objects or catalog.relation_of_type(value) is not None)
     if isinstance(value, str):
@@ -249,7 +268,7 @@ def _mentions(value: object, catalog: Catalog, text: str) -> bool:
 
 
 class DraftMark(NamedTuple):
-    """A moment of a draft, to go back to (`CatalogDraft.restore`)."""
+    """A saved state of a draft, to which `CatalogDraft.restore` can return."""
 
     catalog: Catalog
     changes: frozenset[int]
@@ -260,7 +279,8 @@ class CatalogDraft:
     """The catalog as one transaction sees and changes it.
 
     Attributes:
-        catalog: for name resolution and planning; the very object given at the start until the first change.
+        catalog: The catalog for name resolution and planning. Until the first change it is the same object that was
+            passed to the constructor.
     """
 
     __slots__ = ("_allocator", "_base", "_over", "_transaction", "catalog")
@@ -273,7 +293,7 @@ class CatalogDraft:
         self._over = (catalog, catalog, catalog)
 
     def over(self, newest: Catalog) -> Catalog:
-        """This transaction's changes put into a newer catalog."""
+        """Return the newer catalog `newest` with this transaction's changes applied. The draft is unchanged."""
         if newest is self._base:
             return self.catalog
         mine, base, merged = self._over
@@ -284,21 +304,24 @@ class CatalogDraft:
         return merged
 
     def move(self, newest: Catalog) -> None:
-        """Others have changed the schema, and nothing that this transaction has changed: it sees their changes, too."""
+        """Rebase the draft on a newer catalog, so that the transaction sees DDL committed by others.
+
+        The other transactions must not have changed any object that this one has changed.
+        """
         self.catalog = self.over(newest)
         self._base = newest
 
     def elsewhere(self, catalog: Catalog) -> CatalogDraft:
-        """A draft of another database's catalog, in the same transaction."""
+        """Return a draft of another database's catalog that writes to the same transaction."""
         return CatalogDraft(catalog, self._transaction, self._allocator)
 
     # ── identifiers ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def new_oid(self, within: int = 0) -> int:
-        """An OID for a new object.
+        """Allocate an OID for a new object.
 
         Args:
-            within: OID of what it is in or belongs to, a schema or a relation: if that is temporary, so is the new object.
+            within: OID of the schema or relation that contains the object. If that is temporary, so is the new OID.
         """
         if is_temporary(within):
             return self._allocator.temporary_oid(self.catalog)
@@ -307,14 +330,14 @@ class CatalogDraft:
         return oid
 
     def new_type_oid(self, kept_as: int) -> int:
-        """An OID for a new type with values like those of `kept_as`."""
+        """Allocate an OID for a new type whose values are stored like those of the type `kept_as`."""
         number = self._allocator.type_number(self._transaction)
         oid = type_oids.type_oid(kept_as, number)
         self._transaction.put(_TYPE_PREFIX + _U32.pack(number), _U32.pack(oid), UNIQUE_PUT)
         return oid
 
     def new_storage_id(self, table_oid: int) -> int:
-        """A storage id for a new table, or for the rewritten rows of an old one."""
+        """Allocate a storage id for a new table, or for the rewritten rows of an existing table."""
         if is_temporary(table_oid):
             return self._allocator.temporary_storage_id()
         storage_id = self._allocator.storage_id(self._transaction)
@@ -324,21 +347,21 @@ class CatalogDraft:
     # ── changes ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def put(self, *items: CatalogObject) -> None:
-        """Create the objects, or replace those with the same OID."""
+        """Create the objects, replacing any existing objects with the same OIDs."""
         self.apply({item.oid: item for item in items})
 
     def hold(self, item: CatalogObject) -> None:
-        """Write an object as it is: others who define it wait, or conflict, as if it had been changed."""
+        """Write an object unchanged, so that concurrent DDL on it waits or conflicts as if it had changed."""
         if not is_temporary(item.oid) and item.oid not in self._transaction.catalog_changes:
             self._transaction.catalog_changes.add(item.oid)
             self._transaction.put(object_key(item.oid), encode_object(item), KEY_UPDATE)
 
     def drop(self, *oids: int) -> None:
-        """Remove the objects."""
+        """Remove the objects with these OIDs from the catalog."""
         self.apply(dict.fromkeys(oids))
 
     def apply(self, changes: Mapping[int, CatalogObject | None]) -> None:
-        """Make all changes at once (None removes); what does not differ is not written."""
+        """Apply a set of changes, keyed by OID, in one step. None drops an object; no-ops are not written."""
         transaction, before = self._transaction, self.catalog
         changed: dict[int, CatalogObject | None] = {}
         for oid, item in self._by_record(changes).items():
@@ -352,7 +375,7 @@ class CatalogDraft:
                 continue
             own = before.temporary_schema
             if own is not None and item is not None and _mentions(item, before, f"{own.name}."):
-                raise unsupported(f'"{item.name}", which is permanent and needs something temporary,')
+                raise unsupported(f'a dependency of permanent object "{item.name}" on a temporary object')
             old_names, new_names = _names_of(old), _names_of(item)
             for name in old_names.keys() - new_names.keys():
                 transaction.put(name, b"", UNIQUE_DELETE)
@@ -369,7 +392,7 @@ class CatalogDraft:
             self.catalog = before.replace(changed, next(own_versions))
 
     def _by_record(self, changes: Mapping[int, CatalogObject | None]) -> Mapping[int, CatalogObject | None]:
-        """The same changes, where those of an extension's types are changes of the extension."""
+        """Return `changes` with each change to an extension's type folded into the extension's record."""
         holders = {oid: holder for oid in changes if (holder := self.catalog.holder_of(oid)) is not None}
         if not holders:
             return changes
@@ -382,8 +405,11 @@ class CatalogDraft:
         return found
 
     def rely_on(self, *oids: int) -> None:
-        """What this transaction makes needs these objects: dropping or changing them concurrently conflicts. Only what is temporary needs
-        something temporary, and no other session waits for that."""
+        """Lock objects that this transaction's DDL depends on, so that a concurrent DROP or ALTER conflicts.
+
+        Nothing is locked if any of the objects is temporary: the dependent object is then temporary too, and must not
+        make other sessions wait.
+        """
         if any(map(is_temporary, oids)):
             return
         for oid in oids:
@@ -394,13 +420,16 @@ class CatalogDraft:
     # ── savepoints ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def mark(self) -> DraftMark:
-        """The present moment; taken with every savepoint. It costs nothing: a catalog never changes."""
+        """Return the draft's current state, for a savepoint. This is cheap because catalogs are immutable."""
         return DraftMark(self.catalog, frozenset(self._transaction.catalog_changes), self._base)
 
     def restore(self, mark: DraftMark) -> None:
-        """Go back to a mark. The rows are undone by `Transaction.rollback_to`, which the session calls beside this."""
+        """Return the draft to a saved state.
+
+        The session must also call `Transaction.rollback_to`, which undoes the catalog rows.
+        """
         self.catalog = mark.catalog
-        if mark.base is not self._base:  # it has moved since
+        if mark.base is not self._base:  # The draft was rebased after the mark was taken.
             changes = {oid: mark.catalog.objects.get(oid) for oid in mark.changes}
             self.catalog = self._base.replace(changes, next(own_versions)) if changes else self._base
         self._transaction.catalog_changes.intersection_update(mark.changes)

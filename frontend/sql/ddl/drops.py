@@ -1,4 +1,7 @@
-"""DROP TABLE, VIEW, INDEX, SEQUENCE, SCHEMA, PUBLICATION, TYPE; other kinds of object exist nowhere, so they are never found."""
+"""DROP TABLE, VIEW, INDEX, SEQUENCE, SCHEMA, PUBLICATION, TYPE and related statements.
+
+For a kind of object that Boreal cannot create, DROP reports that the object does not exist.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +10,8 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import extensions, names, policies, publications, user_types
-from frontend.sql.ddl.dependencies import Doomed, Removal
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.dependencies import DropTarget, Removal
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Index, Relation, Sequence, Table
@@ -20,7 +23,8 @@ if TYPE_CHECKING:
 
 _RELATIONS = frozenset(names.KIND_NAMES.values())
 
-# Kinds that PostgreSQL has and Boreal cannot make: DROP finds none of that name (SQLSTATE 42704, or 42P01 for relations).
+# Object kinds that PostgreSQL has and Boreal cannot create. DROP reports them as missing (SQLSTATE 42704, or 42P01 for
+# relations).
 _NEVER_EXISTING = {
     "foreign table": "foreign table",
     "collation": "collation",
@@ -34,9 +38,9 @@ _NEVER_EXISTING = {
 }
 
 
-@at_once
+@as_generator
 def drop(environment: DdlEnvironment, node: syntax_commands.Drop) -> str:
-    """DROP kind names."""
+    """Execute a DROP statement for a list of objects of one kind."""
     tag = f"DROP {node.kind.upper()}"
     if node.kind == "schema":
         _drop_schemas(environment, node)
@@ -122,7 +126,7 @@ def _drop_schemas(environment: DdlEnvironment, node: syntax_commands.Drop) -> No
             environment.context.notice("00000", f'schema "{name}" does not exist, skipping')
             continue
         names.require_owner(environment, schema)
-        removal.add(Doomed("schema", schema.oid))
+        removal.add(DropTarget("schema", schema.oid))
     removal.run()
 
 
@@ -147,7 +151,7 @@ def _drop_relations(environment: DdlEnvironment, node: syntax_commands.Drop) -> 
         if not environment.context.principal.owns(names.schema_of(environment, found)):
             names.require_owner(environment, found)
         _check_droppable(environment, found)
-        removal.add(Doomed("relation", found.oid))
+        removal.add(DropTarget("relation", found.oid))
     removal.run()
 
 
@@ -166,7 +170,7 @@ def _missing(
 
 
 def _check_droppable(environment: DdlEnvironment, found: Relation) -> None:
-    """2BP01 for an index that a constraint owns and for the sequence of an identity column."""
+    """Raise 2BP01 for an index owned by a constraint, or for the sequence of an identity column."""
     catalog = environment.draft.catalog
     if isinstance(found, Index) and found.constraint:
         table = catalog.table(found.table)

@@ -1,10 +1,10 @@
-"""What the DDL executor needs from the session that runs a statement.
+"""The interface between the DDL executor and the session that runs a statement.
 
-    session ──execute_ddl(statement, environment)──▶ generator ──yields [] ──▶ a yield: let others run, look at cancel
+    session ──execute_ddl(statement, environment)──▶ generator ──yields [] ──▶ run other sessions, check for cancel
                                                         └─ returns ──▶ the command tag ("CREATE TABLE")
 
-A statement that touches no rows yields nothing. Everything it does goes to the transaction's write buffer, so an error in the
-middle leaves nothing behind but what the session undoes anyway.
+A statement that touches no rows never yields. All its effects go to the transaction's write buffer, so the session's
+normal rollback undoes a statement that fails partway.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ if TYPE_CHECKING:
 
 Batch = list[tuple[Any, ...]]
 Steps = Generator[Batch | Sleep, None, str]
-"""A running statement: a yield is an empty batch, or a pause; the return value is the command tag."""
+"""A running DDL statement. It yields an empty batch or a `Sleep`, and returns the command tag."""
 
 Work = Generator[Batch, None, None]
-"""A part of a statement that may take long: it yields now and then."""
+"""A potentially long part of a DDL statement. It yields periodically so that other sessions can run."""
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
 
 
-def at_once(function: Callable[Parameters, Result]) -> Callable[Parameters, Generator[Batch, None, Result]]:
-    """A statement, or a part of one, that touches no rows: written as a function, run like the others, without a yield."""
+def as_generator(function: Callable[Parameters, Result]) -> Callable[Parameters, Generator[Batch, None, Result]]:
+    """Wrap a plain function as a generator that never yields, for DDL that touches no rows."""
 
     @wraps(function)
     def steps(*arguments: Parameters.args, **keywords: Parameters.kwargs) -> Generator[Batch, None, Result]:
@@ -47,14 +47,14 @@ def at_once(function: Callable[Parameters, Result]) -> Callable[Parameters, Gene
 
 
 class QueryRun(NamedTuple):
-    """A query in progress: what it produces, and its rows in batches (an empty batch is a yield)."""
+    """A running query: its output columns, and its rows in batches. An empty batch is a yield point."""
 
     columns: Sequence[logical.Column]
     batches: Iterator[Batch]
 
 
 class DdlEnvironment(Protocol):
-    """The session's side of a DDL statement."""
+    """The session state and services that a DDL statement uses."""
 
     @property
     def transaction(self) -> Transaction: ...
@@ -64,22 +64,26 @@ class DdlEnvironment(Protocol):
 
     @property
     def submitted(self) -> list[Job]:
-        """What the statement leaves to be done when it has committed; it is put here."""
+        """Return the list to which the statement appends background jobs that start after commit."""
 
     @property
     def context(self) -> Context:
-        """Its `catalog` is `draft.catalog`."""
+        """Return the evaluation context. Its `catalog` is `draft.catalog`."""
 
     @property
     def catalogs(self) -> Catalogs:
-        """Those of all databases, as the transaction's snapshot has them."""
+        """Return the catalogs of all databases at the transaction's snapshot."""
 
     @property
     def has_several(self) -> bool:
-        """Whether other statements may follow in this transaction."""
+        """Return True if further statements may follow in this transaction."""
 
     def waits_for_commit(self, table: int) -> bool:
-        """Whether the transaction has written rows of the table that deferred constraints have yet to look at."""
+        """Check whether the transaction has pending deferred constraint checks on rows of the table."""
 
     def run_query(self, query: syntax.Statement, *, stored: bool = False) -> QueryRun:
-        """Bind, plan and run a query (or EXECUTE) for CREATE TABLE AS; against `draft.catalog` of this moment. `stored`: as a view's, by its owner."""
+        """Bind, plan and run a query (or EXECUTE) against the current `draft.catalog`, for CREATE TABLE AS.
+
+        Args:
+            stored: Treat the query as the stored query of a view, run by the view's owner.
+        """

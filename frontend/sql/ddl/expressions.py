@@ -1,7 +1,8 @@
-"""Expressions and queries that definitions contain: checked, and turned into the canonical text that the catalog keeps.
+"""Validates the expressions and queries in DDL, and converts them to the canonical text that the catalog stores.
 
-Binding (names, types, what may stand where) is the binder's; printing a bound expression is `canonical.py`'s. What is here
-joins the two, and compiles stored texts to functions of a row for validating and rewriting tables.
+The binder resolves names and types and checks what is allowed in each context; `canonical.py` prints a bound
+expression. This module combines the two. It also compiles stored expressions to row functions, for validating and
+rewriting tables.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from frontend.sql.binder.stored_expressions import (
     parse_stored,
 )
 from frontend.sql.compiler.row_functions import row_values
-from frontend.sql.ddl.canonical import canonical_text, qualify_functions, settle_literals
+from frontend.sql.ddl.canonical import canonical_text, normalize_literals, qualify_functions
 from frontend.sql.ddl.view_text import qualify_view
 from frontend.sql.deparse.statements import deparse_query
 from frontend.sql.parser import syntax
@@ -37,16 +38,16 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
 
 STORED_PATH = ("pg_catalog",)
-"""The search path under which stored texts are bound: they name everything else with its schema."""
+"""The search path for binding stored text, in which all names outside pg_catalog are schema-qualified."""
 
 
 class BoundText(NamedTuple):
-    """An expression as it will be stored.
+    """A bound expression in the form that the catalog stores.
 
     Attributes:
-        columns: attribute numbers that it reads.
-        volatility: i, s or v, the worst of what it calls.
-        is_null: it is the NULL constant, which as a default is no default.
+        columns: The attribute numbers of the columns that it reads.
+        volatility: "i" (immutable), "s" (stable) or "v" (volatile), for the most volatile function that it calls.
+        is_null: Whether it is the constant NULL. As a default, that is the same as no default.
     """
 
     text: str
@@ -58,7 +59,7 @@ class BoundText(NamedTuple):
 
 
 class BoundView(NamedTuple):
-    """A view's query as it will be stored; `relations` are those that it names itself."""
+    """A view's query in the form that the catalog stores. `relations` lists the relations it names directly."""
 
     text: str
     columns: tuple[logical.Column, ...]
@@ -68,7 +69,7 @@ class BoundView(NamedTuple):
 
 
 def parse_expression(text: str) -> syntax.Expression:
-    """A stored expression as a tree of its own."""
+    """Parse a stored expression into a private syntax tree that the caller may modify."""
     return deepcopy(parse_stored(text))
 
 
@@ -115,7 +116,12 @@ def _volatility(expression: logical.Expression) -> str:
 def bind_default(
     environment: DdlEnvironment, node: syntax.Expression, column: Column, source: Column | None = None
 ) -> BoundText:
-    """A DEFAULT for the column; `source`: the column before its type changed, for a default that is stored already."""
+    """Bind a DEFAULT expression for the column.
+
+    Args:
+        source: The column before a type change. If given, `node` is its stored default and is bound under
+            `STORED_PATH`.
+    """
     path = None if source is None else STORED_PATH
     bound = _bind(environment, node, "DEFAULT", target=(column.name, column.type, column.typmod), search_path=path)
     return _described(bound, node, environment, None)
@@ -129,8 +135,8 @@ def bind_row_expression(
     column: Column | None,
     target: tuple[int, int] | None = None,
 ) -> BoundText:
-    """A check, generation expression (of `column`), index key or predicate over a row of the table."""
-    del target  # CHECK and index predicates are booleans by their kind
+    """Bind a CHECK, generation expression (of `column`), index key or index predicate over a table row."""
+    del target  # `kind` already implies that CHECK and index predicates are boolean.
     wanted = None if column is None else (column.name, column.type, column.typmod)
     return _described(_bind(environment, node, kind, table=table, target=wanted), node, environment, table)
 
@@ -138,7 +144,11 @@ def bind_row_expression(
 def bind_using(
     environment: DdlEnvironment, node: syntax.Expression, table: Table, target: Column, *, explicit: bool
 ) -> BoundText:
-    """ALTER TYPE … USING, or the column itself without USING; 42804 where it does not convert by assignment."""
+    """Bind the USING expression of ALTER COLUMN … TYPE, or the column itself if `explicit` is False.
+
+    Raises:
+        SqlError: 42804 if there is no assignment cast to the target type.
+    """
     try:
         bound = _bind(environment, node, "USING", table=table, target=(target.name, target.type, target.typmod))
     except SqlError as error:
@@ -162,13 +172,13 @@ def bind_using(
 
 
 def columns_of_text(environment: DdlEnvironment, text: str, table: Table) -> set[int]:
-    """The attribute numbers that a stored expression of the table reads."""
+    """Return the attribute numbers of the table columns that a stored expression reads."""
     bound = _bind(environment, parse_stored(text), "USING", table=table, search_path=STORED_PATH)
     return set(bound.columns_used)
 
 
 def volatility_of_text(environment: DdlEnvironment, text: str, column: Column) -> str:
-    """i, s or v for a stored default."""
+    """Return the volatility of a stored default: "i" (immutable), "s" (stable) or "v" (volatile)."""
     target = (column.name, column.type, column.typmod)
     return _volatility(
         _bind(environment, parse_stored(text), "DEFAULT", target=target, search_path=STORED_PATH).expression
@@ -178,9 +188,10 @@ def volatility_of_text(environment: DdlEnvironment, text: str, column: Column) -
 def row_function(
     environment: DdlEnvironment, texts: Sequence[str], table: Table, targets: Sequence[Column] | None = None
 ) -> Callable[[Sequence[Any]], tuple[Any, ...]]:
-    """A function from a row (a list by attribute number) to the values of stored expressions over it.
+    """Compile stored expressions to a function that maps a row (a list in attribute order) to their values.
 
-    `targets`: the columns that the values are assigned to, where they have to be converted.
+    Args:
+        targets: The columns that the values are assigned to, if the values must be cast to the column types.
     """
     bound = []
     for place, text in enumerate(texts):
@@ -193,20 +204,23 @@ def row_function(
 
 
 def is_stored_immutable(environment: DdlEnvironment, text: str, table: Table) -> bool:
-    """Check whether the value of a stored expression depends on nothing but the table's row."""
+    """Check whether the value of a stored expression depends only on the table's row."""
     bound = _bind(environment, parse_stored(text), "USING", table=table, search_path=STORED_PATH)
     return _volatility(bound.expression) == "i"
 
 
 def _spell_out(tree: syntax.Select, binding: StatementBinding) -> None:
-    """Say of each column whose it is, and what NATURAL joins compare: columns that are added later must change nothing. Nor must
-    other settings, so dates and times are written out."""
+    """Rewrite a view's query in place so that columns added later and other settings cannot affect it.
+
+    Column references are qualified, NATURAL joins become USING joins, and date and time literals are normalized.
+    """
     binding.spelling = Spelling()
     bind_query(binding, tree, None).finish()
-    settle_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
+    normalize_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
     qualify_functions(tree, binding.spelling.functions)
     for node, qualifier, query in binding.spelling.columns:
-        alone = query.parent is None and len(query.sources) < 2  # nothing can come between them
+        # With a single source, a column added later cannot capture the name.
+        alone = query.parent is None and len(query.sources) < 2
         if len(node.names) == 1 and not alone:
             node.names = [qualifier, *node.names]
     for item, using in binding.spelling.natural:
@@ -217,7 +231,7 @@ def _spell_out(tree: syntax.Select, binding: StatementBinding) -> None:
 
 
 def bind_view(environment: DdlEnvironment, query: syntax.Select) -> BoundView:
-    """A view's query: bound to see that it is right, then qualified and printed."""
+    """Validate a view's query by binding it, and return its qualified text, columns and dependencies."""
     catalog, context = environment.draft.catalog, environment.context
     if query.into is not None:
         raise SqlError("0A000", "views must not contain SELECT INTO")

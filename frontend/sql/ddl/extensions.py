@@ -1,7 +1,8 @@
 """CREATE, ALTER and DROP EXTENSION.
 
-An extension's record says that a database has it, and in which schema its functions are found; what it brings is in
-`frontend/builtin/extensions.py`. Stored expressions name its functions with that schema.
+An extension's catalog record states that it is installed in a database, and which schema holds its functions. The
+contents of each extension are defined in `frontend/builtin/extensions.py`. Stored expressions qualify the extension's
+functions with that schema.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names, privileges, user_types, views
-from frontend.sql.ddl.dependencies import Doomed, Removal, callers
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.dependencies import DropTarget, Removal, callers
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.parser.statements import parse
 from frontend.sql.system_catalog.initial_objects import PLPGSQL
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def create_extension(environment: DdlEnvironment, node: syntax_upkeep.CreateExtension) -> Steps:
-    """CREATE EXTENSION."""
+    """Execute CREATE EXTENSION."""
     catalog, context = environment.draft.catalog, environment.context
     if node.name in catalog.extensions or node.name == PLPGSQL.name:
         if not node.if_not_exists:
@@ -40,12 +41,12 @@ def create_extension(environment: DdlEnvironment, node: syntax_upkeep.CreateExte
         raise SqlError(
             "0A000",
             f'extension "{node.name}" is not available',
-            detail="It is not supported: Boreal has extensions of its own making only.",
+            detail="It is not supported: Boreal provides only its built-in extensions.",
             hint="SELECT * FROM pg_available_extensions shows them.",
         )
     _check_release(node.name, node.release)
     schema = names.creation_schema(environment, syntax.RelationName(node.name, node.schema))
-    if "C" not in context.principal.database_rights():
+    if "C" not in context.principal.database_privileges():
         raise SqlError(
             "42501",
             f'permission denied to create extension "{node.name}"',
@@ -80,7 +81,7 @@ def create_extension(environment: DdlEnvironment, node: syntax_upkeep.CreateExte
 def _create_views(
     environment: DdlEnvironment, schema: str, made: Sequence[tuple[str, str]]
 ) -> Generator[Batch, None, tuple[int, ...]]:
-    """Their OIDs."""
+    """Create an extension's views from (name, query) pairs, grant SELECT to PUBLIC, and return their OIDs."""
     oids = []
     quoted = quote_identifier(schema)
     for name, query in made:
@@ -107,7 +108,7 @@ def _check_release(name: str, release: str | None) -> None:
 
 
 def require_extension(environment: DdlEnvironment, name: str) -> Extension:
-    """The installed extension of this name; 42704 where there is none."""
+    """Return the installed extension with this name. Raise 42704 if there is none."""
     found = environment.draft.catalog.extensions.get(name)
     if found is None:
         if name == PLPGSQL.name:
@@ -116,9 +117,9 @@ def require_extension(environment: DdlEnvironment, name: str) -> Extension:
     return found
 
 
-@at_once
+@as_generator
 def alter_extension(environment: DdlEnvironment, node: syntax_upkeep.AlterExtension) -> str:
-    """ALTER EXTENSION … UPDATE, SET SCHEMA."""
+    """Execute ALTER EXTENSION … UPDATE or SET SCHEMA."""
     extension = require_extension(environment, node.name)
     names.require_owner(environment, extension)
     if node.schema is None:
@@ -143,7 +144,7 @@ def _names(extension: Extension) -> Iterator[str]:
 
 
 def drop_extensions(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
-    """DROP EXTENSION."""
+    """Execute DROP EXTENSION."""
     removal = Removal(environment, cascade=node.cascade)
     for (name,) in node.objects:
         if name == PLPGSQL.name:
@@ -153,12 +154,15 @@ def drop_extensions(environment: DdlEnvironment, node: syntax_commands.Drop) -> 
             continue
         extension = require_extension(environment, name)
         names.require_owner(environment, extension)
-        removal.add(Doomed("extension", extension.oid))
+        removal.add(DropTarget("extension", extension.oid))
     removal.run()
 
 
 def comment(environment: DdlEnvironment, name: str, text: str | None) -> None:
-    """COMMENT ON EXTENSION. Dumps of PostgreSQL's older releases repeat that of PL/pgSQL."""
+    """Execute COMMENT ON EXTENSION.
+
+    Setting the standard comment of plpgsql is a no-op, because dumps of older PostgreSQL releases contain it.
+    """
     if name == PLPGSQL.name and text == PLPGSQL.comment:
         return
     extension = require_extension(environment, name)

@@ -1,16 +1,18 @@
-"""Indexes that are built beside writers: the statement that asks for one.
+"""Submits the background job that builds an index concurrently with writers.
 
-    CREATE INDEX CONCURRENTLY | ASYNC ──▶ index (not valid), job      one transaction: from then on every writer keeps the index's entries
+    CREATE INDEX CONCURRENTLY | ASYNC ──▶ index (not valid), job      one transaction; later writers maintain the index
                                                   │
-          batch of rows ──▶ their entries, and how far the job is     a transaction each (`frontend.gateway.index_builds`)
-                                                  │
-                                                  └──▶ valid          with the last batch
+          batch of rows ──▶ index entries and job progress            one transaction per batch
+                                                  │                   (`frontend.gateway.index_builds`)
+                                                  └──▶ valid          set with the last batch
 
-The first transaction is what makes this right. Whoever has planned to write by the older definition of the table cannot commit after it (OC001); so a row that is there
-without its entry was there before, and one batch after the other finds them all.
+Correctness rests on the first transaction. A writer that was planned against the older table definition cannot commit
+after it (OC001). Any row without an index entry therefore predates that transaction, and the batches find all such
+rows.
 
-ASYNC must not wait for open writers, so with such writers that transaction is split in two (`defer`). The first adds an
-index that nobody maintains or reads, which conflicts with no writer. The node commits the second when they have ended.
+ASYNC must not wait for open writers, so if there are any, the first transaction is split in two (`defer`). The first
+part adds an index that is neither maintained nor read, which conflicts with no writer. The node commits the second part
+when those writers have ended.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ if TYPE_CHECKING:
 
 
 def submit(environment: DdlEnvironment, table: Table, index: Index, command: str) -> None:
-    """Have the index built once this transaction has committed."""
+    """Write a job that builds the index after this transaction commits."""
     context, transaction = environment.context, environment.transaction
     job = Job(
         job_id=_job_id(transaction.txid, index.oid),
@@ -49,13 +51,13 @@ def submit(environment: DdlEnvironment, table: Table, index: Index, command: str
     )
     key = job_key(index.oid)
     transaction.put(key, encode_job(job), KEY_UPDATE if transaction.get(key) else INSERT)
-    if transaction.get(pending := job_key(index.oid, is_pending=True)):  # REINDEX has replaced it
+    if transaction.get(pending := job_key(index.oid, is_pending=True)):  # REINDEX supersedes the pending job.
         transaction.put(pending, b"", DELETE)
     environment.submitted.append(job)
 
 
 def defer(environment: DdlEnvironment, job: Job, node: int) -> None:
-    """Make a job that was just submitted pending at a node. The transaction must do nothing else before it commits."""
+    """Mark a newly submitted job as pending on `node`. The transaction must commit without further work."""
     draft, transaction = environment.draft, environment.transaction
     draft.put(msgspec.structs.replace(draft.catalog.index(job.index), immediate=False))
     # Plans for the table stay valid. Other DDL on it still conflicts, on the table's catalog record.
@@ -66,6 +68,6 @@ def defer(environment: DdlEnvironment, job: Job, node: int) -> None:
 
 
 def _job_id(txid: int, index: int) -> str:
-    """26 letters and digits, as in Aurora DSQL. No two jobs have the same, whichever node they come from."""
+    """Return a cluster-wide unique job id of 26 letters and digits, the format that Aurora DSQL uses."""
     number = blake2b(txid.to_bytes(8, "big") + index.to_bytes(4, "big"), digest_size=16).digest()
     return b32encode(number).decode().rstrip("=").lower()

@@ -1,8 +1,8 @@
-"""CREATE INDEX and ALTER INDEX: records of indexes, and their entries for the rows that exist already.
+"""CREATE INDEX and ALTER INDEX: index catalog records, and index entries for existing rows.
 
-An index is built in one transaction, in slices. The range of the table is put among the transaction's checked reads, so that
-a row written by somebody else meanwhile is a conflict and never a missing entry; there is nothing to wait for.
-With CONCURRENTLY and ASYNC the transaction makes nothing but the record, and a job (index_jobs.py).
+An index is built in one transaction, in time slices. The table's key range is added to the transaction's checked reads,
+so a concurrent write to the table causes a conflict, never a missing entry, and the build does not have to wait. With
+CONCURRENTLY or ASYNC, the transaction creates only the catalog record and a background job (index_jobs.py).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _REFUSED_METHODS = ("gist", "brin", "spgist")
 
 
 def create_index(environment: DdlEnvironment, node: syntax_commands.CreateIndex) -> Steps:
-    """CREATE [UNIQUE] INDEX."""
+    """Execute CREATE [UNIQUE] INDEX."""
     found = names.require_relation(environment, node.relation)
     names.require_owner(environment, found)
     if not isinstance(found, Table):
@@ -86,10 +86,11 @@ def create_index(environment: DdlEnvironment, node: syntax_commands.CreateIndex)
 
 
 def renew(environment: DdlEnvironment, oid: int, *, concurrently: bool) -> Work:
-    """Rebuild an index from the rows of its table; 23505 if a unique one meets duplicates."""
+    """Rebuild an index from its table's rows. Raise 23505 if a unique index finds duplicates."""
     index = environment.draft.catalog.index(oid)
     table = environment.draft.catalog.table(index.table)
-    immediate = index.immediate or not index.valid  # a failed build clears it; a deferrable constraint keeps its own
+    # A failed build clears `immediate`; a deferrable constraint keeps its value.
+    immediate = index.immediate or not index.valid
     index = msgspec.structs.replace(index, index_id=table.next_index_id, valid=not concurrently, immediate=immediate)
     table = msgspec.structs.replace(table, next_index_id=index.index_id + 1)
     environment.draft.put(table, index)
@@ -100,7 +101,7 @@ def renew(environment: DdlEnvironment, oid: int, *, concurrently: bool) -> Work:
 
 
 def check_method(method: str | None, *, unique: bool = False) -> None:
-    """0A000 for an access method that PostgreSQL has and Boreal has not, 42704 for an unknown one."""
+    """Raise 0A000 for a PostgreSQL access method that Boreal lacks, or 42704 for an unknown one."""
     if method in (None, "btree"):
         return
     if method in ACCESS_METHODS or method in _REFUSED_METHODS:
@@ -113,7 +114,7 @@ def check_method(method: str | None, *, unique: bool = False) -> None:
 
 
 def _check_simple(method: IndexMethod, node: syntax_commands.CreateIndex) -> None:
-    """0A000 for what only a btree can have."""
+    """Raise 0A000 if the statement uses an index feature that the non-btree access method lacks."""
     refused = None
     if node.including:
         refused = "included columns"
@@ -128,7 +129,7 @@ def _check_simple(method: IndexMethod, node: syntax_commands.CreateIndex) -> Non
 
 
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
-    """Put the index and the table that now has it into the draft."""
+    """Add the index to the table, put both records into the draft, and return the updated table."""
     changed = msgspec.structs.replace(
         table, indexes=(*table.indexes, index.oid), next_index_id=max(table.next_index_id, index.index_id + 1)
     )
@@ -153,7 +154,7 @@ def index_record(
     immediate: bool = True,
     method: IndexMethod = "btree",
 ) -> Index:
-    """The record of a new index on a table; name None: PostgreSQL's rule (table_columns_label, _pkey)."""
+    """Build the catalog record of a new index. If `name` is None, generate one by PostgreSQL's rules."""
     if len(elements) + len(including) > KEY_COLUMNS_MAX:
         raise SqlError("54011", f"cannot use more than {KEY_COLUMNS_MAX} columns in an index")
     parts = [_key_part(environment, table, element, method) for element in elements]
@@ -196,7 +197,7 @@ def invented_name(
     label: str,
     reserved: Collection[str] = (),
 ) -> str:
-    """ChooseIndexName: t_pkey, t_a_b_key, t_a_lower_idx …"""
+    """Generate an index name as PostgreSQL's ChooseIndexName does: t_pkey, t_a_b_key, t_a_lower_idx."""
     is_taken = names.relation_is_taken(environment, table.schema, reserved)
     if label == "pkey":
         return names.choose_name(table.name, None, label, is_taken)
@@ -211,7 +212,7 @@ def invented_name(
 
 
 def _expression_name(expression: syntax.Expression | None) -> str:
-    """What an index expression is called: its function, the column it casts, or expr."""
+    """Return an expression's part of a generated index name: its function, the cast column, or "expr"."""
     match expression:
         case syntax.FunctionCall(names=parts):
             return parts[-1]
@@ -271,7 +272,12 @@ def _key_part(environment: DdlEnvironment, table: Table, element: syntax.IndexEl
 
 
 def check_indexable(types: Types, type_oid: int, method: IndexMethod = "btree") -> None:
-    """42704 for a type without an order, as in PostgreSQL; 0A000 for one that only PostgreSQL can index."""
+    """Raise an error if the type cannot be an index key.
+
+    Raises:
+        SqlError: 42704 if the type has no default operator class, as in PostgreSQL; 0A000 if PostgreSQL can index the
+            type but Boreal cannot.
+    """
     if not default_operator_class(types.plain(type_oid), method):
         raise SqlError(
             "42704",
@@ -285,7 +291,11 @@ def check_indexable(types: Types, type_oid: int, method: IndexMethod = "btree") 
 def _operator_class(
     element: syntax.IndexElement, type_oid: int, types: Types, method: IndexMethod, extensions: Collection[str]
 ) -> str | None:
-    """The operator class, where it is not the type's default one; 42704 or 42804 for one that does not fit."""
+    """Return the name of the element's operator class, or None if it is the type's default.
+
+    Raises:
+        SqlError: 42704 if the class does not exist, 42804 if it does not accept the type.
+    """
     if not element.opclass:
         return None
     name = element.opclass[-1]
@@ -323,5 +333,5 @@ def _included(table: Table, element: syntax.IndexElement) -> int:
 
 
 def element_of(name: str) -> syntax.IndexElement:
-    """A plain column as an index element."""
+    """Return an index element for the plain column `name`."""
     return syntax.IndexElement(name=name)

@@ -34,26 +34,26 @@ from frontend.types import oids
 from storage.catalog.objects import Catalog, Column, Constraint, Index, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
-from storage.view import View
+from storage.view import StorageView
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
 
 BATCH_ROWS = 64
 NAMED_MAX = 1000
-"""Violations that are named for each index or constraint. The rest are only counted."""
+"""Maximum number of violations listed for each index or constraint. Further ones are only counted."""
 KEY_CHARACTERS_MAX = 300
 
 RowCheck = Callable[[bytes, Row], None]
 
 
 class Violation(NamedTuple):
-    """One finding.
+    """One integrity violation.
 
     Attributes:
-        table: qualified by its schema.
-        name: of the index, constraint or column; empty for a row count.
-        key: the offending key, or the row's primary key, as `(a, b)=(1, 2)`.
+        table: The schema-qualified table name.
+        name: The name of the index, constraint or column; empty for a wrong row count.
+        key: The offending key, or the row's primary key, as `(a, b)=(1, 2)`.
     """
 
     database: str
@@ -80,7 +80,7 @@ class Integrity:
     skipped: list[str] = field(default_factory=list)
 
 
-def check_integrity(view: View, scratch: Path) -> Integrity:
+def check_integrity(view: StorageView, scratch: Path) -> Integrity:
     """Check every table of every database at the newest snapshot of a storage view that nothing else writes.
 
     Args:
@@ -103,7 +103,7 @@ def check_integrity(view: View, scratch: Path) -> Integrity:
 
 
 class _TableCheck:
-    def __init__(self, view: View, catalog: Catalog, table: Table, result: Integrity, unindexed: Rdict) -> None:
+    def __init__(self, view: StorageView, catalog: Catalog, table: Table, result: Integrity, unindexed: Rdict) -> None:
         self._view = view
         self._catalog = catalog
         self._table = table
@@ -117,7 +117,7 @@ class _TableCheck:
         self._name = f"{quote_identifier(catalog.objects[table.schema].name)}.{quote_identifier(table.name)}"
         self._decode = table_decoder(table.columns)
         self._required = [column for column in table.columns if column.not_null and not column.dropped]
-        self._indexes = [index for index in catalog.indexes_of(table) if index.is_kept]
+        self._indexes = [index for index in catalog.indexes_of(table) if index.is_maintained]
         self._entries_of = {
             index.oid: entries_maker(self._environment, table, index) for index in self._indexes if not index.holds_rows
         }
@@ -181,7 +181,10 @@ class _TableCheck:
     def _check_domain_value(
         self, name: str, column: Column, compute: Callable[[Row], tuple[object, ...]], key: bytes, row: Row
     ) -> None:
-        """NULL passes: as in PostgreSQL, an outer join can put one into a column of any domain."""
+        """Report a value that violates a domain's CHECK constraint.
+
+        NULL passes: as in PostgreSQL, an outer join can put a NULL into a column of any domain.
+        """
         value = row[column.number - 1]
         if value is not None and compute([value])[0] is False:
             self._report(name, "check constraint violated", self._row_text(row))
@@ -202,7 +205,10 @@ class _TableCheck:
         return check
 
     def _depends_on_time_zone(self, constraint: Constraint) -> bool:
-        """A timestamp or date was compared with a timestamptz in the time zone of the session that wrote it."""
+        """Check whether the foreign key compares a timestamp or date with a timestamptz.
+
+        The result of such a comparison depends on the time zone of the session that wrote the row.
+        """
         own = types_of(self._table, constraint.columns)
         referenced = types_of(self._catalog.table(constraint.foreign_table), constraint.foreign_columns)
         return any(pair.count(oids.TIMESTAMPTZ) == 1 for pair in zip(own, referenced, strict=True))
@@ -225,7 +231,7 @@ class _TableCheck:
         return check
 
     def _row_key_check(self, index: Index) -> RowCheck:
-        """Rows that are stored under their own primary key values cannot be duplicates."""
+        """Return a check that a row is stored under its own primary key values, which rules out duplicates."""
         encode = keys.key_encoder(keys.prefix(self._table.storage, 0), primary_columns(self._table))
 
         def check(key: bytes, row: Row) -> None:
@@ -253,7 +259,7 @@ class _TableCheck:
         return check
 
     def _is_duplicate(self, index: Index, entry: bytes, stored: bytes | None) -> bool:
-        """Check whether another row has this unique key: the row that the entry points to, or one scanned earlier."""
+        """Check whether another row has this unique key: the row that the entry points to, or an earlier one."""
         if stored is not None and self._belongs_to_row(index, entry, stored):
             return True
         digest = hashlib.sha256(entry).digest()
@@ -283,7 +289,10 @@ class _TableCheck:
                 self._report(index.name, "index entry without a row", f"0x{entry[keys.PREFIX_LENGTH :].hex()}")
 
     def _check_deferrable_unique(self, index: Index) -> None:
-        """The entries of a deferrable constraint end with the row's key, so duplicates are neighbors."""
+        """Report duplicate keys in the index of a deferrable unique constraint.
+
+        Its entries end with the row's key, so duplicates are adjacent.
+        """
         previous = None
         for entry, suffix in self._scan(index.index_id):
             key = entry[: -len(suffix)]

@@ -1,9 +1,11 @@
-"""CREATE and REFRESH MATERIALIZED VIEW: a table with the rows of a stored query.
+"""CREATE and REFRESH MATERIALIZED VIEW. A materialized view is a table that holds the result of a stored query.
 
-REFRESH runs the query as the view's owner and fills a new storage, as a rewrite of a table does. Whoever reads meanwhile has the old rows, so that
-CONCURRENTLY means the same; what it asks for is checked as PostgreSQL does, lest a program comes to rely on less.
+REFRESH runs the query as the view's owner and fills new storage, like a table rewrite. Concurrent readers see the old
+rows, so CONCURRENTLY makes no difference. Its preconditions are still checked as in PostgreSQL, so that applications do
+not come to rely on weaker ones.
 
-Events have the rows like any table's: another node, or a replay, cannot know what the query would have given. Consumers of changes get none of them.
+Journal events contain the rows, as for any table, because another node or a replay could not reproduce the query's
+result. CDC consumers do not receive these rows.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import expressions, names
-from frontend.sql.ddl.default_privileges import first_acl
+from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options
 from frontend.sql.ddl.table_rewrite import RowSink, while_rewriting
 from frontend.sql.ddl.tables import query_columns
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def create_materialized_view(environment: DdlEnvironment, node: syntax_commands.CreateMaterializedView) -> Steps:
-    """CREATE MATERIALIZED VIEW; its tag tells how many rows it has."""
+    """Execute CREATE MATERIALIZED VIEW. If the view is populated, the command tag is "SELECT <row count>"."""
     query = expressions.bind_view(environment, node.query)
     if any(map(is_temporary, query.relations)):
         raise SqlError("0A000", "materialized views must not use temporary tables or views")
@@ -48,7 +50,7 @@ def create_materialized_view(environment: DdlEnvironment, node: syntax_commands.
         name=node.relation.name,
         schema=schema.oid,
         owner=owner,
-        acl=first_acl(draft.catalog, "r", owner, schema.oid),
+        acl=initial_acl(draft.catalog, "r", owner, schema.oid),
         storage=draft.new_storage_id(oid),
         columns=columns,
         type=draft.new_oid(schema.oid),
@@ -69,7 +71,7 @@ def create_materialized_view(environment: DdlEnvironment, node: syntax_commands.
 
 
 def refresh_materialized_view(environment: DdlEnvironment, node: syntax_commands.RefreshMaterializedView) -> Steps:
-    """REFRESH MATERIALIZED VIEW [CONCURRENTLY] [WITH NO DATA]."""
+    """Execute REFRESH MATERIALIZED VIEW [CONCURRENTLY] [WITH NO DATA]."""
     found = names.require_relation(environment, node.relation)
     if not isinstance(found, Table):
         raise SqlError("42809", f'"{found.name}" is not a table or materialized view')
@@ -107,7 +109,7 @@ def _check_concurrently(environment: DdlEnvironment, view: MaterializedView, *, 
 def _fill(
     environment: DdlEnvironment, view: MaterializedView, *, concurrently: bool = False
 ) -> Generator[Batch, None, int]:
-    """Store the rows of the view's query; returns their number."""
+    """Run the view's query, store the resulting rows, and return their number."""
     with environment.context.acting_as(view.owner, ""):
         run = environment.run_query(parse_view(view.query), stored=True)
         sink = RowSink(environment, view)

@@ -1,6 +1,6 @@
-"""Looking up what a DDL statement names, and inventing the names that it leaves out.
+"""Name lookup for DDL statements, and generation of names that a statement omits.
 
-The messages and SQLSTATEs are PostgreSQL's. System schemas are found by their names but never written to.
+Messages and SQLSTATEs match PostgreSQL's. System schemas can be looked up but never modified.
 """
 
 from __future__ import annotations
@@ -47,17 +47,17 @@ KIND_NAMES: dict[type[Relation], str] = {
 
 
 def kind_name(item: Relation) -> str:
-    """The object's kind as messages call it."""
+    """Return the relation's kind as it appears in messages, such as "materialized view"."""
     return KIND_NAMES[type(item)]
 
 
 def written(name: syntax.RelationName) -> str:
-    """The name as the user wrote it, for messages."""
+    """Return the name as the user wrote it, for messages."""
     return name.name if name.schema is None else f"{name.schema}.{name.name}"
 
 
 def relation_name(parts: list[str]) -> syntax.RelationName:
-    """A dotted name of one to three parts as a relation's."""
+    """Convert a dotted name of one to three parts to a relation name. Raise 42601 if it has more."""
     from frontend.sql.parser import syntax
 
     if len(parts) > 3:
@@ -70,7 +70,7 @@ def relation_name(parts: list[str]) -> syntax.RelationName:
 
 
 def find_schema(environment: DdlEnvironment, name: str) -> Schema:
-    """The user-visible schema; 3F000 where there is none, 42501 for a system schema."""
+    """Return the user schema with this name. Raise 3F000 if there is none, or 42501 for a system schema."""
     found = environment.draft.catalog.schema(name)
     if found is None:
         if name in registry.SYSTEM_SCHEMAS:
@@ -82,8 +82,14 @@ def find_schema(environment: DdlEnvironment, name: str) -> Schema:
 def creation_schema(
     environment: DdlEnvironment, name: syntax.RelationName, persistence: syntax_commands.Persistence = "permanent"
 ) -> Schema:
-    """Where CREATE puts a new relation: the schema named, or the first of the search path; the session's own for what is temporary. 42501 where the role
-    may not."""
+    """Return the schema in which CREATE puts a new relation.
+
+    This is the named schema, or else the first one in the search path. Temporary relations go into the session's
+    temporary schema.
+
+    Raises:
+        SqlError: 42501 if the current role may not create objects in the schema.
+    """
     check_database(environment, name)
     if _is_for_temporary(environment, name, persistence):
         if persistence == "unlogged":
@@ -112,8 +118,11 @@ def creation_schema(
 def _is_for_temporary(
     environment: DdlEnvironment, name: syntax.RelationName, persistence: syntax_commands.Persistence
 ) -> bool:
-    """Whether a new relation goes into the session's temporary schema: as CREATE says, as its name says, or as search_path does, which has to name that
-    schema before all others."""
+    """Check whether a new relation goes into the session's temporary schema.
+
+    It does if the statement says TEMPORARY, if the name is qualified with that schema, or if the name is unqualified
+    and that schema comes first in search_path.
+    """
     schema = name.schema
     if schema is None:
         if persistence == "temporary":
@@ -124,9 +133,9 @@ def _is_for_temporary(
 
 
 def temporary_schema(environment: DdlEnvironment) -> Schema:
-    """The session's schema for temporary relations, made now if there is none."""
+    """Return the session's temporary schema, creating it if needed. Raise 42501 without TEMPORARY privilege."""
     context, draft = environment.context, environment.draft
-    if "T" not in context.principal.database_rights():
+    if "T" not in context.principal.database_privileges():
         raise SqlError("42501", f'permission denied to create temporary tables in database "{context.database_name}"')
     found = draft.catalog.temporary_schema
     if found is None:
@@ -137,7 +146,7 @@ def temporary_schema(environment: DdlEnvironment) -> Schema:
 
 
 def check_database(environment: DdlEnvironment, name: syntax.RelationName) -> None:
-    """0A000 for a name in another database."""
+    """Raise 0A000 if the name refers to another database."""
     if name.catalog is not None and name.catalog != environment.context.database_name:
         text = f"{name.catalog}.{written(name)}"
         raise SqlError("0A000", f'cross-database references are not implemented: "{text}"')
@@ -147,7 +156,11 @@ def check_database(environment: DdlEnvironment, name: syntax.RelationName) -> No
 
 
 def look_up(environment: DdlEnvironment, name: syntax.RelationName) -> Relation | registry.VirtualRelation | None:
-    """What a statement means by this name, relations of the system included; 42501 where its schema is not for the role."""
+    """Resolve a name to a user or system relation, or return None if there is none.
+
+    Raises:
+        SqlError: 42501 if the current role lacks USAGE on the named schema.
+    """
     check_database(environment, name)
     catalog = environment.draft.catalog
     if name.schema is not None:
@@ -171,13 +184,17 @@ def look_up(environment: DdlEnvironment, name: syntax.RelationName) -> Relation 
 
 
 def refuse_system_relation(environment: DdlEnvironment, name: syntax.RelationName, command: str) -> None:
-    """Raise 0A000 if the name is that of a system relation, for a command that PostgreSQL allows on those."""
+    """Raise 0A000 if the name is a system relation, for a command that PostgreSQL allows on those."""
     if isinstance(look_up(environment, name), registry.VirtualRelation):
         raise unsupported(f'{command} for the system catalog "{name.name}"')
 
 
 def find_relation(environment: DdlEnvironment, name: syntax.RelationName) -> Relation | None:
-    """The user relation of this name, or None; 42501 where the name is of a system relation, or its schema is not for the role."""
+    """Return the user relation with this name, or None.
+
+    Raises:
+        SqlError: 42501 if the name is a system relation, or the current role lacks USAGE on the named schema.
+    """
     found = look_up(environment, name)
     if isinstance(found, registry.VirtualRelation):
         raise SqlError("42501", f'permission denied: "{name.name}" is a system catalog')
@@ -185,14 +202,17 @@ def find_relation(environment: DdlEnvironment, name: syntax.RelationName) -> Rel
 
 
 def missing_relation(environment: DdlEnvironment, name: syntax.RelationName) -> SqlError:
-    """3F000 for an unknown schema, 42P01 for an unknown relation; like PostgreSQL's utility statements, without a position."""
+    """Build the error for a missing relation: 3F000 if its schema is unknown, otherwise 42P01.
+
+    As in PostgreSQL's utility statements, the error has no position.
+    """
     if name.schema is not None and environment.draft.catalog.schema(name.schema) is None:
         return SqlError("3F000", f'schema "{name.schema}" does not exist')
     return SqlError("42P01", f'relation "{written(name)}" does not exist')
 
 
 def require_relation(environment: DdlEnvironment, name: syntax.RelationName) -> Relation:
-    """The relation; 3F000 for an unknown schema, 42P01 for an unknown relation."""
+    """Return the relation with this name. Raise 3F000 for an unknown schema, 42P01 for an unknown relation."""
     found = find_relation(environment, name)
     if found is None:
         raise missing_relation(environment, name)
@@ -200,7 +220,7 @@ def require_relation(environment: DdlEnvironment, name: syntax.RelationName) -> 
 
 
 def require_table(environment: DdlEnvironment, name: syntax.RelationName) -> Table:
-    """The table; 42809 where the name is another kind of relation."""
+    """Return the table with this name. Raise 42809 if the name is another kind of relation."""
     found = require_relation(environment, name)
     if not isinstance(found, Table) or isinstance(found, MaterializedView):
         raise not_a(found, "table")
@@ -208,7 +228,7 @@ def require_table(environment: DdlEnvironment, name: syntax.RelationName) -> Tab
 
 
 def require_no_pending(environment: DdlEnvironment, table: Table, command: str) -> None:
-    """55006 where rows of the table wait for deferred constraints, which a change of the definition would lose."""
+    """Raise 55006 if the table has pending deferred constraint checks, which DDL on it would lose."""
     if environment.waits_for_commit(table.oid):
         raise SqlError("55006", f'cannot {command} "{table.name}" because it has pending trigger events')
 
@@ -218,36 +238,36 @@ def _article(kind: str) -> str:
 
 
 def not_a(item: Relation, kind: str) -> SqlError:
-    """42809: «"x" is not a table»."""
+    """Build error 42809 for a relation of the wrong kind, such as `"x" is not a table`."""
     return SqlError("42809", f'"{item.name}" is not {"an" if kind == "index" else "a"} {kind}')
 
 
 def duplicate_relation(name: str) -> SqlError:
-    """42P07."""
+    """Build error 42P07 for a relation name that is already in use."""
     return SqlError("42P07", f'relation "{name}" already exists')
 
 
 def require_no_type(environment: DdlEnvironment, schema: int, name: str) -> None:
-    """42710 where a type has the name that a relation's row type would get."""
+    """Raise 42710 if an existing type has the name that a new relation's row type would get."""
     if environment.draft.catalog.type(schema, name) is not None:
         hint = "A relation has an associated type of the same name, so you must use a name that doesn't conflict with any existing type."
         raise SqlError("42710", f'type "{name}" already exists', hint=hint)
 
 
 def schema_of(environment: DdlEnvironment, item: Relation) -> Schema:
-    """The schema that a relation is in."""
+    """Return the schema that contains the relation."""
     found = environment.draft.catalog.objects[item.schema]
     assert isinstance(found, Schema)
     return found
 
 
 def qualified(environment: DdlEnvironment, item: Relation) -> str:
-    """The relation as SQL text with its schema."""
+    """Return the relation's schema-qualified name, quoted for SQL."""
     return f"{quote_identifier(schema_of(environment, item).name)}.{quote_identifier(item.name)}"
 
 
 def find_column(table: Table | View, name: str) -> Column | None:
-    """The live column of this name."""
+    """Return the column with this name, or None. Dropped columns are ignored."""
     for column in table.columns:
         if column.name == name and not column.dropped:
             return column
@@ -255,7 +275,7 @@ def find_column(table: Table | View, name: str) -> Column | None:
 
 
 def require_column(table: Table | View, name: str) -> Column:
-    """The column; 42703 where there is none."""
+    """Return the column with this name. Raise 42703 if there is none."""
     found = find_column(table, name)
     if found is None:
         raise SqlError("42703", f'column "{name}" of relation "{table.name}" does not exist')
@@ -263,7 +283,7 @@ def require_column(table: Table | View, name: str) -> Column:
 
 
 def require_constraint(table: Table, name: str) -> Constraint:
-    """The constraint; 42704 where there is none."""
+    """Return the table's constraint with this name. Raise 42704 if there is none."""
     for constraint in table.constraints:
         if constraint.name == name:
             return constraint
@@ -274,7 +294,7 @@ def require_constraint(table: Table, name: str) -> Constraint:
 
 
 def require_role(environment: DdlEnvironment, name: str) -> Role:
-    """The role; 42704 where there is none."""
+    """Return the role with this name. Raise 42704 if there is none."""
     found = environment.draft.catalog.role(name)
     if found is None:
         raise SqlError("42704", f'role "{name}" does not exist')
@@ -282,7 +302,7 @@ def require_role(environment: DdlEnvironment, name: str) -> Role:
 
 
 def resolve_role(environment: DdlEnvironment, node: syntax_commands.RoleName) -> Role:
-    """The role of a specification; PUBLIC is refused here (42704)."""
+    """Resolve a role specification (a name, CURRENT_USER, SESSION_USER). Raise 42704 for PUBLIC."""
     match node.kind:
         case "current_role" | "current_user":
             return require_role(environment, environment.context.current_user)
@@ -294,33 +314,33 @@ def resolve_role(environment: DdlEnvironment, node: syntax_commands.RoleName) ->
 
 
 def current_role_oid(environment: DdlEnvironment) -> int:
-    """The owner of what the session creates."""
+    """Return the OID of the current role, which owns the objects that the session creates."""
     return require_role(environment, environment.context.current_user).oid
 
 
 def require_owner(environment: DdlEnvironment, item: CatalogObject) -> None:
-    """42501 unless the current role may do what only the owner may."""
+    """Raise 42501 unless the current role has the privileges of the object's owner."""
     environment.context.principal.require_owner(item)
 
 
 def require_settable(environment: DdlEnvironment, role: int) -> None:
-    """42501 unless the current role could SET ROLE to this one, as a role must be able to that gives it objects."""
+    """Raise 42501 unless the current role can SET ROLE to `role`, as required to make `role` an owner."""
     context = environment.context
     if not can_set_role(context.authority, context.role_oid, role):
         raise SqlError("42501", f'must be able to SET ROLE "{environment.draft.catalog.objects[role].name}"')
 
 
-# ── invented names ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── generated names ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def clipped(name: str, limit: int) -> str:
-    """At most `limit` bytes of a name, cut between characters."""
+    """Truncate a name to at most `limit` bytes of UTF-8, at a character boundary."""
     data = name.encode()
     return name if len(data) <= limit else data[:limit].decode(errors="ignore")
 
 
 def object_name(first: str, second: str | None, label: str) -> str:
-    """`first_second_label`, shortened as PostgreSQL's makeObjectName does: the longer of the two parts gives way."""
+    """Return `first_second_label`, truncating the longer part to fit, as PostgreSQL's makeObjectName does."""
     available = NAME_BYTES_MAX - len(label.encode()) - 1 - (1 if second is not None else 0)
     first_length = len(first.encode())
     second_length = len(second.encode()) if second is not None else 0
@@ -336,7 +356,7 @@ def object_name(first: str, second: str | None, label: str) -> str:
 
 
 def choose_name(first: str, second: str | None, label: str, is_taken: Callable[[str], bool]) -> str:
-    """The first free one of label, label1, label2 …"""
+    """Return the first unused name `first_second_label`, trying the labels label, label1, label2 and so on."""
     suffix = 0
     while True:
         candidate = object_name(first, second, label if not suffix else f"{label}{suffix}")
@@ -348,7 +368,11 @@ def choose_name(first: str, second: str | None, label: str, is_taken: Callable[[
 def relation_is_taken(
     environment: DdlEnvironment, schema_oid: int, reserved: Collection[str] = ()
 ) -> Callable[[str], bool]:
-    """Whether a relation name is taken in a schema, or among names that this statement is about to use."""
+    """Return a predicate that checks whether a name is used by a relation in the schema or is `reserved`.
+
+    Args:
+        reserved: Names that the current statement is about to use.
+    """
     catalog = environment.draft.catalog
 
     def is_taken(name: str) -> bool:
@@ -358,7 +382,7 @@ def relation_is_taken(
 
 
 def index_name_addition(columns: Iterable[str]) -> str:
-    """The middle part of an index's invented name: its columns."""
+    """Return the middle part of a generated index name: the column names joined by underscores."""
     text = ""
     for column in columns:
         if text:

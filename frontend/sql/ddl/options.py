@@ -1,7 +1,7 @@
-"""Storage parameters: WITH (…) of tables and indexes, kept and shown although most of them tune what Boreal does not have.
+"""Storage parameters: the WITH (…) options of tables and indexes.
 
-A parameter that PostgreSQL does not know is refused, and so is a value out of its range, so that a typing error is found
-here as it would be there.
+They are stored and shown, although most of them tune features that Boreal does not have. Parameters unknown to
+PostgreSQL and out-of-range values are rejected, so that a typo fails here as it would in PostgreSQL.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ INDEX_OPTIONS: dict[str, dict[str, str | _Range]] = {
     "hash": {"fillfactor": (10, 100)},
     "gin": {"fastupdate": _BOOLEAN, "gin_pending_list_limit": (64, 2**31 - 1)},
 }
-"""By access method."""
+"""Index options by access method."""
 VIEW_OPTIONS: dict[str, str | _Range] = {
     "security_barrier": _BOOLEAN,
     "security_invoker": _BOOLEAN,
@@ -62,7 +62,11 @@ VIEW_OPTIONS: dict[str, str | _Range] = {
 
 
 def without_oids(options: Sequence[Option]) -> list[Option]:
-    """The options of CREATE TABLE without `oids = false`, which old dumps have. 0A000 for `oids`."""
+    """Return the CREATE TABLE options without `oids = false`, which old dumps contain.
+
+    Raises:
+        SqlError: 0A000 if `oids` is true.
+    """
     said = [option for option in options if option.name == "oids" and option.namespace is None]
     if any(boolean_option(option.name, option.value) for option in said):
         raise SqlError("0A000", "tables declared WITH OIDS are not supported")
@@ -70,7 +74,7 @@ def without_oids(options: Sequence[Option]) -> list[Option]:
 
 
 def checked_options(options: Sequence[Option], known: dict[str, str | _Range]) -> dict[str, str]:
-    """The options as text by name; 22023 for one that is unknown, given twice or out of range."""
+    """Return the option values as text, by name. Raise 22023 for an unknown, repeated or invalid option."""
     found: dict[str, str] = {}
     for option in options:
         name = option.name if option.namespace is None else f"{option.namespace}.{option.name}"

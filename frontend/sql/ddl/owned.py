@@ -1,4 +1,4 @@
-"""What hangs on a role: REASSIGN OWNED, DROP OWNED, and what keeps DROP ROLE from dropping it."""
+"""Dependencies on roles: REASSIGN OWNED, DROP OWNED, and the objects that prevent DROP ROLE."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import msgspec
 from frontend.access.acl import Acl, owned_by
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
-from frontend.sql.ddl.dependencies import Doomed, Removal, describe_relation
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.publications import give_to
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
@@ -33,12 +33,12 @@ if TYPE_CHECKING:
     from frontend.sql.parser import syntax_commands
 
 
-@at_once
+@as_generator
 def reassign_owned(environment: DdlEnvironment, node: syntax_commands.ReassignOwned) -> str:
-    """REASSIGN OWNED BY roles TO role."""
+    """Execute REASSIGN OWNED BY … TO …."""
     old = _roles(environment, node.roles, "reassign", "reassign ownership of objects")
     new = names.resolve_role(environment, node.new_role)
-    if not environment.context.principal.has_rights_of(new.oid):
+    if not environment.context.principal.has_privileges_of(new.oid):
         detail = f'Only roles with privileges of role "{new.name}" may reassign objects to it.'
         raise SqlError("42501", "permission denied to reassign objects", detail=detail)
     owned = [item for item in _objects(environment) if item.owner in old]
@@ -50,19 +50,19 @@ def reassign_owned(environment: DdlEnvironment, node: syntax_commands.ReassignOw
     return "REASSIGN OWNED"
 
 
-@at_once
+@as_generator
 def drop_owned(environment: DdlEnvironment, node: syntax_commands.DropOwned) -> str:
-    """DROP OWNED BY roles: what they own, and the privileges that they were given."""
+    """Execute DROP OWNED: drop the objects that the roles own, and revoke the privileges granted to them."""
     old = _roles(environment, node.roles, "drop", "drop objects")
     removal = Removal(environment, cascade=node.cascade)
     for item in _objects(environment):
         if item.owner in old:
             if isinstance(item, Schema):
-                removal.add(Doomed("schema", item.oid))
+                removal.add(DropTarget("schema", item.oid))
             elif isinstance(item, Table | View | Sequence):
-                removal.add(Doomed("relation", item.oid))
+                removal.add(DropTarget("relation", item.oid))
             elif isinstance(item, UserType):
-                removal.add(Doomed("type", item.oid))
+                removal.add(DropTarget("type", item.oid))
             elif isinstance(item, Publication):
                 environment.draft.drop(item.oid)
     removal.run()
@@ -75,10 +75,10 @@ def drop_owned(environment: DdlEnvironment, node: syntax_commands.DropOwned) -> 
 def _roles(
     environment: DdlEnvironment, written: Collection[syntax_commands.RoleName], verb: str, what: str
 ) -> frozenset[int]:
-    """The roles whose objects it is about. 42501 unless the current role has the rights of each."""
+    """Return the OIDs of the named roles. Raise 42501 unless the current role has the privileges of each."""
     found = [names.resolve_role(environment, role) for role in written]
     for role in found:
-        if not environment.context.principal.has_rights_of(role.oid):
+        if not environment.context.principal.has_privileges_of(role.oid):
             detail = f'Only roles with privileges of role "{role.name}" may {verb} objects owned by it.'
             raise SqlError("42501", f"permission denied to {verb} objects", detail=detail)
     for role in found:
@@ -93,10 +93,10 @@ def _objects(environment: DdlEnvironment) -> list[CatalogObject]:
 
 
 def _without(item: CatalogObject, roles: Collection[int], database: int) -> CatalogObject:
-    """The object without what these roles were granted, and what they had granted on.
+    """Return the object without the privileges granted to or by these roles.
 
     Args:
-        database: OID of the current one. What is in others stays.
+        database: OID of the current database. The default and built-in ACLs of other databases are not changed.
     """
 
     def kept(acl: Acl) -> Acl:
@@ -129,7 +129,7 @@ def _without(item: CatalogObject, roles: Collection[int], database: int) -> Cata
 
 
 def _policies(table: Table, roles: Collection[int]) -> tuple[Policy, ...]:
-    """The table's policies for others than these roles; one that was for them alone goes."""
+    """Return the table's policies with these roles removed, omitting policies that have no role left."""
     kept = []
     for policy in table.policies:
         remaining = tuple([role for role in policy.roles if role not in roles])
@@ -139,7 +139,7 @@ def _policies(table: Table, roles: Collection[int]) -> tuple[Policy, ...]:
 
 
 def uses_of(environment: DdlEnvironment, role: int) -> Iterator[str]:
-    """What depends on a role, in the words of DROP ROLE's detail."""
+    """Yield a line of DROP ROLE's error detail for each dependency on the role."""
     for item in _objects(environment):
         described = describe_relation(environment, item)  # type: ignore[arg-type]
         if item.owner == role and not isinstance(item, Index):
@@ -169,7 +169,7 @@ def uses_of(environment: DdlEnvironment, role: int) -> Iterator[str]:
 
 
 def _uses(item: CatalogObject, role: int) -> bool:
-    """Whether an object of another database hangs on a role."""
+    """Check whether an object in another database depends on the role."""
     if isinstance(item, Role | Database | Index):
         return False
     if item.owner == role or _mentions(item.acl, role):

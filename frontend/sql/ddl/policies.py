@@ -1,8 +1,9 @@
 """CREATE, ALTER and DROP POLICY, and ALTER TABLE … ROW LEVEL SECURITY.
 
-A policy is part of its table's record. Its conditions are kept as text like a view's: relations have their schema, columns the name of
-what they belong to, so that they mean the same under any search path. What they read is recorded, for DROP and RENAME. How statements
-meet policies is the binder's (`binder/row_security.py`).
+A policy is stored in its table's catalog record. Its conditions are stored as text, like a view's query: relations are
+qualified with their schema and columns with their relation, so the text has the same meaning under any search path. The
+relations and columns that a condition reads are recorded for DROP and RENAME. The binder applies policies to statements
+(`binder/row_security.py`).
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSourc
 from frontend.sql.binder.statement import Query, Spelling, StatementBinding
 from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.ddl import names
-from frontend.sql.ddl.canonical import canonical_text, qualify_functions, settle_literals
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.canonical import canonical_text, normalize_literals, qualify_functions
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.expressions import STORED_PATH
 from frontend.sql.ddl.view_text import qualify_expression
 from frontend.sql.deparse.statements import deparse_expression
@@ -40,7 +41,7 @@ PUBLIC = 0
 
 
 class _Condition(NamedTuple):
-    """A USING or WITH CHECK as it is stored; `relations` and `column_uses` as in `storage.catalog.objects.Policy`."""
+    """A USING or WITH CHECK condition in stored form, with its dependencies as in `storage.catalog.objects.Policy`."""
 
     text: str | None = None
     relations: frozenset[int] = frozenset()
@@ -48,7 +49,7 @@ class _Condition(NamedTuple):
 
 
 class _Reference(NamedTuple):
-    """Where a text names a column: position of the name, what it belongs to, attribute number."""
+    """A column reference in a condition: its position in the text, its source, and its attribute number."""
 
     position: int
     source: Source
@@ -56,7 +57,7 @@ class _Reference(NamedTuple):
 
     @property
     def relation(self) -> int:
-        """OID of the table or view; 0 for anything else."""
+        """Return the OID of the column's table or view, or 0 for any other source."""
         match self.source:
             case TableSource(table=table):
                 return table.oid
@@ -68,9 +69,9 @@ class _Reference(NamedTuple):
 # ── statements ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@at_once
+@as_generator
 def create_policy(environment: DdlEnvironment, node: syntax_commands.CreatePolicy) -> str:
-    """CREATE POLICY."""
+    """Execute CREATE POLICY."""
     if node.command in ("r", "d") and node.check is not None:
         raise SqlError("42601", "WITH CHECK cannot be applied to SELECT or DELETE")
     if node.command == "a" and node.using is not None:
@@ -95,9 +96,9 @@ def create_policy(environment: DdlEnvironment, node: syntax_commands.CreatePolic
     return "CREATE POLICY"
 
 
-@at_once
+@as_generator
 def alter_policy(environment: DdlEnvironment, node: syntax_commands.AlterPolicy) -> str:
-    """ALTER POLICY … TO, USING, WITH CHECK: what is not said stays."""
+    """Execute ALTER POLICY … TO, USING, WITH CHECK. Omitted clauses keep their current values."""
     roles = None if node.roles is None else _roles(environment, node.roles)
     table = _table(environment, node.relation)
     policy = require_policy(table, node.name)
@@ -125,7 +126,7 @@ def alter_policy(environment: DdlEnvironment, node: syntax_commands.AlterPolicy)
 
 
 def rename_policy(environment: DdlEnvironment, node: syntax_commands.Rename) -> str:
-    """ALTER POLICY … RENAME TO."""
+    """Execute ALTER POLICY … RENAME TO."""
     assert node.relation is not None
     table = _table(environment, node.relation)
     if any(policy.name == node.new_name for policy in table.policies):
@@ -136,7 +137,7 @@ def rename_policy(environment: DdlEnvironment, node: syntax_commands.Rename) -> 
 
 
 def drop_policy(environment: DdlEnvironment, parts: list[str]) -> None:
-    """DROP POLICY; the parts of the table's name, and the policy's."""
+    """Execute DROP POLICY. `parts` is the table's dotted name followed by the policy name."""
     table = names.require_table(environment, names.relation_name(parts[:-1]))
     policy = require_policy(table, parts[-1])
     if not environment.context.principal.owns(table):
@@ -152,9 +153,9 @@ _SWITCHES = {
 }
 
 
-@at_once
+@as_generator
 def switch_row_security(environment: DdlEnvironment, oid: int, action: syntax_commands.AlterTableAction) -> None:
-    """ALTER TABLE … ENABLE | DISABLE | FORCE | NO FORCE ROW LEVEL SECURITY."""
+    """Execute ALTER TABLE … ENABLE | DISABLE | FORCE | NO FORCE ROW LEVEL SECURITY."""
     table = environment.draft.catalog.table(oid)
     environment.draft.put(msgspec.structs.replace(table, **_SWITCHES[action.kind]))
 
@@ -162,7 +163,7 @@ def switch_row_security(environment: DdlEnvironment, oid: int, action: syntax_co
 HANDLERS = dict.fromkeys(_SWITCHES, switch_row_security)
 
 
-# ── parts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── helpers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _table(environment: DdlEnvironment, name: syntax.RelationName) -> Table:
@@ -174,7 +175,7 @@ def _table(environment: DdlEnvironment, name: syntax.RelationName) -> Table:
 
 
 def require_policy(table: Table, name: str) -> Policy:
-    """The table's policy of this name; 42704 where there is none."""
+    """Return the table's policy with this name. Raise 42704 if there is none."""
     for policy in table.policies:
         if policy.name == name:
             return policy
@@ -187,7 +188,7 @@ def _put(environment: DdlEnvironment, table: Table, policies: Sequence[Policy]) 
 
 
 def replace_policy(environment: DdlEnvironment, table: Table, changed: Policy) -> None:
-    """Put a policy in the place of the one with its OID."""
+    """Replace the table's policy that has the same OID as `changed`."""
     _put(environment, table, [changed if policy.oid == changed.oid else policy for policy in table.policies])
 
 
@@ -210,7 +211,10 @@ def _roles(environment: DdlEnvironment, written: Sequence[syntax_commands.RoleNa
 def _bind(
     environment: DdlEnvironment, table: Table, node: syntax.Expression, search_path: Sequence[str]
 ) -> tuple[logical.Expression, list[_Reference], Spelling]:
-    """The condition over a row of the table, whose columns have their numbers as ids, all columns that it names, and its spelling."""
+    """Bind a condition over a table row, and return (bound condition, column references, spelling).
+
+    The table's columns use their attribute numbers as column ids.
+    """
     binding = StatementBinding(environment.draft.catalog, search_path, registry, environment.context)
     binding.row_security = False
     binding.spelling = Spelling()
@@ -232,7 +236,7 @@ def _bind(
 
 
 def _bound(environment: DdlEnvironment, table: Table, node: syntax.Expression | None) -> _Condition:
-    """A condition as the statement has it."""
+    """Bind a condition from a statement, and return it in stored form."""
     if node is None:
         return _Condition()
     path = environment.context.search_path
@@ -243,7 +247,7 @@ def _bound(environment: DdlEnvironment, table: Table, node: syntax.Expression | 
         columns = {column.number: column.name for column in table.columns}
         text = canonical_text(condition, columns, environment.draft.catalog, node, path)
     else:
-        settle_literals(tree, spelling.literals, environment.draft.catalog, path)
+        normalize_literals(tree, spelling.literals, environment.draft.catalog, path)
         qualify_functions(tree, spelling.functions)
         _name_sources(tree, references)
         relations |= frozenset(qualify_expression(tree, environment, spelling))
@@ -252,7 +256,7 @@ def _bound(environment: DdlEnvironment, table: Table, node: syntax.Expression | 
 
 
 def _stored(environment: DdlEnvironment, table: Table, text: str) -> _Condition:
-    """The same of a text that is stored already."""
+    """Bind an already stored condition to recompute its dependencies."""
     node = parsed_expression(text)
     _, references, _ = _bind(environment, table, node, STORED_PATH)
     relations = frozenset({table.oid}) | frozenset(qualify_expression(deepcopy(node), environment, Spelling()))
@@ -266,14 +270,14 @@ def _uses(references: Sequence[_Reference], relations: frozenset[int]) -> frozen
 
 
 def _name_sources(tree: syntax.Expression, references: Sequence[_Reference]) -> None:
-    """Write `relation.column` for every column, so that a column which another relation gets later is not taken for it."""
+    """Qualify each column with its relation, so a column added to another relation cannot capture the name."""
     places = {item.position: item.source.alias for item in references}
     for node in walk(tree):
         if isinstance(node, syntax.ColumnReference) and len(node.names) == 1 and places.get(node.position):
             node.names = [places[node.position], *node.names]
 
 
-# ── following renames ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── propagating renames ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
 Edit = Callable[[syntax.Expression, Sequence[_Reference]], None]
@@ -281,8 +285,11 @@ _Name = tuple[str, str]
 
 
 def _edit(environment: DdlEnvironment, relations: Collection[int], edit: Edit) -> None:
-    """Change the texts of all policies that read one of these relations, in place of their trees. Once, and before the relations are changed: what an edit
-    has made names what is not there yet."""
+    """Apply `edit` to the syntax trees of all policies that read one of `relations`, and store the text.
+
+    Call this only once, before the relations change: the edited text uses names that do not exist yet and cannot be
+    bound.
+    """
     for table in list(environment.draft.catalog.objects.values()):
         if not isinstance(table, Table):
             continue
@@ -302,7 +309,7 @@ def _edit(environment: DdlEnvironment, relations: Collection[int], edit: Edit) -
 
 
 def column_renamed(environment: DdlEnvironment, relation: int, attribute: int, new: str) -> None:
-    """Follow a column's new name in all policies, before it has it."""
+    """Update all policies for a column's new name. Call this before the column is renamed."""
 
     def edit(tree: syntax.Expression, references: Sequence[_Reference]) -> None:
         places = {item.position for item in references if (item.relation, item.attribute) == (relation, attribute)}
@@ -314,7 +321,11 @@ def column_renamed(environment: DdlEnvironment, relation: int, attribute: int, n
 
 
 def relations_renamed(environment: DdlEnvironment, renames: Mapping[int, tuple[_Name, _Name]]) -> None:
-    """Follow the new (schema, name) of tables and views in all policies, before they have them. `renames`: the old and the new one by OID."""
+    """Update all policies for the new names of tables and views. Call this before they are renamed.
+
+    Args:
+        renames: The old and the new (schema, name), by relation OID.
+    """
     by_name = dict(renames.values())
 
     def edit(tree: syntax.Expression, references: Sequence[_Reference]) -> None:
@@ -333,6 +344,7 @@ def relations_renamed(environment: DdlEnvironment, renames: Mapping[int, tuple[_
                     continue
                 node.relation = msgspec.structs.replace(node.relation, schema=after[0], name=after[1])
                 if node.alias is None and after[1] != before[1]:
-                    node.alias = syntax.Alias(name=before[1])  # what its columns are qualified with
+                    # Column references are still qualified with the old name.
+                    node.alias = syntax.Alias(name=before[1])
 
     _edit(environment, renames.keys(), edit)

@@ -1,9 +1,10 @@
-"""GRANT and REVOKE on objects, as PostgreSQL's aclchk.c does them.
+"""GRANT and REVOKE on objects, following PostgreSQL's aclchk.c.
 
-    objects named ─▶ Target(access, how to store) ─▶ grantor: who of the current role's roles may grant it ─▶ access list changed
+    named objects ─▶ Target (ACL and how to store it) ─▶ choose the grantor ─▶ update the ACL
 
-The grantor is the owner where the current role has the owner's rights, else the role of its own that holds most of the grant
-options. Who holds some privilege but no grant option is told so by a warning, who holds nothing gets 42501.
+The grantor is the owner if the current role has the owner's privileges. Otherwise it is the role, among the current
+role and those it inherits from, that holds the most of the required grant options. A role that holds some privilege on
+the object but no grant option gets a warning; a role that holds no privilege gets 42501.
 """
 
 from __future__ import annotations
@@ -16,16 +17,16 @@ import msgspec
 from frontend.access import acl as access_lists
 from frontend.access import memberships
 from frontend.access.acl import (
-    ALL_LETTERS,
-    GRANTABLE_LETTERS,
+    ALL_PRIVILEGES,
+    GRANTABLE_PRIVILEGES,
     PUBLIC,
     Access,
     Acl,
     AclKind,
     access_of,
-    letters_of,
+    format_privileges,
     options,
-    text_of,
+    parse_privileges,
 )
 from frontend.access.privileges import BuiltinKind, Principal, builtin_access, denied, object_kind
 from frontend.builtin.procs import procs_by_name
@@ -33,7 +34,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.databases import find_database
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import BuiltinAcl, Domain, Index, Schema, Sequence, Table, UserType, View
 
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.sql.parser import syntax_commands
 
-LETTERS = {
+PRIVILEGE_CODES = {
     "select": "r",
     "insert": "a",
     "update": "w",
@@ -57,19 +58,19 @@ LETTERS = {
     "connect": "c",
     "history": "H",
 }
-_NAMES = {letter: name.upper() for name, letter in reversed(LETTERS.items())}
+_NAMES = {letter: name.upper() for name, letter in reversed(PRIVILEGE_CODES.items())}
 _KIND_WORDS: dict[AclKind, str] = {"table": "relation"}
 
 
 class Target(NamedTuple):
-    """Something whose access list is to change.
+    """An object whose ACL a GRANT or REVOKE changes.
 
     Attributes:
-        access: its list, and its owner.
-        kind: what messages call it; with `name`.
-        store: takes the new list.
-        context: what a role holds here counts for it, too: a column's table.
-        more: what the current role may do there without any list: by pg_read_all_data and its like.
+        access: The object's ACL and owner.
+        kind: The object kind, used with `name` in messages.
+        store: Callback that saves the new ACL.
+        context: For a column, the ACL of its table. Privileges held there also count for the column.
+        more: Privileges that the current role has on the object without an ACL entry, such as by pg_read_all_data.
     """
 
     access: Access
@@ -81,7 +82,7 @@ class Target(NamedTuple):
 
 
 class Change(NamedTuple):
-    """What GRANT or REVOKE does with each of its targets. `letters` None: all that there are."""
+    """The change that GRANT or REVOKE applies to each target. `letters` is None for ALL PRIVILEGES."""
 
     grant: bool
     grantees: tuple[int, ...]
@@ -90,9 +91,9 @@ class Change(NamedTuple):
     letters: frozenset[str] | None = None
 
 
-@at_once
+@as_generator
 def grant(environment: DdlEnvironment, node: syntax_commands.Grant) -> str:
-    """GRANT … ON … TO and REVOKE … ON … FROM."""
+    """Execute GRANT … ON … TO or REVOKE … ON … FROM."""
     if node.granted_by is not None:
         grantor = names.resolve_role(environment, node.granted_by)
         if grantor.oid != environment.context.role_oid:
@@ -108,7 +109,7 @@ def grant(environment: DdlEnvironment, node: syntax_commands.Grant) -> str:
 
 
 def grantees_of(environment: DdlEnvironment, node: syntax_commands.Grant) -> tuple[int, ...]:
-    """The OIDs of those that a privilege is given to or taken from."""
+    """Return the OIDs of the roles that privileges are granted to or revoked from."""
     return tuple(
         [PUBLIC if role.kind == "public" else names.resolve_role(environment, role).oid for role in node.grantees]
     )
@@ -117,20 +118,20 @@ def grantees_of(environment: DdlEnvironment, node: syntax_commands.Grant) -> tup
 # ── privileges ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def letters_named(node: syntax_commands.Grant) -> frozenset[str] | None:
-    """The letters of the privileges that are named without columns; None for ALL."""
+def named_codes(node: syntax_commands.Grant) -> frozenset[str] | None:
+    """Return the codes of the privileges that are named without a column list, or None for ALL."""
     if not node.privileges:
         return None
     chosen = set()
     for privilege in node.privileges:
         if privilege.columns:
             continue
-        chosen.add(_letter(privilege.name))
+        chosen.add(_privilege_code(privilege.name))
     return frozenset(chosen)
 
 
-def _letter(name: str | None) -> str:
-    letter = LETTERS.get((name or "").lower())
+def _privilege_code(name: str | None) -> str:
+    letter = PRIVILEGE_CODES.get((name or "").lower())
     if letter is None:
         if (name or "").lower() in ("set", "alter system"):
             raise SqlError("0LP01", f"invalid privilege type {(name or '').upper()} for relation")
@@ -139,8 +140,8 @@ def _letter(name: str | None) -> str:
 
 
 def require_possible(letters: Collection[str], allowed: str, what: str) -> None:
-    """0LP01 where a kind of object has no such privilege."""
-    for letter in text_of(letters):
+    """Raise 0LP01 if a privilege code is not in `allowed`. `what` names the object kind in the message."""
+    for letter in format_privileges(letters):
         if letter not in allowed:
             raise SqlError("0LP01", f"invalid privilege type {_NAMES[letter]} for {what}")
 
@@ -148,8 +149,8 @@ def require_possible(letters: Collection[str], allowed: str, what: str) -> None:
 def _chosen(node: syntax_commands.Grant, kind: AclKind) -> frozenset[str] | None:
     if any(privilege.columns for privilege in node.privileges):
         raise SqlError("0LP01", "column privileges are only valid for relations")
-    letters = letters_named(node)
-    require_possible(letters or (), ALL_LETTERS[kind], _KIND_WORDS.get(kind, kind))
+    letters = named_codes(node)
+    require_possible(letters or (), ALL_PRIVILEGES[kind], _KIND_WORDS.get(kind, kind))
     return letters
 
 
@@ -157,11 +158,15 @@ def _chosen(node: syntax_commands.Grant, kind: AclKind) -> frozenset[str] | None
 
 
 def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
-    """Change one access list, as far as the current role may. 42501 where it holds nothing there."""
+    """Apply the change to one ACL, limited to the privileges that the current role may grant or revoke.
+
+    Raises:
+        SqlError: 42501 if the current role holds no privilege on the object.
+    """
     context = environment.context
     principal, access = context.principal, target.access
-    every = GRANTABLE_LETTERS[access.kind]
-    wanted = all_letters(access.kind, is_grant=change.grant) if change.letters is None else change.letters
+    every = GRANTABLE_PRIVILEGES[access.kind]
+    wanted = all_codes(access.kind, is_grant=change.grant) if change.letters is None else change.letters
     visible = access if target.context is None else access._replace(acl=target.context.acl + access.acl)
     grantor, held = _best_grantor(principal, visible, wanted)
     if not held and not (Principal(principal.catalog, grantor).held(visible) | target.more) & _with_options(every):
@@ -187,9 +192,9 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
         target.store(acl)
 
 
-def all_letters(kind: AclKind, *, is_grant: bool) -> frozenset[str]:
-    """Return what ALL PRIVILEGES stands for: GRANT ALL leaves HISTORY out, and REVOKE ALL includes it."""
-    return frozenset((ALL_LETTERS if is_grant else GRANTABLE_LETTERS)[kind])
+def all_codes(kind: AclKind, *, is_grant: bool) -> frozenset[str]:
+    """Return the privilege codes of ALL PRIVILEGES. GRANT ALL omits HISTORY; REVOKE ALL includes it."""
+    return frozenset((ALL_PRIVILEGES if is_grant else GRANTABLE_PRIVILEGES)[kind])
 
 
 def _with_options(letters: str) -> frozenset[str]:
@@ -201,14 +206,14 @@ def _held_by(principal: Principal) -> access_lists.Held:
 
 
 def _best_grantor(principal: Principal, access: Access, letters: Collection[str]) -> tuple[int, frozenset[str]]:
-    """(in whose name to grant, the grant options that this role has)."""
-    every = options(GRANTABLE_LETTERS[access.kind])
-    if principal.is_superuser or access.owner in principal.roles_with_rights:
+    """Return (OID of the role to record as grantor, the grant options that this role holds)."""
+    every = options(GRANTABLE_PRIVILEGES[access.kind])
+    if principal.is_superuser or access.owner in principal.inherited_roles:
         return access.owner, every
     wanted = options(letters)
     best, best_held = principal.role, frozenset[str]()
     for role in memberships.roles_of(principal.catalog, principal.role, "inherit"):
-        held = frozenset[str]().union(*[letters_of(text) for to, _, text in access.acl if to == role]) & wanted
+        held = frozenset[str]().union(*[parse_privileges(text) for to, _, text in access.acl if to == role]) & wanted
         if len(held) > len(best_held):
             best, best_held = role, held
     return best, best_held
@@ -218,25 +223,25 @@ def _best_grantor(principal: Principal, access: Access, letters: Collection[str]
 
 
 def _on_relations(environment: DdlEnvironment, node: syntax_commands.Grant, change: Change) -> None:
-    """GRANT ON TABLE: privileges on the whole and on columns; a sequence may stand in place of a table."""
-    letters = letters_named(node)
+    """Apply GRANT or REVOKE ON TABLE to relations and their columns. Sequences are also accepted."""
+    letters = named_codes(node)
     for oid, is_builtin in _relations(environment, node):
         if is_builtin:
             if any(privilege.columns for privilege in node.privileges):
                 raise unsupported("privileges on columns of system relations")
-            require_possible(letters or (), ALL_LETTERS["table"], "table")
+            require_possible(letters or (), ALL_PRIVILEGES["table"], "table")
             apply(environment, _builtin(environment, "relation", oid), change._replace(letters=letters))
             continue
         relation = environment.draft.catalog.objects[oid]
         assert isinstance(relation, Table | View | Sequence)
         on_this = letters
         if isinstance(relation, Sequence):
-            if letters is not None and not letters <= frozenset(ALL_LETTERS["sequence"]):
+            if letters is not None and not letters <= frozenset(ALL_PRIVILEGES["sequence"]):
                 message = f'sequence "{relation.name}" only supports USAGE, SELECT, and UPDATE privileges'
                 environment.context.notice("0LP01", message, severity="WARNING")
-                on_this = letters & frozenset(ALL_LETTERS["sequence"])
+                on_this = letters & frozenset(ALL_PRIVILEGES["sequence"])
         else:
-            require_possible(letters or (), GRANTABLE_LETTERS["table"], "table")
+            require_possible(letters or (), GRANTABLE_PRIVILEGES["table"], "table")
         if on_this is None or on_this:
             apply(environment, _relation(environment, relation), change._replace(letters=on_this))
         if isinstance(relation, Table | View):
@@ -251,16 +256,16 @@ def _on_columns(
     on_whole: frozenset[str] | None,
 ) -> None:
     wanted: dict[int, set[str]] = {}
-    every = frozenset(ALL_LETTERS["column"])
+    every = frozenset(ALL_PRIVILEGES["column"])
     if not change.grant:
-        # What is taken from the whole relation is taken from its columns, too.
+        # Revoking a privilege on a relation also revokes it on the columns.
         implied = every if on_whole is None else every & on_whole
         if implied:
             wanted = {column.number: set(implied) for column in relation.columns if not column.dropped}
     for privilege in node.privileges:
-        letters = every if privilege.name is None else {_letter(privilege.name)}
+        letters = every if privilege.name is None else {_privilege_code(privilege.name)}
         if privilege.columns:
-            require_possible(letters, ALL_LETTERS["column"], "column")
+            require_possible(letters, ALL_PRIVILEGES["column"], "column")
         for name in privilege.columns:
             column = names.require_column(relation, name)
             wanted.setdefault(column.number, set()).update(letters)
@@ -278,7 +283,9 @@ def _relation(environment: DdlEnvironment, item: Table | View | Sequence | Schem
     if isinstance(item, UserType):
         more = frozenset[str]()
     else:
-        more = principal.schema_rights(item.oid) if isinstance(item, Schema) else principal.relation_rights(item)
+        more = (
+            principal.schema_privileges(item.oid) if isinstance(item, Schema) else principal.relation_privileges(item)
+        )
     return Target(access_of(item), object_kind(item), item.name, store, more=more)
 
 
@@ -296,7 +303,7 @@ def _column(environment: DdlEnvironment, oid: int, number: int) -> Target:
 
     name = f'"{column.name}" of relation "{relation.name}"'
     access = Access("column", relation.owner, column.acl or ())
-    more = environment.context.principal.relation_rights(relation)
+    more = environment.context.principal.relation_privileges(relation)
     return Target(access, "column", name, store, access_of(relation), more)
 
 
@@ -304,11 +311,11 @@ def _column(environment: DdlEnvironment, oid: int, number: int) -> Target:
 
 
 def _targets(environment: DdlEnvironment, node: syntax_commands.Grant) -> list[Target]:
-    """The objects, those of GRANT ON TABLE aside, whose columns need more."""
+    """Return the statement's targets. For ON TABLE return none: `_on_relations` handles those with columns."""
     match node.object_kind:
         case "table":
             for _ in _relations(environment, node):
-                pass  # every name is looked up before anything else is found wrong
+                pass  # Report unknown names before any other error.
             return []
         case "sequence":
             found = []
@@ -327,7 +334,7 @@ def _targets(environment: DdlEnvironment, node: syntax_commands.Grant) -> list[T
             if node.all_in_schema:
                 for parts in node.objects:
                     names.find_schema(environment, parts[-1])
-                return []  # functions are all built in, so that no schema of users has any
+                return []  # All functions are built in, so user schemas contain none.
             return [_function(environment, node.object_kind, function) for function in node.functions]
         case "type" | "domain":
             return [_type(environment, parts, domain=node.object_kind == "domain") for parts in node.objects]
@@ -335,7 +342,7 @@ def _targets(environment: DdlEnvironment, node: syntax_commands.Grant) -> list[T
 
 
 def _relations(environment: DdlEnvironment, node: syntax_commands.Grant) -> Iterator[tuple[int, bool]]:
-    """(OID, whether it is built in) of each relation that is named."""
+    """Yield (OID, whether it is a system relation) for each relation that the statement names."""
     if node.all_in_schema:
         kinds = (Sequence,) if node.object_kind == "sequence" else (Table, View)
         for parts in node.objects:
@@ -364,13 +371,13 @@ def _relations(environment: DdlEnvironment, node: syntax_commands.Grant) -> Iter
 
 
 def _builtin(environment: DdlEnvironment, kind: BuiltinKind, oid: int, name: str = "") -> Target:
-    """A built-in object, whose list is kept in the database's record."""
+    """Return the target for a built-in object, whose ACL is stored in the database's catalog record."""
     more: frozenset[str] = frozenset()
     if kind == "relation":
         system = registry.find_by_oid(oid)
         assert system is not None
         name = system.name
-        more = environment.context.principal.builtin_relation_rights(oid)
+        more = environment.context.principal.builtin_relation_privileges(oid)
 
     def store(acl: Acl) -> None:
         database = environment.draft.catalog.database
@@ -399,7 +406,7 @@ def _database(environment: DdlEnvironment, name: str) -> Target:
 
 
 def _function(environment: DdlEnvironment, kind: str, signature: syntax_commands.FunctionSignature) -> Target:
-    """The built-in function of this signature; 42883 where there is none."""
+    """Return the target for the built-in function with this signature. Raise 42883 if there is none."""
     types = Types(environment.draft.catalog)
     name = ".".join(signature.names)
     known = [] if signature.names[:-1] not in ([], ["pg_catalog"]) else list(procs_by_name(signature.names[-1]))
@@ -434,5 +441,5 @@ def _type(environment: DdlEnvironment, parts: list[str], *, domain: bool = False
             )
         return _relation(environment, made)
     if types.row_relation(oid) is not None:
-        raise unsupported("privileges on row types", hint="Whoever may use the schema may use them.")
+        raise unsupported("privileges on row types", hint="Any role with USAGE on the schema can use its row types.")
     return _builtin(environment, "type", oid, types.name(oid))

@@ -1,7 +1,8 @@
 """CREATE, ALTER and DROP PUBLICATION.
 
-A publication is one record, which names its tables and schemas by OID. Row filters are kept as text like the CHECK constraints of their
-table. Who follows a publication, and what it then gets, is `frontend/stream/publications.py`.
+A publication is a single catalog record that refers to its tables and schemas by OID. Row filters are stored as text,
+like a table's CHECK constraints. `frontend/stream/publications.py` determines what the subscribers of a publication
+receive.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from frontend.sql.compiler.row_functions import row_test
 from frontend.sql.ddl import names
 from frontend.sql.ddl.canonical import canonical_text
 from frontend.sql.ddl.columns import SYSTEM_COLUMN_NAMES
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import syntax, syntax_commands
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
 
 
 class _Named(NamedTuple):
-    """A table that the statement names, with its filter as it will be stored."""
+    """A table named in the statement, with its row filter in stored form."""
 
     relation: Relation | registry.VirtualRelation
     node: syntax_commands.PublicationTable
@@ -57,9 +58,9 @@ class _Named(NamedTuple):
 # ── statements ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@at_once
+@as_generator
 def create_publication(environment: DdlEnvironment, node: syntax_commands.CreatePublication) -> str:
-    """CREATE PUBLICATION."""
+    """Execute CREATE PUBLICATION."""
     principal = environment.context.principal
     principal.require_database("C")
     if node.all_tables and not principal.is_superuser:
@@ -83,9 +84,9 @@ def create_publication(environment: DdlEnvironment, node: syntax_commands.Create
     return "CREATE PUBLICATION"
 
 
-@at_once
+@as_generator
 def alter_publication(environment: DdlEnvironment, node: syntax_commands.AlterPublication) -> str:
-    """ALTER PUBLICATION … ADD, SET, DROP, SET (options)."""
+    """Execute ALTER PUBLICATION … ADD, SET, DROP or SET (options)."""
     publication = require_publication(environment, node.name)
     names.require_owner(environment, publication)
     if node.action == "options":
@@ -114,7 +115,7 @@ def alter_publication(environment: DdlEnvironment, node: syntax_commands.AlterPu
 
 
 def rename_publication(environment: DdlEnvironment, name: str, new_name: str) -> None:
-    """ALTER PUBLICATION … RENAME TO."""
+    """Execute ALTER PUBLICATION … RENAME TO."""
     publication = require_publication(environment, name)
     _require_free(environment, new_name)
     names.require_owner(environment, publication)
@@ -122,14 +123,19 @@ def rename_publication(environment: DdlEnvironment, name: str, new_name: str) ->
 
 
 def set_owner(environment: DdlEnvironment, name: str, role: syntax_commands.RoleName) -> None:
-    """ALTER PUBLICATION … OWNER TO."""
+    """Execute ALTER PUBLICATION … OWNER TO."""
     owner = names.resolve_role(environment, role).oid
     publication = require_publication(environment, name)
     give_to(environment, publication, owner)
 
 
 def give_to(environment: DdlEnvironment, publication: Publication, owner: int) -> None:
-    """Make a role the owner. 42501 where the current role may not, or the new one could not have made the publication."""
+    """Make the role `owner` the owner of the publication.
+
+    Raises:
+        SqlError: 42501 if the current role may not change the owner, or the new owner could not have created the
+            publication.
+    """
     principal = environment.context.principal
     if publication.owner == owner:
         return
@@ -149,7 +155,7 @@ def give_to(environment: DdlEnvironment, publication: Publication, owner: int) -
 
 
 def drop_publications(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
-    """DROP PUBLICATION; nothing depends on one."""
+    """Execute DROP PUBLICATION. No other object can depend on a publication."""
     found = []
     for (name,) in node.objects:
         publication = environment.draft.catalog.publication(name)
@@ -163,7 +169,7 @@ def drop_publications(environment: DdlEnvironment, node: syntax_commands.Drop) -
     environment.draft.drop(*found)
 
 
-# ── parts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── helpers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _missing(name: str) -> SqlError:
@@ -171,7 +177,7 @@ def _missing(name: str) -> SqlError:
 
 
 def require_publication(environment: DdlEnvironment, name: str) -> Publication:
-    """The publication of this name; 42704 where there is none."""
+    """Return the publication with this name. Raise 42704 if there is none."""
     found = environment.draft.catalog.publication(name)
     if found is None:
         raise _missing(name)
@@ -187,7 +193,7 @@ _OPERATIONS = {"insert": "inserts", "update": "updates", "delete": "deletes", "t
 
 
 def _with_options(publication: Publication, options: Sequence[Option]) -> Publication:
-    """WITH (publish = '…', publish_via_partition_root)."""
+    """Return the publication with the options `publish` and `publish_via_partition_root` applied."""
     changes: dict[str, bool] = {}
     seen = set()
     for option in options:
@@ -216,7 +222,7 @@ def _operations(value: str | list[str] | None) -> dict[str, bool]:
 
 
 def _schemas(environment: DdlEnvironment, written: Sequence[str | None]) -> list[int]:
-    """OIDs of the schemas, each once."""
+    """Return the distinct OIDs of the named schemas. A name of None stands for CURRENT_SCHEMA."""
     found = []
     for name in written:
         if name is None:
@@ -247,7 +253,11 @@ def _check_may_name(
 def _named(
     environment: DdlEnvironment, written: Sequence[syntax_commands.PublicationTable], *, with_filters: bool
 ) -> list[_Named]:
-    """The relations that the statement names, each once. 42710 where one with a filter or a column list comes twice."""
+    """Return the distinct relations that the statement names.
+
+    Raises:
+        SqlError: 42710 if a relation is named twice and has a row filter or a column list.
+    """
     found: dict[int, _Named] = {}
     for node in written:
         relation = names.look_up(environment, node.relation)
@@ -270,10 +280,10 @@ def _named(
 
 
 def _filter_text(environment: DdlEnvironment, named: _Named) -> str | None:
-    """A row filter as it will be stored; 0A000 for what a filter must not use."""
+    """Return a row filter in stored form, or None. Raise 0A000 for a construct that filters may not use."""
     node, table = named.node.condition, named.relation
     if node is None or not isinstance(table, Table):
-        return None  # what is no table is refused for that
+        return None  # A relation that is not a table is rejected later, with its own error.
     for item in walk(node):
         if isinstance(item, syntax.ColumnReference) and item.names[-1] in SYSTEM_COLUMN_NAMES:
             raise invalid_filter("System columns are not allowed.")
@@ -288,7 +298,7 @@ def _filter_text(environment: DdlEnvironment, named: _Named) -> str | None:
     text = canonical_text(bound.expression, columns, catalog, node, environment.context.search_path)
     row_test(
         table, [bound_filter(catalog, table, text).expression], plain_context(catalog)
-    )  # whoever follows could not mend it
+    )  # Compile the filter now: a subscriber could not fix an error in it.
     return text
 
 
@@ -310,7 +320,11 @@ def _check_column_lists(
 def _with_tables(
     environment: DdlEnvironment, publication: Publication, tables: Sequence[_Named], *, again: bool
 ) -> Publication:
-    """The publication with more tables; `again`: those that it has already stay as they are, otherwise 42710."""
+    """Return the publication with the tables added.
+
+    Args:
+        again: Skip tables that are already in the publication, instead of raising 42710.
+    """
     entries = list(publication.tables)
     for relation, node, condition in tables:
         if isinstance(relation, registry.VirtualRelation):
@@ -349,7 +363,7 @@ def _refuse_system_relation(environment: DdlEnvironment, relation: registry.Virt
 
 
 def _column_list(table: Table, written: Sequence[str]) -> tuple[int, ...]:
-    """Attribute numbers of a column list, ascending."""
+    """Return the attribute numbers of a column list, in ascending order."""
     numbers: list[int] = []
     for name in written:
         if name in SYSTEM_COLUMN_NAMES:
@@ -380,7 +394,7 @@ def _without_tables(publication: Publication, tables: Sequence[_Named]) -> Publi
 def _keeping(
     environment: DdlEnvironment, publication: Publication, tables: Sequence[_Named], schemas: Sequence[int]
 ) -> Publication:
-    """The publication with only those of its entries that SET has in the same form."""
+    """Return the publication with only the entries that SET lists again with the same columns and filter."""
     wanted = {
         (
             relation.oid,

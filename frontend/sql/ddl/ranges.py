@@ -1,4 +1,4 @@
-"""CREATE TYPE … AS RANGE: the range type, and with it the type of multiranges over it."""
+"""CREATE TYPE … AS RANGE, which creates a range type and its multirange type."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.columns import resolve_collation
-from frontend.sql.ddl.default_privileges import first_acl
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.user_types import require_free_name
 from frontend.sql.system_catalog.relations import ACCESS_METHODS, default_operator_class
 from frontend.types import oids
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 _OPTIONS = ("subtype", "subtype_opclass", "collation", "canonical", "subtype_diff", "multirange_type_name")
 
 
-@at_once
+@as_generator
 def create_range(environment: DdlEnvironment, node: syntax_types.CreateRange) -> str:
-    """CREATE TYPE … AS RANGE (…)."""
+    """Execute CREATE TYPE … AS RANGE (…)."""
     draft, types = environment.draft, Types(environment.draft.catalog)
     name = names.relation_name(node.names)
     schema = names.creation_schema(environment, name)
@@ -59,7 +59,7 @@ def create_range(environment: DdlEnvironment, node: syntax_types.CreateRange) ->
     multirange_schema, multirange_name = _multirange_name(environment, schema, name.name, options)
     oid, multirange = draft.new_type_oid(range_form), draft.new_type_oid(multirange_form)
     owner = names.current_role_oid(environment)
-    acl = first_acl(draft.catalog, "T", owner, schema.oid)
+    acl = initial_acl(draft.catalog, "T", owner, schema.oid)
     draft.put(
         UserRange(
             oid=oid, name=name.name, schema=schema.oid, owner=owner, acl=acl, subtype=subtype, multirange=multirange,
@@ -101,14 +101,17 @@ def _operator_class(types: Types, subtype: int, named: TypeName | None) -> int:
             if not is_default and name not in (
                 "text_pattern_ops",
                 "varchar_ops",
-            ):  # which order texts as everything here does
+            ):  # These two classes sort text in the same order that Boreal always uses.
                 raise unsupported(f"operator class {name} for a range type")
             return int(oid)
     raise SqlError("42704", f'operator class "{name}" does not exist for access method "btree"')
 
 
 def _difference(types: Types, subtype: int, named: TypeName | None) -> int:
-    """SUBTYPE_DIFF: kept and shown; it would help indexes that Boreal does not have."""
+    """Return the OID of the SUBTYPE_DIFF function, or 0 if none is given.
+
+    The function is only stored and shown. PostgreSQL uses it for index types that Boreal does not have.
+    """
     if named is None:
         return 0
     shown = types.name(subtype)
@@ -126,7 +129,7 @@ def _difference(types: Types, subtype: int, named: TypeName | None) -> int:
 def _multirange_name(
     environment: DdlEnvironment, schema: Schema, range_name: str, options: dict[str, TypeName]
 ) -> tuple[Schema, str]:
-    """Where the type of multiranges is, and its name: as asked for, or made of the range type's."""
+    """Return (schema, name) of the multirange type: as specified, or derived from the range type's name."""
     named = options.get("multirange_type_name")
     if named is not None:
         name = names.relation_name(named.names)

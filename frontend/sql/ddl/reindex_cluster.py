@@ -1,10 +1,11 @@
 """REINDEX and CLUSTER.
 
-REINDEX INDEX and REINDEX TABLE rebuild indexes from the table's rows, which repairs what `boreal verify` finds. With
-CONCURRENTLY only an invalid index is built (index_jobs.py). Indexes do not bloat, so the other forms only check their
-arguments.
+REINDEX INDEX and REINDEX TABLE rebuild indexes from the table's rows, which repairs the index damage that `boreal
+verify` finds. With CONCURRENTLY, only an invalid index is built (index_jobs.py). Indexes do not bloat, so the other
+forms only check their arguments.
 
-Rows can have no other order than that of their primary key: CLUSTER on it moves them under a key that came after them. What CLUSTER remembers of a table, and pg_index shows, is kept.
+Rows can be ordered only by their primary key. CLUSTER on a primary key that was added to a non-empty table moves the
+rows under that key. The index that CLUSTER records for a table is stored and shown in pg_index.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def reindex(environment: DdlEnvironment, node: syntax_upkeep.Reindex) -> Steps:
-    """REINDEX."""
+    """Execute REINDEX."""
     for option in node.options:
         if option.name in ("verbose", "concurrently"):
             boolean_option(option.name, option.value)
@@ -82,7 +83,7 @@ def _reindex_relation(environment: DdlEnvironment, node: syntax_upkeep.Reindex) 
 
 
 def cluster(environment: DdlEnvironment, node: syntax_upkeep.Cluster) -> Steps:
-    """CLUSTER."""
+    """Execute CLUSTER."""
     _check_verbose(node.options)
     if node.relation is None:
         for item in [*environment.draft.catalog.objects.values()]:
@@ -112,7 +113,7 @@ def cluster(environment: DdlEnvironment, node: syntax_upkeep.Cluster) -> Steps:
 
 
 def _put_in_order(environment: DdlEnvironment, table: Table) -> Work:
-    """Write a table anew under its primary key, if it is clustered on one that is beside its rows."""
+    """Rewrite the table under its primary key, if it is clustered on that key and the key is a separate index."""
     if table.row_key or table.primary_key is None or table.primary_key.index != table.clustered_on:
         return
     names.require_no_pending(environment, table, "CLUSTER")

@@ -1,11 +1,12 @@
-"""ALTER … RENAME TO, RENAME COLUMN, RENAME CONSTRAINT, SET SCHEMA, and OWNER TO of what is no relation.
+"""ALTER … RENAME TO, RENAME COLUMN, RENAME CONSTRAINT, SET SCHEMA, and OWNER TO for objects other than relations.
 
-Stored expressions and view queries are text, so a rename edits the texts that contain the old name:
+Expressions and view queries are stored as text, so a rename edits every text that contains the old name:
 
-- expressions of the table itself (checks, generation expressions, index expressions and predicates) name its columns plainly;
-- defaults name sequences in regclass constants;
-- views name relations with their schema in FROM; the renamed relation gets its old name as alias there, and a table one of
-  whose columns was renamed gets a column alias list, which is how PostgreSQL prints such views, too.
+- A table's own expressions (checks, generation expressions, index expressions and predicates) use unqualified column
+  names.
+- Defaults refer to sequences in regclass constants.
+- Views use schema-qualified relation names in FROM. A renamed relation gets its old name as an alias there, and a table
+  with a renamed column gets a column alias list. PostgreSQL prints such views in the same way.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import msgspec
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import databases, names, policies, publications, user_types
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.roles import check_role_name, require_administrator
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals, renamed_in
 from frontend.sql.ddl.view_text import spell_out_joins
@@ -57,9 +58,9 @@ _KINDS: dict[str, type[Relation]] = {
 }
 
 
-@at_once
+@as_generator
 def rename(environment: DdlEnvironment, node: syntax_commands.Rename) -> str:
-    """ALTER … RENAME."""
+    """Execute ALTER … RENAME."""
     match node.kind:
         case "column":
             return _rename_column(environment, node)
@@ -116,7 +117,7 @@ def _rename_relation(environment: DdlEnvironment, node: syntax_commands.Rename) 
 
 
 def _move(environment: DdlEnvironment, before: Relation, after: Relation) -> None:
-    """Give a relation another name or schema, and follow it in every stored text."""
+    """Change a relation's name or schema, and update every stored text that refers to it."""
     draft = environment.draft
     changes: dict[int, CatalogObject] = {after.oid: after}
     old_schema = names.schema_of(environment, before).name
@@ -180,17 +181,17 @@ def _rename_column(environment: DdlEnvironment, node: syntax_commands.Rename) ->
     else:
         changes[found.oid] = msgspec.structs.replace(found, columns=tuple(columns))
     draft.apply(changes)
-    views_follow(environment, found, tuple(columns))
+    update_dependent_views(environment, found, tuple(columns))
     return tag
 
 
-def views_follow(environment: DdlEnvironment, before: Table | View, columns: tuple[Column, ...]) -> None:
-    """Keep the views that read a relation right when its columns become `columns`."""
+def update_dependent_views(environment: DdlEnvironment, before: Table | View, columns: tuple[Column, ...]) -> None:
+    """Update the views that read a relation so they keep their meaning when its columns become `columns`."""
     draft = environment.draft
     name = (names.schema_of(environment, before).name, before.name)
     live_before = [(item.number, item.name) for item in before.columns if not item.dropped]
     live_after = [(item.number, item.name) for item in columns if not item.dropped]
-    changed = []  # put in afterwards: until the relation has its new columns, only the old texts can be bound
+    changed = []  # Stored after the loop: until the relation has its new columns, only the old texts can be bound.
     for view in draft.catalog.objects.values():
         if isinstance(view, AnyView) and before.oid in view.depends_on:
             query = parse_view(view.query)
@@ -204,7 +205,7 @@ def views_follow(environment: DdlEnvironment, before: Table | View, columns: tup
 def _renamed_texts(
     environment: DdlEnvironment, table: Table, columns: list[Column], old: str, new: str
 ) -> dict[int, CatalogObject]:
-    """The table, its indexes and its publications with the column renamed in all their expressions."""
+    """Return the records of the table, its indexes and publications with the column renamed in expressions."""
     changes: dict[int, CatalogObject] = {}
     for place, column in enumerate(columns):
         if column.generated and column.default is not None:
@@ -321,7 +322,7 @@ def _rename_schema(environment: DdlEnvironment, node: syntax_commands.Rename) ->
 
 
 def _replace_literals(environment: DdlEnvironment, renamed: Mapping[str, str]) -> None:
-    """Follow relations in regclass constants."""
+    """Replace regclass constants in views and column defaults. `renamed` maps old literals to new ones."""
     draft = environment.draft
     for item in list(draft.catalog.objects.values()):
         if isinstance(item, AnyView):
@@ -347,9 +348,9 @@ def _rename_role(environment: DdlEnvironment, node: syntax_commands.Rename) -> N
     environment.draft.put(msgspec.structs.replace(role, name=node.new_name))
 
 
-@at_once
+@as_generator
 def set_schema(environment: DdlEnvironment, node: syntax_commands.SetSchema) -> str:
-    """ALTER TABLE | VIEW | SEQUENCE … SET SCHEMA; a table takes its indexes and owned sequences along."""
+    """Execute ALTER … SET SCHEMA. A table's indexes and owned sequences move with it."""
     tag = f"ALTER {node.kind.upper()}"
     if node.kind in ("type", "domain"):
         user_types.set_schema(environment, node.kind, node.names, node.schema)
@@ -396,9 +397,9 @@ def set_schema(environment: DdlEnvironment, node: syntax_commands.SetSchema) -> 
     return tag
 
 
-@at_once
+@as_generator
 def set_owner(environment: DdlEnvironment, node: syntax_commands.SetOwner) -> str:
-    """ALTER SCHEMA, PUBLICATION … OWNER TO."""
+    """Execute ALTER … OWNER TO for a schema, publication, type, domain or database."""
     if node.kind == "publication":
         publications.set_owner(environment, node.names[-1], node.role)
         return "ALTER PUBLICATION"

@@ -1,7 +1,8 @@
-"""GRANT role TO role and REVOKE role FROM role, with ADMIN, INHERIT and SET options, as PostgreSQL 16 has them.
+"""GRANT role TO role and REVOKE role FROM role, with the ADMIN, INHERIT and SET options of PostgreSQL 16.
 
-Every grant has a grantor, who must be able to grant the role by a grant of his own (the bootstrap superuser excepted). So grants form
-trees, and revoking one asks for those that grew on it: RESTRICT refuses (2BP01), CASCADE takes them along.
+Every grant has a grantor. Unless the grantor is the bootstrap superuser, it must hold a grant that allows it to grant
+the role. Grants therefore form trees. When a revoked grant has dependent grants, RESTRICT raises 2BP01 and CASCADE
+revokes them too.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import msgspec
 from frontend.access.memberships import best_grantor, has_privileges_of, is_admin_of, is_superuser, roles_of
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OWNER_ROLE_OID, Catalog, Membership, Role
 
 if TYPE_CHECKING:
@@ -24,7 +25,10 @@ if TYPE_CHECKING:
 
 
 class GrantOptions(NamedTuple):
-    """WITH ADMIN, INHERIT, SET; None: not said. A new grant then has no ADMIN, the member's own INHERIT, and SET."""
+    """The WITH ADMIN, INHERIT and SET options of a role grant. None means not specified.
+
+    A new grant defaults to no ADMIN, the member's own INHERIT attribute, and SET.
+    """
 
     admin: bool | None = None
     inherit: bool | None = None
@@ -32,15 +36,15 @@ class GrantOptions(NamedTuple):
 
 
 class Grant(NamedTuple):
-    """A membership with who has it."""
+    """A role membership, with the OID of the member that holds it."""
 
     member: int
     membership: Membership
 
 
-@at_once
+@as_generator
 def grant_role(environment: DdlEnvironment, node: syntax_commands.GrantRole) -> str:
-    """GRANT role TO role and REVOKE role FROM role."""
+    """Execute GRANT role TO role or REVOKE role FROM role."""
     options = _options(node.options)
     grantor = None if node.granted_by is None else names.resolve_role(environment, node.granted_by).oid
     members = [names.resolve_role(environment, grantee).oid for grantee in node.grantees]
@@ -55,7 +59,7 @@ def grant_role(environment: DdlEnvironment, node: syntax_commands.GrantRole) -> 
 
 
 def _options(written: Sequence[Option]) -> GrantOptions:
-    """The last word on each option counts. REVOKE … OPTION FOR has one."""
+    """Parse grant options. The last value of a repeated option wins; REVOKE … OPTION FOR names only one."""
     found: dict[str, bool] = {}
     for option in written:
         if option.name not in ("admin", "inherit", "set"):
@@ -65,7 +69,7 @@ def _options(written: Sequence[Option]) -> GrantOptions:
 
 
 def require_grantable(environment: DdlEnvironment, role: Role, *, granting: bool) -> None:
-    """42501 unless the current role may grant (or revoke) the role."""
+    """Raise 42501 unless the current role may grant (or revoke) the role."""
     catalog, current = environment.draft.catalog, environment.context.role_oid
     if granting and role.oid == DATABASE_OWNER_ROLE_OID:
         raise SqlError("XX000", f'role "{role.name}" cannot have explicit members')
@@ -90,7 +94,11 @@ def add_members(
     options: GrantOptions = GrantOptions(),  # noqa: B008 - immutable
     grantor: int | None = None,
 ) -> None:
-    """Grant the role to each member, or change the options of what it was granted. `grantor` None: the one that fits best."""
+    """Grant the role to each member, or update the options of an existing grant.
+
+    Args:
+        grantor: The role to record as grantor. None selects the best grantor available to the current role.
+    """
     draft = environment.draft
     grantor = _grantor(environment, role, grantor, granting=True)
     role_name = draft.catalog.objects[role].name
@@ -134,7 +142,7 @@ def add_members(
 
 
 def _grantor(environment: DdlEnvironment, role: int, given: int | None, *, granting: bool) -> int:
-    """In whose name the current role grants or revokes."""
+    """Return the OID of the role in whose name the current role grants or revokes."""
     catalog, current = environment.draft.catalog, environment.context.role_oid
     if given is None:
         if is_superuser(catalog, current):
@@ -166,7 +174,7 @@ def _grantor(environment: DdlEnvironment, role: int, given: int | None, *, grant
 
 
 def _refuse_circles(catalog: Catalog, role: int, members: Sequence[int], grantor: int) -> None:
-    """0LP01 where the grantor's own ADMIN OPTION hangs on a member that is about to get it from him."""
+    """Raise 0LP01 if the grantor's own ADMIN OPTION depends on a member to which it is granting that option."""
     grants = list(_grants_of(catalog, role))
     gone: set[Grant] = set()
     for member in members:
@@ -197,7 +205,7 @@ def remove_members(
     *,
     cascade: bool = False,
 ) -> None:
-    """Take the role from each member, or only the option that is said."""
+    """Revoke the role from each member or, if `options` names an option, only that option."""
     catalog = environment.draft.catalog
     grantor = _grantor(environment, role, grantor, granting=False)
     grants = list(_grants_of(catalog, role))
@@ -225,7 +233,11 @@ def remove_members(
 
 
 def _take(grants: Sequence[Grant], grant: Grant, gone: set[Grant], *, cascade: bool) -> None:
-    """Add the grant to what is gone, and all that its member could grant only because of it. 2BP01 without `cascade`."""
+    """Add the grant and all grants that depend on it to `gone`.
+
+    Raises:
+        SqlError: 2BP01 if there are dependent grants and `cascade` is False.
+    """
     if grant in gone:
         return
     gone.add(grant)
@@ -242,7 +254,7 @@ def _take(grants: Sequence[Grant], grant: Grant, gone: set[Grant], *, cascade: b
 
 
 def _replace(environment: DdlEnvironment, changes: dict[Grant, Membership | None]) -> None:
-    """Put other memberships in the place of some; None removes."""
+    """Replace the given memberships in their members' records. A value of None removes the membership."""
     for member in dict.fromkeys(grant.member for grant in changes):
         record = environment.draft.catalog.objects[member]
         assert isinstance(record, Role)
@@ -255,12 +267,12 @@ def _replace(environment: DdlEnvironment, changes: dict[Grant, Membership | None
 
 
 def forget_role(environment: DdlEnvironment, role: int) -> None:
-    """Before a role is dropped: nobody is its member any more."""
+    """Remove all members from a role that is about to be dropped."""
     _replace(environment, dict.fromkeys(_grants_of(environment.draft.catalog, role)))
 
 
 def grants_by(catalog: Catalog, grantor: int) -> Iterator[Grant]:
-    """What a role has granted, its own memberships aside: it cannot be dropped before."""
+    """Yield the grants made by a role that prevent dropping it. Memberships in or of the role do not count."""
     for item in catalog.objects.values():
         if isinstance(item, Role) and item.oid != grantor:
             for membership in item.member_of:

@@ -1,6 +1,8 @@
-"""CREATE, ALTER and DROP ROLE, USER and GROUP, and who may do that: superusers, and with CREATEROLE those who administer a role.
+"""CREATE, ALTER and DROP ROLE, USER and GROUP, and their permission checks.
 
-The DETAIL of a refusal says what is missing, in PostgreSQL's words. Membership is in `role_grants.py`.
+These statements are allowed for superusers, and for roles with CREATEROLE that have the ADMIN option on the target
+role. The DETAIL of a permission error says what is missing, in PostgreSQL's wording. Role membership is handled in
+`role_grants.py`.
 """
 
 from __future__ import annotations
@@ -14,10 +16,10 @@ from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names, role_grants
 from frontend.sql.ddl.databases import find_database
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.setting_values import changed_settings
 from frontend.sql.parser import syntax_commands
-from frontend.types.catalog_timestamps import stored_moment
+from frontend.types.catalog_timestamps import to_catalog_timestamp
 from frontend.wire.auth.scram import make_verifier, parse_verifier, password_matches
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OID, FIRST_USER_OID, Database, Membership, Role
 
@@ -35,7 +37,10 @@ _FLAGS = {
     "bypassrls": "bypass_rls",
 }
 ITERATIONS_MAX = 100_000
-"""Of a verifier that comes from outside: comparing a password with it takes as long as these, 50 ms, and nobody is served meanwhile."""
+"""Maximum iteration count of a client-supplied SCRAM verifier.
+
+Checking a password at this count takes 50 ms, during which the node serves no other session.
+"""
 
 _RESERVED = frozenset({"public", "none", "current_role", "current_user", "session_user"})
 _OWN_ATTRIBUTES = {
@@ -44,7 +49,7 @@ _OWN_ATTRIBUTES = {
     "BYPASSRLS": "bypass_rls",
     "SUPERUSER": "superuser",
 }
-"""Attributes that only a role that has them may give to others."""
+"""Attributes that a role can give to another role only if it has them itself."""
 _SUPERUSERS_ONLY = "Only roles with the SUPERUSER attribute may {} roles with the SUPERUSER attribute."
 
 
@@ -61,9 +66,9 @@ class _Fields(TypedDict, total=False):
     valid_until: str | None
 
 
-@at_once
+@as_generator
 def create_role(environment: DdlEnvironment, node: syntax_commands.CreateRole) -> str:
-    """CREATE ROLE | USER | GROUP."""
+    """Execute CREATE ROLE, USER or GROUP."""
     draft = environment.draft
     fields = _fields(environment, node.options)
     creator = _current(environment)
@@ -90,9 +95,10 @@ def create_role(environment: DdlEnvironment, node: syntax_commands.CreateRole) -
         role_grants.require_grantable(environment, group, granting=True)
         role_grants.add_members(environment, group.oid, [role.oid])
     if not creator.superuser:
-        # The creator administers what it made. It may grant itself the role's rights, which it does not have by itself.
+        # The creator gets ADMIN on the new role. It does not inherit the role's privileges, but may grant them to
+        # itself.
         mine = Membership(role.oid, admin=True, inherit=False, settable=False)
-        creator = _current(environment)  # as `in role` has left it
+        creator = _current(environment)  # Reload: IN ROLE may have changed the record.
         assert creator is not None
         draft.put(msgspec.structs.replace(creator, member_of=(*creator.member_of, mine)))
     role_grants.add_members(environment, role.oid, [member.oid for member in named.get("role", ())])
@@ -102,7 +108,7 @@ def create_role(environment: DdlEnvironment, node: syntax_commands.CreateRole) -
 
 
 def check_role_name(name: str) -> None:
-    """42939 for the names that no role may get, and that no predefined role may lose."""
+    """Raise 42939 for a reserved name. No role may take such a name, and no predefined role may lose it."""
     if name in _RESERVED:
         raise SqlError("42939", f'role name "{name}" is reserved')
     if name.startswith("pg_"):
@@ -112,7 +118,7 @@ def check_role_name(name: str) -> None:
 
 
 def _current(environment: DdlEnvironment) -> Role | None:
-    """The current role; None where it was dropped, which may do nothing here."""
+    """Return the current role, or None if it has been dropped. A dropped role may not manage roles."""
     role = environment.draft.catalog.objects.get(environment.context.role_oid)
     return role if isinstance(role, Role) else None
 
@@ -140,14 +146,17 @@ def _fields(environment: DdlEnvironment, options: Sequence[Option]) -> _Fields:
             fields["connection_limit"] = limit
         elif option.name == "valid until":
             assert isinstance(option.value, str)
-            fields["valid_until"] = stored_moment(option.value, environment.context)
+            fields["valid_until"] = to_catalog_timestamp(option.value, environment.context)
         elif option.name == "sysid":
             environment.context.notice("00000", "SYSID can no longer be specified")
     return fields
 
 
 def _verifier(environment: DdlEnvironment, password: str | list[str] | None) -> str | None:
-    """What is stored for a password: its SCRAM verifier; a verifier given as such stays as it is."""
+    """Return the SCRAM verifier to store for a password, or None for a null or empty password.
+
+    A password that is already a verifier is stored unchanged.
+    """
     if password is None:
         return None
     assert isinstance(password, str)
@@ -164,9 +173,9 @@ def _verifier(environment: DdlEnvironment, password: str | list[str] | None) -> 
     return str(make_verifier(password))
 
 
-@at_once
+@as_generator
 def alter_role(environment: DdlEnvironment, node: syntax_commands.AlterRole) -> str:
-    """ALTER ROLE … options, and ALTER GROUP … ADD | DROP USER."""
+    """Execute ALTER ROLE with options, or ALTER GROUP … ADD | DROP USER."""
     _refuse_reserved(node.role)
     fields = _fields(environment, node.options)
     role = names.resolve_role(environment, node.role)
@@ -196,7 +205,7 @@ def _refuse_reserved(node: syntax_commands.RoleName) -> None:
 
 
 def _require_alterable(environment: DdlEnvironment, role: Role, fields: _Fields, *, members: bool) -> None:
-    """42501 unless the current role may make these changes to `role`; `members`: or add and drop its members."""
+    """Raise 42501 unless the current role may change these fields of `role` and, if `members`, its members."""
     current = _current(environment)
     if current is not None and current.superuser:
         return
@@ -229,7 +238,10 @@ def _administrators_only(verb: str, role: Role) -> str:
 
 
 def require_administrator(environment: DdlEnvironment, role: Role, verb: str) -> None:
-    """42501 unless the current role may drop or rename `role`: superusers only by superusers, others by who administers them."""
+    """Raise 42501 unless the current role may drop, rename or alter `role`.
+
+    A superuser role requires a superuser. Any other role requires CREATEROLE and the ADMIN option on it.
+    """
     current = _current(environment)
     if current is not None and current.superuser:
         return
@@ -239,9 +251,9 @@ def require_administrator(environment: DdlEnvironment, role: Role, verb: str) ->
         raise _denied(f"{verb} role", _administrators_only(verb, role))
 
 
-@at_once
+@as_generator
 def alter_role_setting(environment: DdlEnvironment, node: syntax_commands.AlterRoleSetting) -> str:
-    """ALTER ROLE … SET | RESET: what a session of the role, or of any, begins with."""
+    """Execute ALTER ROLE … SET | RESET, which changes the initial session settings of one role or of all."""
     draft = environment.draft
     database = None if node.database is None else find_database(environment, node.database)
     if node.role is None:
@@ -271,9 +283,9 @@ def alter_role_setting(environment: DdlEnvironment, node: syntax_commands.AlterR
     return "ALTER ROLE"
 
 
-@at_once
+@as_generator
 def drop_role(environment: DdlEnvironment, node: syntax_commands.DropRole) -> str:
-    """DROP ROLE; 2BP01 while the role owns something or has privileges."""
+    """Execute DROP ROLE. Raise 2BP01 if the role still owns objects or holds privileges."""
     draft, context = environment.draft, environment.context
     current = _current(environment)
     if current is None or not (current.superuser or current.create_role):

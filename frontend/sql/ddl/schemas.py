@@ -1,4 +1,4 @@
-"""CREATE SCHEMA; its elements run as statements of their own in the new schema."""
+"""CREATE SCHEMA. Its schema elements run as separate statements in the new schema."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
-from frontend.sql.ddl.default_privileges import first_acl
+from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Schema
@@ -22,7 +22,7 @@ def create_schema(
     node: syntax_commands.CreateSchema,
     run: Callable[[DdlEnvironment, syntax.Statement], Steps],
 ) -> Steps:
-    """CREATE SCHEMA [name] [AUTHORIZATION role] [elements]."""
+    """Execute CREATE SCHEMA [name] [AUTHORIZATION role] [elements], using `run` to execute each element."""
     owner = (
         names.current_role_oid(environment)
         if node.authorization is None
@@ -43,27 +43,30 @@ def create_schema(
         environment.context.notice("42P06", f'schema "{name}" already exists, skipping')
         return "CREATE SCHEMA"
     draft = environment.draft
-    acl, database = first_acl(draft.catalog, "n", owner), draft.catalog.database_oid
+    acl, database = initial_acl(draft.catalog, "n", owner), draft.catalog.database_oid
     draft.put(Schema(oid=draft.new_oid(), name=name, owner=owner, acl=acl, database=database))
     with environment.context.acting_as(owner, name):
-        for element in sorted(node.elements, key=_turn):
+        for element in sorted(node.elements, key=_execution_rank):
             yield from run(environment, _inside(element, name))
     return "CREATE SCHEMA"
 
 
-def _turn(element: syntax.Statement) -> int:
-    """Elements may name those that come behind them: tables before views, views before indexes, GRANT last."""
-    turns = (
+def _execution_rank(element: syntax.Statement) -> int:
+    """Return an element's rank in execution order: sequences, tables, views, indexes, then GRANT.
+
+    This order allows an element to refer to one that is written after it.
+    """
+    order = (
         syntax_commands.CreateSequence,
         syntax_commands.CreateTable,
         syntax_commands.CreateView,
         syntax_commands.CreateIndex,
     )
-    return turns.index(type(element)) if type(element) in turns else len(turns)
+    return order.index(type(element)) if type(element) in order else len(order)
 
 
 def _inside(element: syntax.Statement, schema: str) -> syntax.Statement:
-    """A schema element with its name put into the schema; 42P15 where it names another one."""
+    """Qualify a schema element's name with the new schema. Raise 42P15 if it names another schema."""
     if isinstance(
         element,
         syntax_commands.CreateTable

@@ -1,27 +1,31 @@
-"""Sequences at run time: each value is given once, whatever the number of nodes, and nobody gets 40001 for it.
+"""Allocates sequence values. Each value is issued once across all nodes, and allocation never causes a 40001.
 
-    nextval ──▶ SequenceState (one a sequence and node): a block of values that only this node has, and a spare one
-                     └── reservation: a tiny proposal of its own, outside of every transaction ──▶ journal
+    nextval ──▶ SequenceState (one per sequence and node): a block of values reserved for this node, and a spare block
+                     └── reservation: a small separate proposal, outside of any transaction ──▶ journal
 
-The state of a sequence is a row of storage id 2, keyed by OID and generation, that says where the reserved values end. A node
-reserves what follows by writing that row anew. The proposal carries the snapshot at which the row was *read*, so of two nodes that
-start from the same row one gets a conflict, reads again and takes what follows the other's block. No value is given before its
-reservation is in the journal; ROLLBACK and a crash take nothing back, which leaves gaps, as in PostgreSQL. A node that drains gives back
-what it has not used.
+A sequence's state is a row under storage id 2, keyed by OID and generation, that records the last reserved value. A
+node reserves the following values by overwriting that row. The proposal carries the snapshot at which the row was
+*read*, so if two nodes start from the same row, one gets a conflict, reads the row again and reserves the values after
+the other's block. No value is issued before its reservation is in the journal. ROLLBACK and crashes do not return
+values, which leaves gaps, as in PostgreSQL. A draining node returns its unused values.
 
-**Waiting.** The next block is reserved when half of the present one is used. Where that comes too late, and for a node's first value,
-nextval waits, as deep in an expression as it may be called (`TaskRunner.stand_still`). A block that lasts less than a second makes
-the next one twice as large, so that nodes far from the leader do not lose the race for the row again and again.
+**Waiting.** The next block is reserved when half of the current block is used. If the reservation completes too late,
+and for a node's first value, nextval blocks, however deeply it is nested in an expression
+(`frontend.offload.tasks.TaskRunner`). A block that lasts less than a second doubles the size of the next one, so that
+nodes far from the leader do not repeatedly lose the race for the row.
 
-**setval** writes the row under a new epoch, which voids every block of the former one: each node looks at the row before it gives a
-value (a look-up among the versions written lately), so the next value of a session that sees the setval is the one that it asks for.
+**setval** writes the row with a new epoch, which invalidates every block of the previous epoch. Each node checks the
+row before it issues a value (a lookup among recently written versions), so a session that sees the setval gets the
+requested value next.
 
-**ALTER SEQUENCE** is transactional. RESTART begins a new generation, and thereby a new row. Where only the options change, values go on
-in the same row: this node's unused ones are given back, others use up what they hold, as PostgreSQL's sessions do under CACHE.
+**ALTER SEQUENCE** is transactional. RESTART begins a new generation and therefore a new row. If only options change,
+the sequence continues in the same row: this node returns its unused values, and other nodes use up the values they
+hold, as PostgreSQL's sessions do with CACHE.
 
-**Copies of the node** have the node's session draw, a run of values at a time, and return what they have not used.
+**Forked workers** ask the session in the main process for a run of values at a time, and return the values they do not
+use.
 
-HOT PATH: nextval inside a block is four dictionary look-ups and some integer arithmetic.
+Hot path: nextval within a block costs four dictionary lookups and some integer arithmetic.
 """
 
 from __future__ import annotations
@@ -45,29 +49,42 @@ if TYPE_CHECKING:
 BLOCK_MIN = 32
 BLOCK_MAX = 65_536
 BLOCK_SECONDS_MIN = 1.0
-"""A block that is used up sooner is followed by one of twice the size."""
+"""If a block is used up in less time than this, the next block is twice as large."""
 BLOCK_SECONDS_MAX = 60.0
-"""One that lasts longer, by one of half the size."""
+"""If a block lasts longer than this, the next block is half as large."""
 SHARE_MAX = 8
-"""A reservation takes at most this part of what is left of the sequence, so that short ones end near their bound on several nodes."""
+"""A reservation takes at most 1/SHARE_MAX of the remaining values.
+
+This lets a short sequence that is used on several nodes get close to its bound before it is exhausted.
+"""
 STATES_MAX = 10_000
-"""Sequences in use on a node; beyond, the unused values of those that came first are lost."""
-LOOK_SECONDS = 1.0
-"""Who waits for values looks again so often, should nobody have called."""
+"""Maximum number of sequences cached on a node. Beyond it, the oldest is evicted and its unused values are lost."""
+RECHECK_SECONDS = 1.0
+"""Interval at which a session that waits for values checks again, in case it was not woken."""
 
 _PREFIX = keys.prefix(SEQUENCE_STORAGE_ID, 0)
 _KEY = struct.Struct(">IQ")
 ATTEMPTS_MAX = 100
-"""So often in a row a reservation may lose against others."""
+"""Maximum number of consecutive retries of a reservation that conflicts with other nodes."""
 
-_LOST = frozenset({Outcome.CONFLICT, Outcome.TOO_OLD, Outcome.GIVEN_UP})
-"""What ends so has not been written, and is tried again from the row as it is then."""
-_HARMLESS = _LOST | {Outcome.UNKNOWN}
-"""A reservation may have been made without our knowing: its values are lost, and the next one follows it."""
+_NOT_WRITTEN = frozenset({Outcome.CONFLICT, Outcome.TOO_OLD, Outcome.GIVEN_UP})
+"""Outcomes for which the row was not written. The write is retried from the row's current state."""
+_RETRYABLE = _NOT_WRITTEN | {Outcome.UNKNOWN}
+"""Outcomes after which a reservation is retried.
+
+If the outcome is unknown, the reservation may have committed. Its values are then lost, and the retry reserves the
+values after them.
+"""
 
 
 class StoredPosition(NamedTuple):
-    """The state row: the last value that is reserved, whether it may have been given out, and the setval that all goes back to."""
+    """A sequence's state row.
+
+    Attributes:
+        last: The last reserved value.
+        is_called: Whether `last` may already have been issued.
+        epoch: Identifies the most recent setval; 0 if there was none.
+    """
 
     last: int
     is_called: bool
@@ -75,14 +92,17 @@ class StoredPosition(NamedTuple):
 
 
 class ValueBlock(NamedTuple):
-    """Values that are reserved: `first`, and so many in all, each by the sequence's increment after the one before."""
+    """A block of `length` reserved values, starting at `first` and spaced by the sequence's increment."""
 
     first: int
     length: int
 
 
 class ValueRun(NamedTuple):
-    """Values that a copy of the node may give out: `first`, and so many in all. `mark` says how far the sequence was then."""
+    """A run of `length` values starting at `first`, handed to a forked worker.
+
+    `mark` records the sequence's state at that time, to determine later whether unused values can be returned.
+    """
 
     first: int
     length: int
@@ -91,7 +111,7 @@ class ValueRun(NamedTuple):
 
 
 class Used(NamedTuple):
-    """What a copy has done with its last run of a sequence: the value that it gave last, and how many are left."""
+    """A forked worker's use of its last run of a sequence: the last value issued, and how many are left."""
 
     oid: int
     value: int
@@ -104,17 +124,17 @@ _decode = msgspec.msgpack.Decoder(StoredPosition).decode
 
 
 def state_key(oid: int, generation: int) -> bytes:
-    """The view key of a sequence's state."""
+    """Return the storage key of a sequence's state row."""
     return _PREFIX + _KEY.pack(oid, generation)
 
 
 def state_row(sequence: Sequence, last: int, is_called: bool) -> tuple[bytes, bytes]:
-    """Key and value of the state of a sequence that goes on behind `last`."""
+    """Return (key, value) of the state row for a sequence that continues from `last`."""
     return state_key(sequence.oid, sequence.generation), _encode(StoredPosition(last, is_called))
 
 
 class View(Protocol):
-    """What is read of the node's view."""
+    """The part of the node's storage view that the allocator reads."""
 
     @property
     def store(self) -> VersionedStore: ...
@@ -124,14 +144,14 @@ class View(Protocol):
 
 
 class Journal(Protocol):
-    """The way to the journal."""
+    """The interface for submitting proposals to the journal."""
 
     def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Order the proposal; the callback comes when this node's view has applied its event."""
+        """Submit the proposal. `callback` gets the verdict after this node's storage view has applied the event."""
 
 
 class Node(Protocol):
-    """What the allocator needs of the gateway."""
+    """The parts of the gateway that the allocator uses."""
 
     @property
     def view(self) -> View: ...
@@ -144,25 +164,27 @@ class Node(Protocol):
 
 
 class Waiting(Protocol):
-    """The task of the statement that draws (`frontend.offload.tasks.TaskRunner`)."""
+    """The task of the statement that requests values (`frontend.offload.tasks.TaskRunner`)."""
 
-    def stand_still(self, seconds: float) -> None: ...
+    def wait_for_wake(self, seconds: float) -> None:
+        """Suspend the statement until `wake` is called, or for at most `seconds`."""
 
     def wake(self) -> None: ...
 
 
 class SequenceState:
-    """One sequence's generation on this node.
+    """This node's state for one generation of a sequence.
 
-    The newest values that this node has reserved, without another node's or a setval in between, are *its run*. While the state row is
-    the one that ends it, this node alone knows how far the sequence has come.
+    The node's *run* consists of the newest values that it has reserved without an intervening reservation by another
+    node or a setval. While the state row is the one that ends the run, only this node knows the sequence's exact
+    position.
 
     Attributes:
-        definition: as the session that asked last sees it.
+        definition: The sequence's catalog record, as seen by the session that used the sequence last.
     """
 
     __slots__ = (
-        "_allocator", "_before_run", "_began", "_block_count", "_flying", "_has_ended", "_in_run", "_is_called", "_known_through",
+        "_allocator", "_before_run", "_began", "_block_count", "_in_flight", "_has_ended", "_in_run", "_is_called", "_known_through",
         "_last", "_left", "_next", "_own_ts", "_refused", "_row_ts", "_spare", "_stored", "_view", "_waiting", "definition", "key",
     )  # fmt: skip
 
@@ -172,27 +194,27 @@ class SequenceState:
         self._allocator = allocator
         self._view = allocator.node.view
         self._next = 0
-        self._left = 0  # of the block in use
+        self._left = 0  # Values left in the current block.
         self._spare: ValueBlock | None = None
         self._block_count = BLOCK_MIN
-        self._began = float("-inf")  # when the block in use was taken
-        self._flying = False
+        self._began = float("-inf")  # When the current block was started.
+        self._in_flight = False
         self._has_ended = False
         self._refused: SqlError | None = None
         self._waiting: list[Callable[[], None]] = []
         self._stored = _first_position(definition)
-        self._row_ts = 0  # of the state row that `_stored` is
+        self._row_ts = 0  # Commit timestamp of the state row in `_stored`.
         self._known_through = -1
-        self._own_ts = -1  # of the row that ends this node's run
+        self._own_ts = -1  # Commit timestamp of the row that ends this node's run.
         self._in_run = True
         self._before_run = self._stored
         self._last, self._is_called, _ = self._stored
-        self._look()
+        self._refresh()
 
     # ── the state row ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _look(self) -> None:
-        """Notice what has become of the state row. HOT."""
+    def _refresh(self) -> None:
+        """Load the state row if it has changed. Hot path: called for every nextval."""
         view = self._view
         recent = view.store.recent
         version = recent.young.get(self.key) or recent.older.get(self.key)
@@ -214,8 +236,8 @@ class SequenceState:
 
     @property
     def position(self) -> StoredPosition:
-        """How far the sequence has come: exactly if this node alone knows, else as far as values are reserved."""
-        self._look()
+        """Return the sequence's position: exact during this node's run, otherwise the last reserved value."""
+        self._refresh()
         if self._row_ts != self._own_ts:
             return self._stored
         return StoredPosition(self._last, self._is_called, self._stored.epoch) if self._in_run else self._before_run
@@ -224,23 +246,23 @@ class SequenceState:
         self,
         make: Callable[[], StoredPosition | None],
         done: Callable[[Verdict | None], None],
-        repeated: frozenset[Outcome] = _HARMLESS,
+        repeated: frozenset[Outcome] = _RETRYABLE,
         attempt: int = 0,
     ) -> None:
-        """Write the row that `make` derives from the present one; again, as long as somebody else has been faster.
+        """Propose the state row that `make` derives from the current one, and retry on conflict.
 
         Args:
-            done: gets the last verdict; None if `make` has nothing to write.
-            repeated: after what it is tried again.
+            done: Called with the final verdict, or with None if `make` returns nothing to write.
+            repeated: The outcomes that cause a retry.
         """
-        self._look()
+        self._refresh()
         position = make()
         if position is None:
             done(None)
             return
         kind = WriteKind.UPDATE if self._row_ts else WriteKind.INSERT
         txid = self._allocator.node.next_transaction_id()
-        # The snapshot is that of the look: what was written since is a conflict.
+        # Use the snapshot at which the row was read, so that any later write to it is a conflict.
         proposal = Proposal(txid, self._known_through, [(self.key, _encode(position), int(kind))])
 
         def decided(verdict: Verdict) -> None:
@@ -252,30 +274,34 @@ class SequenceState:
         self._allocator.node.journal.propose(proposal, decided)
 
     def redefine(self, definition: Sequence) -> None:
-        """The definition is another one, for everybody or in this transaction. If that concerns values, unused ones are given back."""
+        """Switch to a new definition, committed or not. Release unused values if it changes which values follow."""
         before, self.definition = self.definition, definition
         if _options(before) != _options(definition):
             self._left = 0
             self._spare = None
             self._has_ended = False
 
-    # ── giving values ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── issuing values ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def next_value(self, task: Waiting) -> int:
-        """nextval; 2200H at the end of a sequence that does not cycle. HOT."""
-        self._look()
+        """Return the next value, waiting for a reservation if necessary. Hot path.
+
+        Raises:
+            SqlError: 2200H at the end of a sequence that does not cycle.
+        """
+        self._refresh()
         if not self._left:
             self._refill(task)
         value = self._last = self._next
         self._is_called = True
         self._next = value + self.definition.increment
         self._left -= 1
-        if self._left < self._block_count >> 1 and self._spare is None and not self._flying and not self._has_ended:
+        if self._left < self._block_count >> 1 and self._spare is None and not self._in_flight and not self._has_ended:
             self._reserve()
         return value
 
     def next_run(self, count: int, task: Waiting) -> ValueRun:
-        """Up to `count` values that follow each other, at least one."""
+        """Return a run of at least one and at most `count` consecutive values."""
         first = self.next_value(task)
         increment = self.definition.increment
         more = min(count - 1, self._left)
@@ -288,20 +314,20 @@ class SequenceState:
         return self._next, self._left, self._stored.epoch, _options(self.definition)
 
     def take_back(self, count: int, mark: tuple[Any, ...]) -> None:
-        """The last values of a run were not used. They are lost if something else has happened to the sequence since."""
-        self._look()
+        """Take back the last `count` values of a run. They are lost if the sequence has changed since `mark`."""
+        self._refresh()
         if self._mark() == mark:
             self._next -= count * self.definition.increment
             self._left += count
             self._last = self._next - self.definition.increment
 
     def has_values(self, count: int) -> bool:
-        """Whether so many calls of `next_value` need not wait, if they come before anything else happens."""
-        self._look()
+        """Check whether the next `count` calls of `next_value` would not wait, if made immediately."""
+        self._refresh()
         return self._left >= count
 
     def _refill(self, task: Waiting) -> None:
-        """Begin another block, as soon as there is one."""
+        """Start the next block, waiting for its reservation if necessary."""
         self._refused = None
         while not self._left:
             if self._spare is not None:
@@ -310,11 +336,11 @@ class SequenceState:
                 raise _end_reached(self.definition)
             elif self._refused is not None:
                 raise self._refused
-            elif not self._flying:
+            elif not self._in_flight:
                 self._reserve()
             else:
                 _wait(task, self._waiting)
-                self._look()
+                self._refresh()
 
     def _take(self, block: ValueBlock) -> None:
         self._next, self._left = block
@@ -329,7 +355,7 @@ class SequenceState:
 
     def _reserve(self) -> None:
         """Reserve this node's next block."""
-        self._flying = True
+        self._in_flight = True
         block: ValueBlock | None = None
         base = self._stored
         definition = self.definition
@@ -337,7 +363,8 @@ class SequenceState:
 
         def make() -> StoredPosition | None:
             nonlocal block, base, definition, follows
-            if block is not None:  # another node was faster: with larger blocks they meet less often
+            # This is a retry after a conflict with another node. Larger blocks conflict less often.
+            if block is not None:
                 self._block_count = min(self._block_count * 2, BLOCK_MAX)
             definition = self.definition
             follows = self._row_ts == self._own_ts
@@ -346,11 +373,11 @@ class SequenceState:
             return None if block is None else _end(definition, block, base.epoch)
 
         def done(verdict: Verdict | None) -> None:
-            self._flying = False
+            self._in_flight = False
             if verdict is None:
                 self._has_ended = True
             elif verdict.committed:
-                self._look()
+                self._refresh()
                 if base.epoch == self._stored.epoch:
                     self._own_ts = verdict.commit_ts
                     if not follows:
@@ -364,35 +391,42 @@ class SequenceState:
 
         self._write(make, done)
 
-    def give_back(self, done: Callable[[], None]) -> None:
-        """Let others go on right behind the last value that was given, if this node alone knows it. Nothing is drawn any more."""
-        self._flying = True
+    def release_unused(self, done: Callable[[], None]) -> None:
+        """Release the unused values, so that other nodes continue right after the last value issued.
+
+        This has an effect only if the state row still ends this node's run. No values may be requested afterwards.
+        """
+        self._in_flight = True
 
         def make() -> StoredPosition | None:
             position = self.position
             return None if position == self._stored else position
 
-        self._write(make, lambda _: done(), _LOST)
+        self._write(make, lambda _: done(), _NOT_WRITTEN)
 
     def set_value(self, value: int, is_called: bool, done: Callable[[SqlError | None], None]) -> None:
-        """setval: what was reserved before is void, everywhere."""
+        """Perform setval, which invalidates all earlier reservations on every node.
+
+        Args:
+            done: Called with None on success, otherwise with the error.
+        """
         position = StoredPosition(value, is_called, self._allocator.node.next_transaction_id())
 
         def decided(verdict: Verdict | None) -> None:
             assert verdict is not None
             done(None if verdict.committed else _refusal(verdict))
 
-        self._write(lambda: position, decided, _LOST)
+        self._write(lambda: position, decided, _NOT_WRITTEN)
 
 
 def _first_position(definition: Sequence) -> StoredPosition:
-    """Where a new generation begins."""
+    """Return the initial position of a new generation."""
     first = definition.start if definition.first is None else definition.first
     return StoredPosition(first, definition.first is not None and definition.first_is_called)
 
 
 def following(definition: Sequence, position: StoredPosition, count: int) -> ValueBlock | None:
-    """The values that come after a position: up to `count`, none beyond the sequence's bound; None at its end."""
+    """Return up to `count` values after `position`, within the sequence's bounds, or None if it is exhausted."""
     increment, low, high = definition.increment, definition.minimum, definition.maximum
     first = position.last + increment if position.is_called else position.last
     if not low <= first <= high:
@@ -408,12 +442,12 @@ def _end(definition: Sequence, block: ValueBlock, epoch: int) -> StoredPosition:
 
 
 def _options(definition: Sequence) -> tuple[int, int, int, bool]:
-    """What decides which values follow."""
+    """Return the options that determine which values follow."""
     return definition.increment, definition.minimum, definition.maximum, definition.cycle
 
 
 def _end_reached(definition: Sequence) -> SqlError:
-    """2200H."""
+    """Build error 2200H for a sequence that has reached its bound."""
     bound = f'maximum value of sequence "{definition.name}" ({definition.maximum})'
     if definition.increment < 0:
         bound = f'minimum value of sequence "{definition.name}" ({definition.minimum})'
@@ -421,33 +455,36 @@ def _end_reached(definition: Sequence) -> SqlError:
 
 
 def _refusal(verdict: Verdict) -> SqlError:
-    """Why nothing can be reserved now. Losing against others is no reason: after so many attempts there are too many of them."""
-    return refusal(Verdict(Outcome.OVERLOADED) if verdict.outcome in _LOST else verdict)
+    """Build the error for a failed write of the state row.
+
+    Conflicts are not reported as such: a write that has used up its retries is reported as overload.
+    """
+    return refusal(Verdict(Outcome.OVERLOADED) if verdict.outcome in _NOT_WRITTEN else verdict)
 
 
 def _call(waiting: list[Callable[[], None]]) -> None:
-    """A session that goes on takes itself off the list."""
+    """Wake all waiting sessions. Iterate over a copy, because a woken session removes itself from the list."""
     for wake in tuple(waiting):
         wake()
 
 
 def _wait(task: Waiting, waiting: list[Callable[[], None]]) -> None:
-    """Have the task stand still until what is in `waiting` is called, or for a moment."""
+    """Suspend the task until the callbacks in `waiting` are called, or for at most `RECHECK_SECONDS`."""
     wake = task.wake
     waiting.append(wake)
     try:
-        task.stand_still(LOOK_SECONDS)
+        task.wait_for_wake(RECHECK_SECONDS)
     finally:
         if wake in waiting:
             waiting.remove(wake)
 
 
 class SequenceAllocator:
-    """The sequences of one node, shared by its sessions.
+    """The sequence states of one node, shared by its sessions.
 
     Args:
-        node: the gateway.
-        clock: seconds, monotonic.
+        node: The gateway.
+        clock: A monotonic clock, in seconds.
     """
 
     def __init__(self, node: Node, clock: Callable[[], float] = time.monotonic) -> None:
@@ -456,11 +493,11 @@ class SequenceAllocator:
         self._states: dict[tuple[int, int], SequenceState] = {}
 
     def session(self, task: Waiting) -> SessionSequences:
-        """The part that belongs to one session, whose statements run as `task`."""
+        """Create the per-session sequence state for a session whose statements run as `task`."""
         return SessionSequences(self, task)
 
     def state(self, definition: Sequence) -> SequenceState:
-        """The state of a sequence's present generation; loaded when first asked for."""
+        """Return the state of the sequence's current generation, loading it on first use."""
         key = (definition.oid, definition.generation)
         state = self._states.get(key)
         if state is None:
@@ -472,16 +509,19 @@ class SequenceAllocator:
         return state
 
     def position(self, definition: Sequence) -> StoredPosition:
-        """What the sequence relation shows as last_value and is_called."""
+        """Return the position that the sequence relation shows as last_value and is_called."""
         return self.state(definition).position
 
     def last_value(self, definition: Sequence) -> int | None:
-        """The last value given out (pg_sequences.last_value); None before the first."""
+        """Return the last value issued (pg_sequences.last_value), or None if there is none yet."""
         last, is_called, _ = self.position(definition)
         return last if is_called else None
 
-    def give_back(self, done: Callable[[], None]) -> None:
-        """The node drains: return what it has reserved and not given, as far as nobody has reserved behind it. `done` comes at the end."""
+    def release_unused(self, done: Callable[[], None]) -> None:
+        """Release this node's unused values when it drains, and call `done` when finished.
+
+        A sequence's values are released only if no other node has reserved values after them.
+        """
         states = list(self._states.values())
         self._states = {}
         left = len(states)
@@ -493,16 +533,18 @@ class SequenceAllocator:
                 done()
 
         for state in states:
-            state.give_back(returned)
+            state.release_unused(returned)
         if not states:
             done()
 
 
 class TemporarySequence:
-    """A generation of a temporary sequence, with the methods of `SequenceState`. Only its session draws from it, which counts by itself.
+    """One generation of a temporary sequence, with the same methods as `SequenceState`.
+
+    Only the owning session uses it, so its position is kept in memory and needs no reservations.
 
     Attributes:
-        position: how far it has come.
+        position: The sequence's current position.
     """
 
     __slots__ = ("definition", "position")
@@ -512,11 +554,11 @@ class TemporarySequence:
         self.position = _first_position(definition)
 
     def next_value(self, task: Waiting) -> int:
-        """nextval."""
+        """Return the next value."""
         return self.next_run(1, task).first
 
     def next_run(self, count: int, task: Waiting) -> ValueRun:
-        """Up to `count` values that follow each other, at least one."""
+        """Return a run of at least one and at most `count` consecutive values."""
         definition = self.definition
         block = following(definition, self.position, count)
         if block is None:
@@ -525,26 +567,26 @@ class TemporarySequence:
         return ValueRun(*block, definition.increment, (self.position, definition))
 
     def take_back(self, count: int, mark: tuple[Any, ...]) -> None:
-        """The last values of a run were not used."""
+        """Take back the last `count` values of a run, unless the sequence has changed since `mark`."""
         if mark == (self.position, self.definition):
             self.position = StoredPosition(self.position.last - count * self.definition.increment, True)
 
     def has_values(self, count: int) -> bool:
-        """Nobody ever waits here."""
+        """Return True: a temporary sequence never waits."""
         return True
 
     def set_value(self, value: int, is_called: bool, done: Callable[[SqlError | None], None]) -> None:
-        """setval."""
+        """Perform setval, and call `done` with None."""
         self.position = StoredPosition(value, is_called)
         done(None)
 
 
 TEMPORARY_STATES_MAX = 100
-"""Beyond so many it is worth looking for those whose sequences are gone."""
+"""Number of temporary sequence states above which those of dropped sequences are removed."""
 
 
 class SessionSequences:
-    """nextval, setval, currval and lastval of one session."""
+    """One session's implementation of nextval, setval, currval and lastval."""
 
     __slots__ = ("_allocator", "_last", "_task", "_temporary", "_values")
 
@@ -556,7 +598,7 @@ class SessionSequences:
         self._temporary: dict[tuple[int, int], TemporarySequence] = {}
 
     def state(self, definition: Sequence) -> SequenceState | TemporarySequence:
-        """Where the sequence's present generation is."""
+        """Return the state of the sequence's current generation."""
         if not is_temporary(definition.oid):
             return self._allocator.state(definition)
         key = (definition.oid, definition.generation)
@@ -567,12 +609,12 @@ class SessionSequences:
         return state
 
     def forget_dropped(self, catalog: Catalog) -> None:
-        """A transaction has ended: temporary sequences that are not in the catalog are gone for good."""
+        """Discard the states of dropped temporary sequences if there are many. Called when a transaction ends."""
         if len(self._temporary) > TEMPORARY_STATES_MAX:
             self._temporary = {key: state for key, state in self._temporary.items() if key[0] in catalog.objects}
 
     def next_value(self, oid: int, catalog: Catalog) -> int:
-        """nextval(oid). HOT."""
+        """Return nextval(oid). Hot path."""
         definition = _definition(oid, catalog)
         state = self._allocator.state(definition) if oid < FIRST_TEMPORARY_OID else self.state(definition)
         value = state.next_value(self._task)
@@ -581,25 +623,25 @@ class SessionSequences:
         return value
 
     def next_run(self, oid: int, count: int, catalog: Catalog) -> ValueRun:
-        """nextval(oid) up to `count` times, for a copy of the node, which says in the end what it has `used`."""
+        """Return up to `count` values of nextval(oid) for a forked worker, which later reports back with `used`."""
         run = self.state(_definition(oid, catalog)).next_run(count, self._task)
         self._values[oid] = run.first + (run.length - 1) * run.increment
         self._last = oid
         return run
 
     def used(self, used: Used, catalog: Catalog) -> None:
-        """See `next_run`."""
+        """Record the last value that a forked worker issued from a `next_run`, and take back the unused values."""
         self._values[used.oid] = used.value
         self._last = used.oid
         if used.left and used.oid in catalog.objects:
             self.state(_definition(used.oid, catalog)).take_back(used.left, used.mark)
 
     def has_values(self, oid: int, count: int, catalog: Catalog) -> bool:
-        """Whether nextval(oid) can be called so many times without waiting."""
+        """Check whether nextval(oid) can be called `count` times without waiting."""
         return self.state(_definition(oid, catalog)).has_values(count)
 
     def current_value(self, oid: int, catalog: Catalog) -> int:
-        """currval(oid); 55000 before the first nextval of this session."""
+        """Return currval(oid). Raise 55000 before this session's first nextval on the sequence."""
         definition = _definition(oid, catalog)
         value = self._values.get(oid)
         if value is None:
@@ -607,18 +649,18 @@ class SessionSequences:
         return value
 
     def last_value(self, catalog: Catalog) -> int:
-        """lastval(); 55000 before the first nextval of this session."""
+        """Return lastval(). Raise 55000 before this session's first nextval."""
         if not self._last or self._last not in catalog.objects:
             raise SqlError("55000", "lastval is not yet defined in this session")
         return self._values[self._last]
 
     @property
     def last_sequence(self) -> int:
-        """OID of the sequence that lastval() is about; 0 before the first nextval of this session."""
+        """Return the OID of the sequence that lastval() refers to, or 0 before this session's first nextval."""
         return self._last
 
     def set_value(self, oid: int, value: int, is_called: bool, catalog: Catalog) -> int:
-        """setval(oid, value, is_called); 22003 outside of the sequence's bounds."""
+        """Perform setval(oid, value, is_called). Raise 22003 if the value is outside the sequence's bounds."""
         definition = _definition(oid, catalog)
         if not definition.minimum <= value <= definition.maximum:
             raise SqlError(
@@ -646,7 +688,7 @@ class SessionSequences:
             raise ends[0]
 
     def restorer(self) -> Callable[[], None]:
-        """What makes currval and lastval again what they are now."""
+        """Return a function that restores currval and lastval to their current values."""
         values, last = self._values.copy(), self._last
 
         def restore() -> None:
@@ -655,7 +697,7 @@ class SessionSequences:
         return restore
 
     def discard(self) -> None:
-        """DISCARD SEQUENCES: currval and lastval are undefined again."""
+        """Perform DISCARD SEQUENCES, which makes currval and lastval undefined again."""
         self._values = {}
         self._last = 0
 

@@ -1,9 +1,9 @@
-"""CREATE SEQUENCE and ALTER SEQUENCE, and the sequences behind serial and identity columns.
+"""CREATE SEQUENCE and ALTER SEQUENCE, and the sequences of serial and identity columns.
 
-A definition is a catalog record. Its state is a row of its own, written by `sequence_allocator.py` outside of transactions. What ALTER SEQUENCE
-and RESTART IDENTITY change is transactional. A restart takes effect by a new `generation`, whose state row does not exist yet and is
-thus independent of what other sessions draw from the old one meanwhile; so does a new sequence, whose OID one that was rolled back
-may have had.
+A sequence's definition is a catalog record. Its state is a separate row, which `sequence_allocator.py` writes outside of
+transactions. ALTER SEQUENCE and RESTART IDENTITY are transactional. A restart assigns a new `generation`, whose state
+row does not exist yet and is therefore unaffected by values that other sessions take from the old generation in the
+meantime. A new sequence also gets a new generation, because a rolled-back sequence may have had the same OID.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.default_privileges import first_acl
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.parser import syntax
 from frontend.types import oids
 from storage.catalog.objects import Sequence, Table, View
@@ -41,7 +41,7 @@ SERIAL_TYPES = {
     "smallserial": oids.INT2,
     "serial2": oids.INT2,
 }
-"""The pseudo-types of CREATE TABLE that make a sequence."""
+"""The serial pseudo-types of CREATE TABLE, which create a sequence, and their integer types."""
 
 _REGCLASS_LITERAL = re.compile(r"'((?:[^']|'')*)'::regclass")
 
@@ -62,18 +62,18 @@ class _Fields(TypedDict, total=False):
 
 
 def regclass_literal(environment: DdlEnvironment, relation: Relation) -> str:
-    """The relation as canonical text names it: a sequence in nextval(…), a table in pg_relation_size(…)."""
+    """Return the regclass constant for a relation as it appears in canonical text, such as in nextval(…)."""
     text = names.qualified(environment, relation).replace("'", "''")
     return f"'{text}'::regclass"
 
 
 def next_value_expression(environment: DdlEnvironment, sequence: Sequence) -> str:
-    """The canonical text of a serial column's default."""
+    """Return the canonical text of a serial column's default."""
     return f"nextval({regclass_literal(environment, sequence)})"
 
 
 def regclass_literals(text: str | None) -> set[str]:
-    """The regclass constants of an expression or a query in canonical text, with quotes and cast."""
+    """Return the regclass constants in the canonical text of an expression or query, with quotes and cast."""
     if text is None or "::regclass" not in text:
         return set()
     return {match.group(0) for match in _REGCLASS_LITERAL.finditer(text)}
@@ -87,13 +87,13 @@ def new_sequence(
     *,
     type_oid: int = oids.INT8,
 ) -> Sequence:
-    """The record of a new sequence; 22023 for limits that contradict each other."""
+    """Build the catalog record of a new sequence. Raise 22023 if its limits are inconsistent."""
     owner = names.current_role_oid(environment)
     blank = Sequence(
         oid=environment.draft.new_oid(schema_oid),
         name=name,
         owner=owner,
-        acl=first_acl(environment.draft.catalog, "S", owner, schema_oid),
+        acl=initial_acl(environment.draft.catalog, "S", owner, schema_oid),
         schema=schema_oid,
         type=type_oid,
         generation=new_generation(environment),
@@ -151,7 +151,7 @@ def _with_options(
 
 
 def _given(options: Items[syntax_commands.SequenceOption]) -> dict[str, Any]:
-    """What was written, by name."""
+    """Return the option values by name. Raise 42601 for a repeated option."""
     given: dict[str, Any] = {}
     for option in options:
         if option.name in given:
@@ -161,7 +161,10 @@ def _given(options: Items[syntax_commands.SequenceOption]) -> dict[str, Any]:
 
 
 def _bounds(sequence: Sequence, given: dict[str, Any], type_oid: int, ascending: bool, new: bool) -> tuple[int, int]:
-    """MINVALUE and MAXVALUE: given, or the default, or as they were; a bound that was the old type's becomes the new one's."""
+    """Return (MINVALUE, MAXVALUE): each as specified, or else its default or its current value.
+
+    When the sequence's type changes, a bound that was the old type's limit becomes the new type's limit.
+    """
     lowest, highest = _LIMITS[type_oid]
     old_lowest, old_highest = _LIMITS[sequence.type]
 
@@ -209,7 +212,7 @@ def owned_sequence(
     type_oid: int,
     options: Items[syntax_commands.SequenceOption] = (),
 ) -> Sequence:
-    """The sequence behind a serial or identity column, named as PostgreSQL names it unless the options do."""
+    """Build the sequence of a serial or identity column, named by PostgreSQL's rule or by SEQUENCE NAME."""
     catalog = environment.draft.catalog
     schema_oid, name = table.schema, None
     for option in options:
@@ -231,20 +234,23 @@ def owned_sequence(
 
 
 def new_generation(environment: DdlEnvironment) -> int:
-    """A generation that was never used, not by a transaction that rolled back either: its state row would still be there."""
+    """Return a sequence generation that has never been used, even by a transaction that rolled back.
+
+    The state row of a rolled-back generation would still exist.
+    """
     return environment.transaction.next_row_id()
 
 
 def restarted(environment: DdlEnvironment, sequence: Sequence) -> Sequence:
-    """The sequence starting again from START, in a new generation."""
+    """Return the sequence restarted from its START value, in a new generation."""
     return msgspec.structs.replace(
         sequence, generation=new_generation(environment), first=sequence.start, first_is_called=False
     )
 
 
-@at_once
+@as_generator
 def create_sequence(environment: DdlEnvironment, node: syntax_commands.CreateSequence) -> str:
-    """CREATE SEQUENCE."""
+    """Execute CREATE SEQUENCE."""
     schema = names.creation_schema(environment, node.relation, node.persistence)
     if environment.draft.catalog.relation(schema.oid, node.relation.name) is not None:
         if not node.if_not_exists:
@@ -258,9 +264,9 @@ def create_sequence(environment: DdlEnvironment, node: syntax_commands.CreateSeq
     return "CREATE SEQUENCE"
 
 
-@at_once
+@as_generator
 def alter_sequence(environment: DdlEnvironment, node: syntax_commands.AlterSequence) -> str:
-    """ALTER SEQUENCE … options."""
+    """Execute ALTER SEQUENCE with a list of options."""
     found = names.find_relation(environment, node.relation)
     if found is None:
         if not node.if_exists:
@@ -283,7 +289,10 @@ def alter_sequence(environment: DdlEnvironment, node: syntax_commands.AlterSeque
 def altered(
     environment: DdlEnvironment, sequence: Sequence, options: Items[syntax_commands.SequenceOption]
 ) -> Sequence:
-    """The sequence with options changed. With RESTART it begins a new generation, otherwise it goes on from where it is."""
+    """Return the sequence with the options applied.
+
+    RESTART begins a new generation; otherwise the sequence continues from its current position.
+    """
     changed = _with_options(environment, sequence, options, new=False)
     if any(option.name == "restart" for option in options):
         return msgspec.structs.replace(changed, generation=new_generation(environment))
@@ -299,7 +308,7 @@ def altered(
 
 
 def is_identity(environment: DdlEnvironment, sequence: Sequence) -> bool:
-    """Whether the sequence belongs to an identity column."""
+    """Check whether the sequence belongs to an identity column."""
     table = environment.draft.catalog.objects.get(sequence.owned_by_table)
     if not isinstance(table, Table):
         return False
@@ -311,5 +320,5 @@ def _owner_name(environment: DdlEnvironment, sequence: Sequence) -> str:
 
 
 def renamed_in(text: str, renamed: Mapping[str, str]) -> str:
-    """An expression's text with regclass constants replaced (both with quotes and cast)."""
+    """Return the text with regclass constants replaced. `renamed` maps constants, with quotes and cast."""
     return _REGCLASS_LITERAL.sub(lambda match: renamed.get(match.group(0), match.group(0)), text)

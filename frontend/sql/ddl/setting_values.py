@@ -1,4 +1,4 @@
-"""The value of a SET as text (constants, and lists of them), and the settings that roles and databases keep."""
+"""Converts SET values (constants and lists of constants) to text, and updates the settings of roles and databases."""
 
 from __future__ import annotations
 
@@ -15,15 +15,13 @@ if TYPE_CHECKING:
 def changed_settings(
     environment: DdlEnvironment, before: dict[str, str], change: syntax_commands.Set | syntax_commands.Reset
 ) -> dict[str, str]:
-    """Stored settings after SET or RESET. A value that SET would refuse is refused; it is kept as it was written."""
+    """Return the stored settings after a SET or RESET. Values are validated as by SET, and stored as written."""
     context = environment.context
     if change.name is None:
         return {name: value for name, value in before.items() if not _may_reset(context, name)}
     settings = {name: value for name, value in before.items() if name.lower() != change.name.lower()}
     value = written_value(change) if isinstance(change, syntax_commands.Set) else None
-    if (
-        value is not None or before
-    ) and change.name.lower() != "role":  # whether the role may SET it is seen when it logs in
+    if (value is not None or before) and change.name.lower() != "role":  # Permission to SET ROLE is checked at login.
         context.check_setting(change.name, value)
     if value is not None:
         settings[change.name] = value
@@ -31,7 +29,7 @@ def changed_settings(
 
 
 def _may_reset(context: Context, name: str) -> bool:
-    """RESET ALL leaves what superusers have set for a role that is none."""
+    """Check whether the current role may reset the setting. RESET ALL keeps superuser-only settings if not."""
     try:
         context.check_setting(name, None)
     except SqlError as error:
@@ -40,7 +38,11 @@ def _may_reset(context: Context, name: str) -> bool:
 
 
 def written_value(node: syntax_commands.Set) -> str | None:
-    """What SET name = … stores, None for DEFAULT. 22023 where a list is written for a parameter that takes one value."""
+    """Return the text that SET name = … stores, or None for DEFAULT.
+
+    Raises:
+        SqlError: 22023 if a list is given for a parameter that takes a single value.
+    """
     if node.values is None:
         return None
     texts = [_text(item) for item in node.values]

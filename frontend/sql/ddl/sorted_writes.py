@@ -1,11 +1,12 @@
-"""New rows and entries, written in the order of their keys.
+"""Writes new rows and index entries in key order.
 
-    some thousand ──sort──▶ run ┐
-    some thousand ──sort──▶ run ┼─▶ a piece of each, up to the same key ──sort──▶ Transaction.put_new
-    …                           ┘
+    a few thousand ──sort──▶ run ┐
+    a few thousand ──sort──▶ run ┼─▶ a chunk of each run, up to the same key ──sort──▶ Transaction.put_new
+    …                            ┘
 
-RocksDB takes keys in order for an eighth of the time that it needs for the same keys in any other one: 0.4 µs instead of 3.3 for an entry of a text. Nothing here sorts more than some
-thousand at once, so that others have their turn.
+RocksDB accepts sorted keys in an eighth of the time that it needs for the same keys in any other order: 0.4 µs instead
+of 3.3 µs for an index entry on text. No step sorts more than a few thousand keys, so that other sessions can run in
+between.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from frontend.transaction.limits import disk_errors
-from frontend.transaction.write_only_buffer import keep_readable, put_unread
+from frontend.transaction.write_only_buffer import make_readable, put_write_only
 
 if TYPE_CHECKING:
     from frontend.sql.compiler.row_writer import NewWrite
@@ -24,17 +25,17 @@ if TYPE_CHECKING:
 
 RUN_LENGTH = 4096
 SORTED_MAX = 250_000
-"""What is in memory before it is written. The next ones are in an order of their own."""
+"""Maximum number of writes buffered in memory before a flush. Each flushed group is sorted separately."""
 
 SORTED_BYTES_MAX = 64 << 20
 KEYS_MAX = 1_000_000
-"""So many keys are remembered where another one may be the same: some 100 MB."""
+"""Maximum number of keys held in memory for duplicate detection: about 100 MB."""
 
 _key = itemgetter(0)
 
 
 class DuplicateKey(Exception):
-    """Two of the writes have the same key. `others` are some that were to come at the same time."""
+    """Two writes have the same key. `others` maps key to value for the writes in the same chunk."""
 
     def __init__(self, write: NewWrite, others: list[NewWrite]) -> None:
         super().__init__()
@@ -43,11 +44,11 @@ class DuplicateKey(Exception):
 
 
 class SortedWrites:
-    """Collects writes of keys that nobody else can know, and puts them into a transaction.
+    """Collects writes to keys that no other transaction can see, and adds them to a transaction in key order.
 
     Args:
-        is_unread: the statement does not read them again (`frontend.transaction.write_only_buffer`).
-        may_collide: two of them may have the same key.
+        is_unread: The statement does not read the writes again (`frontend.transaction.write_only_buffer`).
+        may_collide: Two writes may have the same key, so duplicates must be detected.
     """
 
     def __init__(self, transaction: Transaction, *, is_unread: bool = False, may_collide: bool = True) -> None:
@@ -58,15 +59,16 @@ class SortedWrites:
         self._run: list[NewWrite] = []
         self._count = self._bytes = 0
         self._written_count = 0
-        self._greatest = b""  # of what was written
-        # What others may still collide with, and nobody reads. None while each group has come behind those before, as rows do that are in the order of the new key.
+        self._greatest = b""  # The greatest key written so far.
+        # Keys in the write-only buffer that later writes may collide with. None as long as each group sorts after all
+        # earlier groups, as when the rows are already in the order of the new key.
         self._unread_keys: set[bytes] | None = None
 
     def add(self, writes: list[NewWrite]) -> Iterator[None]:
-        """Take some hundred more; yields where it has worked for a while.
+        """Add a few hundred writes. Yield periodically so that other sessions can run.
 
         Raises:
-            DuplicateKey: a key is there already.
+            DuplicateKey: A key has already been written.
         """
         self._run += writes
         self._bytes += sum([len(value) for _, value, _ in writes])
@@ -82,7 +84,11 @@ class SortedWrites:
         self._run = []
 
     def write(self, *, is_last: bool = True) -> Iterator[None]:
-        """Write what has been taken; likewise."""
+        """Flush the buffered writes in key order. Yield periodically so that other sessions can run.
+
+        Raises:
+            DuplicateKey: A key has already been written.
+        """
         self._end_run()
         runs, self._runs = self._runs, []
         places = [0] * len(runs)
@@ -91,32 +97,32 @@ class SortedWrites:
         count, self._count, self._bytes = self._count, 0, 0
         greatest = self._greatest
         for bound in (*keys[RUN_LENGTH // step :: RUN_LENGTH // step], None):
-            piece: list[NewWrite] = []
+            chunk: list[NewWrite] = []
             for number, run in enumerate(runs):
                 place = places[number]
                 end = places[number] = len(run) if bound is None else bisect_left(run, (bound,), place)
-                piece += run[place:end]
-            piece.sort(key=_key)  # what is sorted in parts is merged
-            if piece:
+                chunk += run[place:end]
+            chunk.sort(key=_key)  # The parts are already sorted, so this is a merge.
+            if chunk:
                 if self._may_collide:
-                    if piece[0][0] <= self._greatest:
-                        yield from self._know_keys()
-                    self._check(piece)
-                self._put(piece, is_last=is_last)
-                greatest = max(greatest, piece[-1][0])
+                    if chunk[0][0] <= self._greatest:
+                        yield from self._load_written_keys()
+                    self._check(chunk)
+                self._put(chunk, is_last=is_last)
+                greatest = max(greatest, chunk[-1][0])
             yield
         self._written_count += count
         self._greatest = greatest
 
-    def _know_keys(self) -> Iterator[None]:
-        """Have all keys where `_check` finds them."""
-        unread = self._transaction.unread
+    def _load_written_keys(self) -> Iterator[None]:
+        """Make all keys written so far visible to `_check`."""
+        unread = self._transaction.write_only
         if unread is None or not self._is_unread:
-            return  # the transaction knows them
+            return  # The keys are in the transaction's write buffer.
         if self._written_count > KEYS_MAX:
             self._is_unread = False
             self._unread_keys = None
-            yield from keep_readable(self._transaction)
+            yield from make_readable(self._transaction)
         elif self._unread_keys is None:
             self._unread_keys = set()
             with disk_errors():
@@ -124,21 +130,21 @@ class SortedWrites:
                     self._unread_keys.update([key for key, _, _ in writes])
                     yield
 
-    def _check(self, piece: list[NewWrite]) -> None:
-        keys = {key for key, _, _ in piece}
+    def _check(self, chunk: list[NewWrite]) -> None:
+        keys = {key for key, _, _ in chunk}
         again = None
-        if len(keys) < len(piece):
-            again = next(write for write, other in zip(piece[1:], piece, strict=False) if write[0] == other[0])
-        elif piece[0][0] <= self._greatest:
+        if len(keys) < len(chunk):
+            again = next(write for write, other in zip(chunk[1:], chunk, strict=False) if write[0] == other[0])
+        elif chunk[0][0] <= self._greatest:
             unread, written = self._unread_keys or (), self._transaction.writes
             if not (keys.isdisjoint(unread) and written.keys().isdisjoint(keys)):
-                again = next(write for write in piece if write[0] in unread or write[0] in written)
+                again = next(write for write in chunk if write[0] in unread or write[0] in written)
         if again is not None:
-            raise DuplicateKey(again, piece)
+            raise DuplicateKey(again, chunk)
 
-    def _put(self, piece: list[NewWrite], *, is_last: bool) -> None:
+    def _put(self, chunk: list[NewWrite], *, is_last: bool) -> None:
         transaction = self._transaction
-        if not (self._is_unread and put_unread(transaction, piece)):
-            transaction.put_new({key: (value, kind) for key, value, kind in piece}, is_private=True)
+        if not (self._is_unread and put_write_only(transaction, chunk)):
+            transaction.put_new({key: (value, kind) for key, value, kind in chunk}, is_private=True)
         elif self._unread_keys is not None and not is_last:
-            self._unread_keys.update([key for key, _, _ in piece])
+            self._unread_keys.update([key for key, _, _ in chunk])

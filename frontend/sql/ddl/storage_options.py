@@ -1,7 +1,8 @@
-"""What describes how PostgreSQL lays rows out: kept and shown in the catalogue, as storage parameters are, and without effect here.
+"""ALTER TABLE options that describe PostgreSQL's physical row layout.
 
-STORAGE and COMPRESSION of columns, their n_distinct, the index to CLUSTER ON. The REPLICA IDENTITY has an effect: it says which columns
-of the old row followers of a publication are sent (an event always has all of them).
+Column STORAGE, COMPRESSION and n_distinct, and the CLUSTER ON index, are stored and shown in the catalog like storage
+parameters, but have no effect. REPLICA IDENTITY does have an effect: it selects the columns of the old row that are
+sent to the subscribers of a publication (an event always has all columns).
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.alter_columns import with_column
 from frontend.sql.ddl.columns import stored_as
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import COLUMN_OPTIONS, checked_options
 from storage.catalog.objects import Index, Sequence, Table, is_temporary
 
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     Action = syntax_commands.AlterTableAction
 
 
-@at_once
+@as_generator
 def _set_storage(environment: DdlEnvironment, oid: int, action: Action) -> None:
     table = environment.draft.catalog.table(oid)
     column = names.require_column(table, action.name or "")
@@ -40,7 +41,7 @@ def _set_storage(environment: DdlEnvironment, oid: int, action: Action) -> None:
     environment.draft.put(with_column(table, changed))
 
 
-@at_once
+@as_generator
 def _column_options(environment: DdlEnvironment, oid: int, action: Action) -> None:
     table = environment.draft.catalog.table(oid)
     column = names.require_column(table, action.name or "")
@@ -54,7 +55,7 @@ def _column_options(environment: DdlEnvironment, oid: int, action: Action) -> No
 
 
 def own_index(environment: DdlEnvironment, table: Table, name: str) -> Index:
-    """The index of this name, which has to be the table's."""
+    """Return the index with this name. Raise 42704 if it is missing, 42809 if not an index of the table."""
     found = environment.draft.catalog.relation(table.schema, name)
     if found is not None and not isinstance(found, Index):
         raise SqlError("42809", f'"{name}" is not an index')
@@ -66,12 +67,12 @@ def own_index(environment: DdlEnvironment, table: Table, name: str) -> Index:
 
 
 def require_valid(index: Index) -> None:
-    """0A000 for an index by which rows cannot be ordered, since it lacks some."""
+    """Raise 0A000 for CLUSTER on an invalid index, which lacks entries for some rows."""
     if not index.valid:
         raise SqlError("0A000", f'cannot cluster on invalid index "{index.name}"')
 
 
-@at_once
+@as_generator
 def _cluster(environment: DdlEnvironment, oid: int, action: Action) -> None:
     table = environment.draft.catalog.table(oid)
     index = 0
@@ -82,7 +83,7 @@ def _cluster(environment: DdlEnvironment, oid: int, action: Action) -> None:
     environment.draft.put(msgspec.structs.replace(table, clustered_on=index))
 
 
-@at_once
+@as_generator
 def _replica_identity(environment: DdlEnvironment, oid: int, action: Action) -> None:
     table = environment.draft.catalog.table(oid)
     index = 0
@@ -94,9 +95,9 @@ def _replica_identity(environment: DdlEnvironment, oid: int, action: Action) -> 
     environment.draft.put(msgspec.structs.replace(table, replica_identity=letter, replica_index=index))
 
 
-@at_once
+@as_generator
 def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
-    """SET LOGGED and UNLOGGED: the journal has the table either way."""
+    """Execute SET LOGGED or SET UNLOGGED. The table's rows are written to the journal in both cases."""
     catalog = environment.draft.catalog
     unlogged = action.kind == "set unlogged"
     sequence = catalog.objects[oid]
@@ -138,7 +139,7 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
 
 
 def _check_identifies(table: Table, index: Index) -> None:
-    """42809 and 0A000 unless the index tells every row from the others."""
+    """Raise 42809 or 0A000 unless the index identifies every row, as a replica identity must."""
     for wrong, word, code in (
         (not index.unique, "non-unique", "42809"),
         (index.valid and not index.immediate, "non-immediate", "0A000"),

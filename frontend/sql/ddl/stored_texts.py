@@ -1,4 +1,4 @@
-"""Where the catalog's objects keep SQL text, and which types that names."""
+"""Access to the SQL text stored in catalog objects, and to the types that it names."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Change = Callable[[str], str]
 
 
 def with_texts(item: CatalogObject, expression: Change, query: Change) -> CatalogObject:
-    """The object with each of its texts changed: expressions by one function, a view's query by the other."""
+    """Return the object with `expression` applied to each stored expression and `query` to a view's query."""
 
     def changed(text: str | None) -> str | None:
         return None if text is None else expression(text)
@@ -45,7 +45,7 @@ def with_texts(item: CatalogObject, expression: Change, query: Change) -> Catalo
 
 
 def names_type(text: str | None, schema: str, name: str, *, is_query: bool = False) -> bool:
-    """Whether a stored text names a type that users made, or the function that makes its ranges."""
+    """Check whether stored text names a user-defined type, or the constructor function of that range type."""
     if text is None or name not in text:
         return False
     tree = parse_view(text) if is_query else parsed_expression(text)

@@ -1,9 +1,10 @@
-"""What definitions do to rows: building indexes, checking constraints, rewriting tables.
+"""DDL operations on rows: building indexes, validating constraints and rewriting tables.
 
-Everything is a scan in slices over the transaction's own view of the table, its uncommitted rows included. The scanned range
-is put among what COMMIT checks (`Transaction.ranges`), because a row that another transaction commits after this one's
-snapshot would otherwise be missed: such a commit makes this transaction fail with 40001, instead of anybody waiting. In the
-other direction a transaction that planned with the old definition depends on its version and fails with OC001.
+Each operation scans the table in time slices, as the transaction sees it, including its own uncommitted rows. The
+scanned key range is added to the ranges that COMMIT checks (`Transaction.ranges`); otherwise a row that another
+transaction commits after the snapshot would be missed. Such a commit makes the DDL transaction fail with 40001, and
+neither transaction waits. In the opposite order, a transaction that was planned against the old table definition
+depends on its version and fails with OC001.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 
 CHUNK_ROWS = 256
 PRESENT_MAX = 100_000
-"""Referenced keys that the validation of a foreign key remembers having found."""
+"""Maximum number of referenced keys that foreign key validation caches as present."""
 
 Row = list[Any]
 
@@ -47,16 +48,16 @@ _kind = itemgetter(2)
 
 
 def table_writer(environment: DdlEnvironment, table: Table) -> RowWriter:
-    """What writes rows of the table as the draft defines it."""
+    """Return a writer for rows of the table as the draft defines it."""
     binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
     return RowWriter(bind_write_target(binding, table, new_row_ids(Query(binding), table)))
 
 
 class RowSink:
-    """Stores complete rows in a table that this transaction has made.
+    """Inserts complete rows into a table that this transaction has created.
 
     Attributes:
-        count: rows stored.
+        count: The number of rows inserted.
     """
 
     def __init__(self, environment: DdlEnvironment, table: Table) -> None:
@@ -65,20 +66,20 @@ class RowSink:
         self.count = 0
 
     def insert(self, row: Row) -> None:
-        """Store one row, by attribute number."""
+        """Insert one row, given as a list of values in attribute order."""
         self._writer.insert(self._environment.transaction, row, self._environment.context)
         self.count += 1
 
     def insert_many(self, rows: Sequence[Sequence[Any]]) -> None:
-        """The same for some hundred, where nobody asks which of them is at fault."""
+        """Insert a batch of a few hundred rows, for callers that need not know which row caused an error."""
         environment = self._environment
         self.count += self._writer.insert_many(environment.transaction, [*map(list, rows)], environment.context)
 
 
 def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, bytes]]]:
-    """All rows of the table in chunks, each with its key; what others write meanwhile will be a conflict."""
+    """Yield all rows of the table in chunks of (key, encoded row). Concurrent writes conflict at COMMIT."""
     transaction = environment.transaction
-    assert not transaction.unread, "the statement has written rows that it said it would not read"
+    assert not transaction.write_only, "the statement has written rows that it said it would not read"
     low = keys.prefix(table.storage, 0)
     high = keys.successor(low)
     if (low, high) not in transaction.ranges:
@@ -89,7 +90,7 @@ def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tup
 
 
 def table_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, Row]]]:
-    """The same with their values."""
+    """Yield all rows of the table in chunks of (key, decoded row). Concurrent writes conflict at COMMIT."""
     decode = table_decoder(table.columns)
     for pairs in _stored_rows(environment, table):
         yield [(key, decode(value)) for key, value in pairs]
@@ -102,14 +103,19 @@ _YIELD: Batch = []
 
 
 def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
-    """The entries of a new index for all rows; 23505 where a unique one meets two equal keys, 23502 where a primary key meets NULL."""
+    """Write the entries of a new index for all existing rows.
+
+    Raises:
+        SqlError: 23505 for duplicate keys in a unique index, 23502 for a NULL in a primary key.
+    """
     writes = SortedWrites(
         environment.transaction,
-        is_unread=(index.exclusive or not index.unique) and not is_temporary(table.oid),  # else it is looked at below
+        # Otherwise the entries are read again below.
+        is_unread=(index.exclusive or not index.unique) and not is_temporary(table.oid),
         may_collide=index.unique,
     )
     scanner = table_writer(environment, table).scanner(index.oid)
-    nulls: list[bytes] = []  # the first row that a primary key cannot have
+    nulls: list[bytes] = []  # The first row with a NULL in the primary key.
 
     def scan(transaction: Transaction, pairs: list[tuple[bytes, bytes]], context: Context) -> list[NewWrite]:
         found = scanner(transaction, pairs, context)
@@ -119,7 +125,7 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
 
     yield from _write_scanned(environment, table, table, scan, writes)
     yield from _check_distinct(environment, table, index)
-    if nulls:  # PostgreSQL tells of duplicates first
+    if nulls:  # Checked last, because PostgreSQL reports duplicates first.
         row = table_decoder(table.columns)(nulls[0])
         number = min([part.number for part in index.key if row[part.number - 1] is None])
         raise contains_null(environment, table, table.columns[number - 1])
@@ -128,7 +134,7 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
 def _write_scanned(
     environment: DdlEnvironment, before: Table, after: Table, scan: Scanner, writes: SortedWrites
 ) -> Work:
-    """Write what `scan` makes of all rows of `before`: entries of a new index of `after`, or all of its rows."""
+    """Scan `before` and write the output of `scan`: the entries of a new index of `after`, or all its rows."""
     transaction, context = environment.transaction, environment.context
     try:
         for pairs in _stored_rows(environment, before):
@@ -149,7 +155,7 @@ def _write_scanned(
 
 
 def _check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> Work:
-    """23505 where rows share a key of a deferrable unique constraint, whose entries do not tell by themselves."""
+    """Raise 23505 for duplicate keys in a deferrable unique index, whose entries do not collide on write."""
     if index.exclusive or not index.unique:
         return
     transaction, decode = environment.transaction, table_decoder(table.columns)
@@ -170,7 +176,7 @@ def _check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> 
 def entries_maker(
     environment: DdlEnvironment, table: Table, index: Index
 ) -> Callable[[Row, bytes], list[tuple[bytes, bytes, bool]]]:
-    """(row, its key) → key, value, and whether it must be unique, of each of the row's entries in an index."""
+    """Return a function that maps (row, row key) to the row's index entries as (key, value, is_unique)."""
     writer, context = table_writer(environment, table), environment.context
     if index.method == "gin":
         items_of = writer.items_maker(index.oid)
@@ -204,7 +210,7 @@ def index_key_text(environment: DdlEnvironment, table: Table, index: Index, row:
 
 
 def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> SqlError:
-    """23505 for a row whose key another one has."""
+    """Build error 23505 for a row whose key in a new unique index is duplicated."""
     return SqlError(
         "23505",
         f'could not create unique index "{index.name}"',
@@ -219,11 +225,14 @@ def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row
 
 
 def in_new_storage(environment: DdlEnvironment, table: Table, *, only_moves: bool = False) -> Table:
-    """The table with a new, empty storage for `rewrite_rows`. Consumers of the change stream take its rows for what they have already,
-    unless this transaction has changed some of them: then it is a new generation.
+    """Return the table with new, empty storage, for `rewrite_rows` to fill.
+
+    CDC consumers treat the rewritten rows as the rows they already have. If this transaction has changed some rows of
+    the table, the table gets a new generation instead.
 
     Args:
-        only_moves: PostgreSQL writes nothing anew here, so that an index which nobody could build stays as it is.
+        only_moves: PostgreSQL would not rewrite the table for this operation, so an index whose build failed stays
+            invalid.
     """
     low = keys.prefix(table.storage, 0)
     writes = environment.transaction.writes
@@ -234,10 +243,13 @@ def in_new_storage(environment: DdlEnvironment, table: Table, *, only_moves: boo
 
 
 def under_primary_key(environment: DdlEnvironment, table: Table) -> tuple[Table] | tuple[Table, Index]:
-    """What has to be put into the draft for a table with a new, empty storage, so that it keeps its rows under its primary key if it has one."""
+    """Return the catalog records that store a table's rows under its primary key, if it has one.
+
+    The table must have new, empty storage. The caller puts the records into the draft.
+    """
     if table.primary_key is None or table.row_key:
         return (table,)
-    if not ENABLED.clustered_keys:  # the caller may have returned the index's id for reuse
+    if not ENABLED.clustered_keys:  # The caller may have released the index id for reuse.
         return (msgspec.structs.replace(table, next_index_id=table.next_index_id + 1),)
     index = environment.draft.catalog.index(table.primary_key.index)
     return (
@@ -254,24 +266,28 @@ def cluster_on_primary_key(environment: DdlEnvironment, table: Table) -> Work:
 
 
 def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool) -> None:
-    """All rows of the table are written anew, with the entries of their indexes: those are valid that had not been built to the end, too."""
+    """Mark the table's unfinished indexes as valid, because the rewrite writes all their entries.
+
+    With `only_kept`, mark only the indexes that writers maintain.
+    """
     catalog = environment.draft.catalog
     indexes = [catalog.objects.get(oid) for oid in table.indexes]
     unfinished = [index for index in indexes if isinstance(index, Index) and not index.valid]
     if only_kept:
-        unfinished = [index for index in unfinished if index.is_kept]
+        unfinished = [index for index in unfinished if index.is_maintained]
     environment.draft.put(*[msgspec.structs.replace(index, valid=True, immediate=True) for index in unfinished])
 
 
 def rewrite_rows(
     environment: DdlEnvironment, before: Table, after: Table, transform: Callable[[Row], Row] | None = None
 ) -> Work:
-    """Store every row of `before` as a row of `after` (a new storage id), with all entries of all its indexes."""
+    """Copy every row of `before` into `after`, which has a new storage id, and write all index entries."""
     transaction, context = environment.transaction, environment.context
     writer = table_writer(environment, after)
     if transform is None:
-        # Of two rows that are equal in another unique index one is read again: there may be such rows if it was never complete.
-        indexes = [index for index in environment.draft.catalog.indexes_of(after) if index.is_kept]
+        # If two rows collide in a secondary unique index, one of them is read again. Such rows can exist if that index
+        # was never completed.
+        indexes = [index for index in environment.draft.catalog.indexes_of(after) if index.is_maintained]
         is_unread = all(index.exclusive if index.holds_rows else not index.unique for index in indexes)
         writes = SortedWrites(transaction, is_unread=is_unread and not is_temporary(after.oid))
         yield from _write_scanned(environment, before, after, writer.scanner(None), writes)
@@ -299,7 +315,7 @@ def rewrite_rows(
 
 
 def _first_null(rows: list[Row], places: list[int]) -> tuple[int, int] | None:
-    """(row, column index) of the first NULL at these places."""
+    """Return (row index, column index) of the first NULL in the columns `places`, or None."""
     for place in places:
         if any(row[place] is None for row in rows):
             return min((at, where) for at, row in enumerate(rows) for where in places if row[where] is None)
@@ -307,7 +323,7 @@ def _first_null(rows: list[Row], places: list[int]) -> tuple[int, int] | None:
 
 
 def while_rewriting(error: SqlError, table: Table) -> SqlError:
-    """The writer's complaints in the words of a table that is being changed as a whole."""
+    """Reword a row writer's error as PostgreSQL reports it for an operation on a whole table."""
     if error.sqlstate == "23505":
         error.message = f'could not create unique index "{error.constraint}"'
         error.args = (error.message,)
@@ -323,7 +339,7 @@ def while_rewriting(error: SqlError, table: Table) -> SqlError:
 
 
 def contains_null(environment: DdlEnvironment, table: Table, column: Column) -> SqlError:
-    """23502 for a column that is to become NOT NULL."""
+    """Build error 23502 for a column that contains NULL and is being made NOT NULL."""
     return SqlError(
         "23502",
         f'column "{column.name}" of relation "{table.name}" contains null values',
@@ -334,7 +350,7 @@ def contains_null(environment: DdlEnvironment, table: Table, column: Column) -> 
 
 
 def is_empty(environment: DdlEnvironment, table: Table) -> Generator[Batch, None, bool]:
-    """Whether the table has no rows."""
+    """Check whether the table has no rows."""
     for pairs in _stored_rows(environment, table):
         if pairs:
             return False
@@ -343,13 +359,13 @@ def is_empty(environment: DdlEnvironment, table: Table) -> Generator[Batch, None
 
 
 def require_empty(environment: DdlEnvironment, table: Table, column: Column) -> Work:
-    """23502 unless the table has no rows: a new NOT NULL column without a value for them."""
+    """Raise 23502 if the table has rows, which would have no value for the new NOT NULL column."""
     if not (yield from is_empty(environment, table)):
         raise contains_null(environment, table, column)
 
 
 def validate_not_null(environment: DdlEnvironment, table: Table, *columns: Column) -> Work:
-    """23502 where a row has NULL in one of the columns."""
+    """Raise 23502 if a row has NULL in one of the columns."""
     places = [column.number - 1 for column in columns]
     for chunk in table_rows(environment, table) if columns else ():
         null = _first_null([row for _, row in chunk], places)
@@ -359,7 +375,7 @@ def validate_not_null(environment: DdlEnvironment, table: Table, *columns: Colum
 
 
 def validate_check(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
-    """23514 where a row fails the check."""
+    """Raise 23514 if a row violates the CHECK constraint."""
     assert constraint.expression is not None
     compute = expressions.row_function(environment, [constraint.expression], table)
     for chunk in table_rows(environment, table):
@@ -376,7 +392,7 @@ def validate_check(environment: DdlEnvironment, table: Table, constraint: Constr
 
 
 def validate_foreign_key(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
-    """23503 where a row refers to nothing."""
+    """Raise 23503 if a row violates the foreign key."""
     catalog, transaction = environment.draft.catalog, environment.transaction
     parent = catalog.table(constraint.foreign_table)
     finder = parent_finder(catalog, parent, constraint)

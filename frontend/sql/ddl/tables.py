@@ -1,7 +1,7 @@
-"""CREATE TABLE: from column definitions, LIKE, and AS query.
+"""CREATE TABLE, from column definitions, LIKE, or AS query.
 
-The table goes into the draft as soon as its columns are known, without constraints; each constraint is then added by the same
-function that ALTER TABLE uses. Expressions are bound when every column exists.
+The table is put into the draft without constraints as soon as its columns are known. Each constraint is then added by
+the same function that ALTER TABLE uses. Expressions are bound after all columns exist.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from frontend.sql.ddl.columns import (
     table_constraints,
     with_default,
 )
-from frontend.sql.ddl.default_privileges import first_acl
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options, without_oids
 from frontend.sql.ddl.sequences import owned_sequence
 from frontend.sql.ddl.table_rewrite import RowSink
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 
 def create_table(environment: DdlEnvironment, node: syntax_commands.CreateTable) -> Steps:
-    """CREATE TABLE, and CREATE TABLE AS (whose tag is SELECT n)."""
+    """Execute CREATE TABLE or CREATE TABLE AS. The latter returns the command tag "SELECT <row count>"."""
     _refuse(node)
     run = None if node.query is None else environment.run_query(node.query)
     schema = names.creation_schema(environment, node.relation, node.persistence)
@@ -59,7 +59,7 @@ def create_table(environment: DdlEnvironment, node: syntax_commands.CreateTable)
         name=node.relation.name,
         schema=schema.oid,
         owner=owner,
-        acl=first_acl(draft.catalog, "r", owner, schema.oid),
+        acl=initial_acl(draft.catalog, "r", owner, schema.oid),
         storage=0,
         columns=(),
         type=draft.new_oid(schema.oid),
@@ -104,7 +104,7 @@ def _define(
             column = define_column(environment, table, element, number)
             if column.sequence is not None:
                 reserved.append(column.sequence)
-                draft.put(column.sequence)  # so that the next invented name avoids this one
+                draft.put(column.sequence)  # Reserve the name, so that the next generated name avoids it.
             defined.append(column)
             wanted.extend(column.constraints)
         elif isinstance(element, syntax_commands.TableLike):
@@ -133,7 +133,7 @@ def _define(
     draft.put(msgspec.structs.replace(table, columns=bound))
     references = [
         item for item in wanted if item.kind == "foreign key"
-    ]  # perhaps of this table, by a key that LIKE brings
+    ]  # Added last: a foreign key may reference this table by a key that LIKE copies.
     for item in table_constraints([item for item in wanted if item.kind != "foreign key"]):
         yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
     for like, source, mapping in likes:
@@ -215,7 +215,7 @@ def _like_columns(
     return source, copied, mapping
 
 
-@at_once
+@as_generator
 def _like_constraints(
     environment: DdlEnvironment,
     table_oid: int,
@@ -223,7 +223,7 @@ def _like_constraints(
     source: Table | View,
     mapping: dict[int, int],
 ) -> str:
-    """Checks, keys and indexes that LIKE includes; texts carry over, since the columns have the same names."""
+    """Copy the checks, keys and indexes that LIKE includes. Their text stays valid: column names are equal."""
     if isinstance(source, View):
         return ""
     draft = environment.draft
@@ -308,7 +308,11 @@ def _copy_index(
 def query_columns(
     environment: DdlEnvironment, written: Items[str], produced: Items[logical.Column]
 ) -> tuple[Column, ...]:
-    """The columns of a table that holds the rows of a query; `written`: the first ones' names, where the statement gives them."""
+    """Return the columns of a table that holds a query's result.
+
+    Args:
+        written: Column names given in the statement, which apply to the leading columns.
+    """
     if len(written) > len(produced):
         raise SqlError("42601", "too many column names were specified")
     columns: list[Column] = []

@@ -1,8 +1,9 @@
-"""A new database as a copy of its template: definitions, rows, and how far sequences have come.
+"""Creates a database as a copy of its template: catalog objects, rows and sequence positions.
 
-All databases draw their OIDs and storage ids from one series, so that a copy is the same records with other numbers. Names stay as they are, and with them all
-texts that definitions are kept as. Rows are copied as they are stored: nothing in them or their keys says whose they are. All of it is the template's state at the
-transaction's snapshot: whoever changes something there meanwhile, at another node, comes later.
+All databases allocate OIDs and storage ids from the same series, so a copy consists of the same records with new
+numbers. Names do not change, so neither does the SQL text stored in the catalog. Rows are copied in their stored form,
+because apart from the storage id prefix nothing in a key or value identifies the table. The copy reflects the template
+at the transaction's snapshot; a concurrent change to the template on another node is ordered after the copy.
 """
 
 from __future__ import annotations
@@ -43,13 +44,16 @@ OID_FIELDS: Final = frozenset(
         "owned_by_table", "range", "referenced_by", "relation", "relations", "replica_index", "schema", "sequence", "subtype", "table", "type",
     }
 )  # fmt: skip
-"""Fields of records, and of what is in them, with OIDs of what belongs to the same database. Those of roles are everybody's."""
+"""Fields of catalog records (and nested records) that hold OIDs of objects in the same database.
+
+Role OIDs are not included, because roles are shared by all databases.
+"""
 
 _YIELD: Batch = []
 
 
 def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) -> Work:
-    """Make a database with all that another one has."""
+    """Create the database `made` with a copy of every object, row and sequence position in `source`."""
     draft = environment.draft
     database = source.database
     items = [
@@ -92,14 +96,15 @@ def _types_of(source: Catalog, extension: Extension) -> tuple[ExtensionType, ...
 
 
 def _new_numbers(draft: CatalogDraft, items: list[Any]) -> dict[int, int]:
-    """A new OID for each that occurs in these records, in the same order."""
+    """Map each OID in these records to a newly allocated OID, preserving their order."""
     found = {oid for item in items for oid in _oids(item, is_oid=False)}
-    found |= {item.oid for item in items if isinstance(item, Schema)}  # `public` has a small one in the first databases
+    # In the initial databases, `public` has an OID below FIRST_USER_OID.
+    found |= {item.oid for item in items if isinstance(item, Schema)}
     numbers = {oid: draft.new_oid() for oid in sorted(found) if not type_oids.is_user_type(oid)}
     types = {type_oids.element_of(oid) or oid for oid in found if type_oids.is_user_type(oid)}
     for oid in sorted(types, key=type_oids.number_of):
         if not type_oids.number_of(oid):
-            continue  # an extension's, which is the same in every database
+            continue  # An extension's type has the same OID in every database.
         numbers[oid] = draft.new_type_oid(oid)
         if (array := type_oids.array_of(oid)) != 0:
             numbers[array] = type_oids.array_of(numbers[oid])
@@ -128,7 +133,7 @@ def _renumbered(value: Any, numbers: dict[int, int], *, is_oid: bool = False) ->
 
 
 def _copy_rows(environment: DdlEnvironment, source: Table, copy: Table) -> Work:
-    """With the entries of all indexes."""
+    """Copy a table's rows, index entries and planner statistics."""
     transaction = environment.transaction
     low, high = keys.prefix(source.storage, 0), keys.prefix(source.storage + 1, 0)
     storage, rows = copy.storage.to_bytes(4, "big"), low

@@ -1,4 +1,4 @@
-"""TRUNCATE: a new, empty storage for each table; the old rows stay readable by older snapshots and are removed later."""
+"""TRUNCATE gives each table new, empty storage. Older snapshots can read the old rows until they are removed."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.sql.ddl import names, table_rewrite
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import restarted
 from storage.catalog.objects import Sequence, Table
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from frontend.sql.parser import syntax
 
 
-@at_once
+@as_generator
 def truncate(environment: DdlEnvironment, node: syntax.Truncate) -> str:
-    """TRUNCATE tables [RESTART IDENTITY] [CASCADE]."""
+    """Execute TRUNCATE tables [RESTART IDENTITY] [CASCADE]."""
     catalog, principal = environment.draft.catalog, environment.context.principal
     chosen: dict[int, Table] = {}
     for target in node.targets:
@@ -59,6 +59,6 @@ def truncate(environment: DdlEnvironment, node: syntax.Truncate) -> str:
         for table in chosen.values()
     ]
     records = [record for table in emptied for record in table_rewrite.under_primary_key(environment, table)]
-    # All at once: each `put` copies the catalog, and test suites empty hundreds of tables after each test.
+    # Use a single `put`: each one copies the catalog, and test suites truncate hundreds of tables after each test.
     draft.put(*records, *[restarted(environment, sequence) for sequence in owned])
     return "TRUNCATE TABLE"

@@ -1,7 +1,7 @@
-"""CREATE, ALTER and DROP of the types that users make, and how stored texts follow them.
+"""CREATE, ALTER and DROP for user-defined types, and the matching updates of stored SQL text.
 
-Rows know nothing of names and labels (`frontend/types/enums.py`), but defaults, checks, indexes, policies and views are text: `'sad'::public.mood`.
-A type or label that gets another name gets it there, too.
+Stored rows contain neither type names nor enum labels (`frontend/types/enums.py`), but defaults, checks, indexes,
+policies and views are stored as text, such as `'sad'::public.mood`. Renaming a type or a label also updates that text.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.default_privileges import first_acl
-from frontend.sql.ddl.dependencies import Doomed, Removal
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.dependencies import DropTarget, Removal
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.stored_texts import with_texts
 from frontend.sql.deparse.statements import deparse_expression, deparse_query
 from frontend.sql.deparse.stored_text import parse_view, walk
@@ -60,8 +60,15 @@ _KINDS: dict[str, tuple[type[UserType], str]] = {
 
 
 def require_type(environment: DdlEnvironment, parts: list[str], kind: str = "type") -> UserType:
-    """The type of this name, if users made it; 42704 where there is none, 42501 where it is built in, 42809 where it is of another kind:
-    enum, domain or composite."""
+    """Return the user-defined type with this name.
+
+    Args:
+        kind: "enum", "domain" or "composite" to require that kind of type.
+
+    Raises:
+        SqlError: 42704 if there is no such type, 42809 if it is of another kind, 42501 if it is built in (0A000 for a
+            superuser).
+    """
     wanted = _KINDS.get(kind)
     relation = names.find_relation(environment, names.relation_name(parts)) if wanted is not None else None
     found = _find(environment, parts) if not isinstance(relation, Table | View) else None
@@ -107,7 +114,7 @@ def _find(environment: DdlEnvironment, parts: list[str]) -> UserType | None:
 
 
 def require_free_name(environment: DdlEnvironment, schema: int, name: str) -> None:
-    """42710 where a type, or a relation with its row type, has the name."""
+    """Raise 42710 if a type, or the row type of a relation, already has this name in the schema."""
     catalog = environment.draft.catalog
     relation = catalog.relation(schema, name)
     if catalog.type(schema, name) is not None or isinstance(relation, Table | View):
@@ -117,9 +124,9 @@ def require_free_name(environment: DdlEnvironment, schema: int, name: str) -> No
 # ── enums ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@at_once
+@as_generator
 def create_enum(environment: DdlEnvironment, node: syntax_types.CreateEnum) -> str:
-    """CREATE TYPE … AS ENUM."""
+    """Execute CREATE TYPE … AS ENUM."""
     draft = environment.draft
     name = names.relation_name(node.names)
     schema = names.creation_schema(environment, name)
@@ -142,7 +149,7 @@ def create_enum(environment: DdlEnvironment, node: syntax_types.CreateEnum) -> s
         for place, (label, key) in enumerate(zip(node.labels, keys, strict=True), 1)
     ]
     owner = names.current_role_oid(environment)
-    acl = first_acl(draft.catalog, "T", owner, schema.oid)
+    acl = initial_acl(draft.catalog, "T", owner, schema.oid)
     draft.put(EnumType(oid=oid, name=name.name, schema=schema.oid, owner=owner, acl=acl, labels=tuple(labels)))
     draft.rely_on(schema.oid)
     return "CREATE TYPE"
@@ -154,9 +161,9 @@ def _check_label(label: str) -> None:
         raise SqlError("42602", f'invalid enum label "{label}"', detail=detail)
 
 
-@at_once
+@as_generator
 def alter_enum(environment: DdlEnvironment, node: syntax_types.AlterEnum) -> str:
-    """ALTER TYPE … ADD VALUE, RENAME VALUE."""
+    """Execute ALTER TYPE … ADD VALUE or RENAME VALUE."""
     record = require_type(environment, node.names, "enum")
     assert isinstance(record, EnumType)
     names.require_owner(environment, record)
@@ -201,7 +208,10 @@ def _with_label(environment: DdlEnvironment, record: EnumType, node: syntax_type
 
 
 def _shown_order(orders: list[float], place: int) -> float:
-    """PostgreSQL's number for a label between two others, a real; where that is one of theirs, all are numbered anew."""
+    """Return PostgreSQL's sort order, a float4, for a label inserted at index `place`.
+
+    If the result equals the order of an adjacent label, the caller renumbers all labels.
+    """
     if place == len(orders):
         return orders[-1] + 1 if orders else 1.0
     middle = (orders[place - 1] + orders[place]) / 2 if place else orders[0] - 1
@@ -228,7 +238,7 @@ def _rename_label(environment: DdlEnvironment, record: EnumType, old: str, new: 
     labels = tuple(
         [msgspec.structs.replace(label, name=new) if label.name == old else label for label in record.labels]
     )
-    follow(environment, record.name, change)
+    edit_stored_texts(environment, record.name, change)
     environment.draft.put(msgspec.structs.replace(record, labels=labels))
 
 
@@ -236,7 +246,7 @@ def _rename_label(environment: DdlEnvironment, record: EnumType, old: str, new: 
 
 
 def rename_type(environment: DdlEnvironment, kind: str, parts: list[str], new_name: str) -> None:
-    """ALTER TYPE or DOMAIN … RENAME TO."""
+    """Execute ALTER TYPE or ALTER DOMAIN … RENAME TO."""
     record = require_type(environment, parts, kind)
     names.require_owner(environment, record)
     require_free_name(environment, record.schema, new_name)
@@ -244,7 +254,7 @@ def rename_type(environment: DdlEnvironment, kind: str, parts: list[str], new_na
 
 
 def set_schema(environment: DdlEnvironment, kind: str, parts: list[str], schema_name: str) -> None:
-    """ALTER TYPE or DOMAIN … SET SCHEMA."""
+    """Execute ALTER TYPE or ALTER DOMAIN … SET SCHEMA."""
     record = require_type(environment, parts, kind)
     schema = names.find_schema(environment, schema_name)
     environment.context.principal.require_schema(schema, "C")
@@ -259,7 +269,7 @@ def set_schema(environment: DdlEnvironment, kind: str, parts: list[str], schema_
 
 
 def move(environment: DdlEnvironment, oid: int, schema: Schema) -> None:
-    """Put a type into another schema, where its name is free."""
+    """Move a type to another schema. Raise 42710 if its name is already in use there."""
     record = environment.draft.catalog.objects[oid]
     assert isinstance(record, UserType)
     require_free_name(environment, schema.oid, record.name)
@@ -273,7 +283,7 @@ def _move(environment: DdlEnvironment, before: UserType, after: UserType) -> Non
 
 
 def type_moved(environment: DdlEnvironment, old: list[str], new: list[str]) -> None:
-    """Write a type's new (schema, name) into all stored texts."""
+    """Replace a type's old [schema, name] with the new one in all stored SQL text."""
 
     def change(node: syntax.Node) -> bool:
         if isinstance(node, syntax.TypeName | syntax.FunctionCall) and node.names == old:
@@ -281,11 +291,14 @@ def type_moved(environment: DdlEnvironment, old: list[str], new: list[str]) -> N
             return True
         return False
 
-    follow(environment, old[1], change)
+    edit_stored_texts(environment, old[1], change)
 
 
-def follow(environment: DdlEnvironment, word: str, change: Callable[[syntax.Node], bool]) -> None:
-    """Edit all stored texts that contain a word: `change` edits a node in place and says whether it did."""
+def edit_stored_texts(environment: DdlEnvironment, word: str, change: Callable[[syntax.Node], bool]) -> None:
+    """Apply `change` to each syntax node of every stored text that contains `word`.
+
+    `change` edits a node in place and returns whether it changed the node.
+    """
 
     def expression(text: str) -> str:
         if word not in text:
@@ -305,7 +318,11 @@ def follow(environment: DdlEnvironment, word: str, change: Callable[[syntax.Node
 
 
 def set_owner(environment: DdlEnvironment, kind: str, parts: list[str], role: syntax_commands.RoleName) -> None:
-    """ALTER TYPE or DOMAIN … OWNER TO. 42501 where the current role may not, or the new one may not create in the schema."""
+    """Execute ALTER TYPE or ALTER DOMAIN … OWNER TO.
+
+    Raises:
+        SqlError: 42501 if the current role may not change the owner, or the new owner lacks CREATE on the schema.
+    """
     record = require_type(environment, parts, kind)
     owner = names.resolve_role(environment, role).oid
     if owner == record.owner:
@@ -321,7 +338,7 @@ def set_owner(environment: DdlEnvironment, kind: str, parts: list[str], role: sy
 
 
 def drop_types(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
-    """DROP TYPE."""
+    """Execute DROP TYPE or DROP DOMAIN."""
     removal = Removal(environment, cascade=node.cascade)
     for parts in node.objects:
         shown = ".".join(parts)
@@ -343,12 +360,15 @@ def drop_types(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
         schema = environment.draft.catalog.objects[found.schema]
         if not environment.context.principal.owns(schema):
             names.require_owner(environment, found)
-        removal.add(Doomed("type", found.oid))
+        removal.add(DropTarget("type", found.oid))
     removal.run()
 
 
 def _refuse_dependent(environment: DdlEnvironment, parts: list[str]) -> None:
-    """2BP01 for the row type of a relation and for an array type, which go with what they are made for."""
+    """Raise 2BP01 for a row, array or multirange type, which is dropped only with its parent object.
+
+    Built-in types raise the same error.
+    """
     types = Types(environment.draft.catalog)
     oid = types.lookup(parts, environment.context.search_path)
     if oid is None:

@@ -1,4 +1,4 @@
-"""Options in parentheses of utility statements, read as PostgreSQL's define.c reads them."""
+"""Parses the parenthesized options of utility statements, following PostgreSQL's define.c."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _BOOLEANS = {"true": True, "on": True, "1": True, "false": False, "off": False, 
 
 
 def boolean_option(name: str, value: object) -> bool:
-    """A Boolean, true without a value (defGetBoolean). 42601 for anything else."""
+    """Parse a Boolean option like PostgreSQL's defGetBoolean. No value means true; raise 42601 if invalid."""
     result = True if value is None else _BOOLEANS.get(str(value).lower())
     if result is None:
         raise SqlError("42601", f"{name} requires a Boolean value")

@@ -1,8 +1,8 @@
 """ANALYZE and VACUUM.
 
-ANALYZE looks at a sample of a table's rows and stores what it finds as a row of the statistics relation (`frontend.sql.planner.statistics`), for the
-planner. VACUUM has nothing to do, since old versions are removed by the view's own garbage queue; VACUUM
-ANALYZE is ANALYZE.
+ANALYZE samples a table's rows and stores the result as a row of the planner's statistics relation
+(`frontend.sql.planner.statistics`). VACUUM does nothing, because the storage view's garbage queue removes old row
+versions. VACUUM ANALYZE is the same as ANALYZE.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CHUNK_ROWS = 512
 
 
 def vacuum(environment: DdlEnvironment, node: syntax_commands.Vacuum) -> Steps:
-    """VACUUM [ANALYZE] and ANALYZE."""
+    """Execute VACUUM [ANALYZE] or ANALYZE."""
     tag = "ANALYZE" if node.analyze_only else "VACUUM"
     analyze = _checked_options(node)
     tables = _targets(environment, node, tag)
@@ -47,7 +47,7 @@ _BUFFERS_KB_MIN, _BUFFERS_KB_MAX = 128, 16 << 20
 
 
 def _checked_options(node: syntax_commands.Vacuum) -> bool:
-    """Whether to analyze. All else that can be asked for makes no difference here, but is checked as PostgreSQL does."""
+    """Validate the options as PostgreSQL does, and return whether to analyze. No other option has effect."""
     known = _FLAGS if node.analyze_only else _FLAGS | _VACUUM_FLAGS
     flags = dict(known)
     workers, buffers = 0, None
@@ -119,7 +119,8 @@ def _targets(environment: DdlEnvironment, node: syntax_commands.Vacuum, tag: str
     tables: list[Table] = []
     for target in node.targets:
         system = names.look_up(environment, target.relation)
-        if isinstance(system, registry.VirtualRelation):  # made of definitions: there is nothing to be done
+        # System relations are computed from the catalog and store no rows.
+        if isinstance(system, registry.VirtualRelation):
             if not environment.context.principal.is_superuser:
                 _skip(environment, system.name, tag)
             continue
@@ -143,9 +144,9 @@ def _targets(environment: DdlEnvironment, node: syntax_commands.Vacuum, tag: str
 
 
 def _may_maintain(environment: DdlEnvironment, table: Table, tag: str) -> bool:
-    """The owners of a table and of the database may; others are told so, and the statement goes on."""
+    """Check whether the current role owns the table or the database. If not, send a warning."""
     context = environment.context
-    if context.principal.owns(table) or context.principal.has_rights_of(context.authority.database.owner):
+    if context.principal.owns(table) or context.principal.has_privileges_of(context.authority.database.owner):
         return True
     _skip(environment, table.name, tag)
     return False
@@ -161,7 +162,7 @@ def _analyze(environment: DdlEnvironment, table: Table) -> Work:
     low = keys.prefix(table.storage, 0)
     ranges = len(transaction.ranges)
     scan = transaction.scan(low, keys.successor(low))
-    del transaction.ranges[ranges:]  # an approximate count need not be serializable
+    del transaction.ranges[ranges:]  # Statistics are approximate, so the scan need not be serializable.
     sampler = Sampler(table, environment.draft.catalog)
     while not scan.done:
         sampler.take(scan.fetch(CHUNK_ROWS))

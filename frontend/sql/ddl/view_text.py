@@ -1,6 +1,7 @@
-"""Making a view's query independent of the search path and of columns that are added later.
+"""Makes a view's query independent of the search path and of columns that are added later.
 
-Relations get their schema, `*` is written out. Names of WITH queries are left alone where they are in scope.
+Relation names are schema-qualified and `*` is expanded. The names of WITH queries are left unchanged where they are in
+scope.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
 
 Scope = tuple[syntax.CommonTable, ...]
-"""The WITH queries that can be named at a place, outermost first."""
+"""The WITH queries in scope at a point in the query, outermost first."""
 
 
 def qualify_view(query: syntax.Select, environment: DdlEnvironment) -> list[int]:
-    """Edit the tree in place; returns the OIDs of the user relations that it names, in order of appearance."""
+    """Qualify a view's query in place. Return the OIDs of the user relations it names, in order."""
     context = environment.context
     binding = StatementBinding(environment.draft.catalog, context.search_path, registry, context)
     binding.row_security = False
@@ -38,17 +39,23 @@ def qualify_view(query: syntax.Select, environment: DdlEnvironment) -> list[int]
 
 
 def qualify_expression(expression: syntax.Expression, environment: DdlEnvironment, spelling: Spelling) -> list[int]:
-    """Do the same for an expression with subqueries; `spelling` comes from binding this very tree."""
+    """Qualify the subqueries of an expression in place, and return the OIDs of the user relations named.
+
+    `spelling` must come from binding this same tree object.
+    """
     writer = _Qualifier(environment, spelling)
     writer.inside(expression, ())
     return list(writer.relations)
 
 
 def spell_out_joins(query: syntax.Select, environment: DdlEnvironment, relation: tuple[str, str]) -> bool:
-    """Edit a stored query before columns are added to a relation (schema, name) that it reads; whether that was needed.
+    """Rewrite a stored query before columns are added to a relation it reads. Return whether it changed.
 
-    `(a CROSS JOIN b) j (x, y, z)` names columns by their places, and a new column of `a` would move those of `b`. It becomes a
-    subquery with the columns that there are now.
+    `(a CROSS JOIN b) j (x, y, z)` names columns by position, so a new column of `a` would shift those of `b`. Such a
+    join becomes a subquery that lists the current columns.
+
+    Args:
+        relation: The (schema, name) of the relation that gets new columns.
     """
     writer = _Joins(environment, relation)
     writer.query(query, ())
@@ -71,7 +78,7 @@ class _Qualifier:
         self.relations: dict[int, None] = {}
 
     def query(self, node: syntax.Select, scope: Scope) -> None:
-        """A query and everything in it."""
+        """Qualify a query and everything nested in it."""
         if node.with_ is not None:
             names = tuple(node.with_.tables)
             for place, table in enumerate(names):
@@ -91,7 +98,7 @@ class _Qualifier:
                 self.inside(getattr(node, name), scope)
 
     def inside(self, value: object, scope: Scope) -> None:
-        """Queries within expressions."""
+        """Qualify the queries nested in an expression."""
         if isinstance(value, syntax.Select):
             self.query(value, scope)
         elif isinstance(value, syntax.FromItem):
@@ -104,7 +111,7 @@ class _Qualifier:
                 self.inside(element, scope)
 
     def item(self, item: syntax.FromItem, scope: Scope) -> None:
-        """One item of FROM."""
+        """Qualify one FROM item."""
         match item:
             case syntax.TableItem():
                 self.relation(item, scope)
@@ -120,7 +127,7 @@ class _Qualifier:
                     self.inside(getattr(item, name), scope)
 
     def relation(self, item: syntax.TableItem, scope: Scope) -> None:
-        """Give the relation its schema, unless it is a WITH query."""
+        """Add the schema to a relation name, unless the name refers to a WITH query."""
         name = item.relation
         if name.schema is None and any(table.name == name.name for table in scope):
             return
@@ -139,7 +146,7 @@ class _Qualifier:
     # ── stars ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def target(self, query: syntax.Select, target: syntax.Target) -> list[syntax.Target]:
-        """Return a target as it is, or a star as the columns that the binder found for it."""
+        """Return a target unchanged, or a star expanded to the columns that the binder resolved for it."""
         node = target.expression
         if id(node) not in self.spelling.stars:
             return [target]
@@ -166,7 +173,7 @@ class _Qualifier:
 
 
 class _Joins(_Qualifier):
-    """Puts subqueries in place of joins of a relation that have an alias."""
+    """Replaces each aliased join that reads the given relation with a subquery."""
 
     def __init__(self, environment: DdlEnvironment, relation: tuple[str, str]) -> None:
         super().__init__(environment, Spelling())
@@ -184,7 +191,7 @@ class _Joins(_Qualifier):
             item.right = self.without_alias(item.right)
 
     def without_alias(self, item: syntax.FromItem) -> syntax.FromItem:
-        """The same rows under the same names, whatever columns the join gets."""
+        """Wrap an aliased join of the relation in a subquery, so that added columns do not shift its names."""
         if not isinstance(item, syntax.JoinItem) or item.alias is None or not self._reads(item):
             return item
         alias, item.alias = item.alias, None
@@ -193,14 +200,17 @@ class _Joins(_Qualifier):
         return syntax.SubqueryItem(query=syntax.Select(targets=[star], from_=[item]), alias=alias)
 
     def _reads(self, item: syntax.FromItem) -> bool:
-        """Whether the relation gives columns to an item of FROM."""
+        """Check whether the relation contributes columns to a FROM item."""
         if isinstance(item, syntax.JoinItem):
             return self._reads(item.left) or self._reads(item.right)
         return isinstance(item, syntax.TableItem) and (item.relation.schema, item.relation.name) == self.relation_name
 
 
 def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bool, types: Types) -> syntax.Target:
-    """A column of `SELECT *`; what a join has merged out of two columns or types has no qualifier, but its parts have."""
+    """Return the explicit target for one column of `SELECT *`.
+
+    A column that a join merges from two columns or types cannot be qualified itself, but its parts can.
+    """
 
     def expression(value: logical.Expression) -> syntax.Expression | None:
         qualifier = qualifier_of(level, column, value)
@@ -208,7 +218,8 @@ def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bo
             return syntax.ColumnReference(names=[qualifier, column])
         if isinstance(value, logical.Cast):
             operand = expression(value.operand)
-            name = syntax.TypeName(["pg_catalog", types.fact(value.type).name])  # only built-in types are converted
+            # A join casts only between built-in types.
+            name = syntax.TypeName(["pg_catalog", types.fact(value.type).name])
             return None if operand is None else syntax.Cast(operand, name)
         if not isinstance(value, logical.Coalesce):
             return None
@@ -223,9 +234,9 @@ def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bo
 
 
 def _columns(qualifier: list[str], names: list[str]) -> list[syntax.Target]:
-    """Return the columns of one FROM item.
+    """Return the targets for the columns of one FROM item.
 
-    Where two have the same name the star stays. That item is not a table, so it never gets more columns.
+    If two columns have the same name, the star is kept. Such an item is not a table, so it never gains columns.
     """
     if len(set(names)) < len(names):
         return [syntax.Target(expression=syntax.ColumnReference(names=qualifier, star=True))]
@@ -237,7 +248,7 @@ def _column(names: list[str]) -> syntax.Target:
 
 
 def _leaves(item: syntax.FromItem) -> list[str | None]:
-    """The names under which an item's columns can be qualified; None where a join merges columns."""
+    """Return the names that can qualify a FROM item's columns, with None for a join that merges columns."""
     match item:
         case syntax.TableItem(alias=alias, relation=relation):
             return [relation.name if alias is None else alias.name]

@@ -1,9 +1,9 @@
 """CREATE [OR REPLACE] VIEW.
 
-A view keeps its query as SQL text in which every relation has its schema and every star is written out, so that it means the
-same under any search path and after columns are added. What it reads is recorded (relations and columns), which is what DROP
-and ALTER look at. Renaming a relation or column that a view reads rewrites the text: the new name gets the old one as its
-alias, exactly as PostgreSQL prints such a view.
+A view stores its query as SQL text with every relation schema-qualified and every star expanded, so the text keeps its
+meaning under any search path and after columns are added. The relations and columns that it reads are recorded for DROP
+and ALTER to check. Renaming one of them rewrites the text: the new name gets the old name as an alias, exactly as
+PostgreSQL prints such a view.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.columns import require_usage
-from frontend.sql.ddl.default_privileges import first_acl
-from frontend.sql.ddl.environment import at_once
+from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import VIEW_OPTIONS, checked_options
-from frontend.sql.ddl.renames import views_follow
+from frontend.sql.ddl.renames import update_dependent_views
 from frontend.sql.parser import syntax
 from frontend.types import oids
 from storage.catalog.objects import Column, View, is_temporary
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 def _recursive(node: syntax_commands.CreateView) -> syntax.Select:
-    """CREATE RECURSIVE VIEW v (a) AS q is a view over WITH RECURSIVE v (a) AS (q) SELECT a FROM v."""
+    """Return the query for CREATE RECURSIVE VIEW v (a) AS q: `WITH RECURSIVE v (a) AS (q) SELECT a FROM v`."""
     name = node.relation.name
     table = syntax.CommonTable(name=name, columns=node.columns, query=node.query)
     return syntax.Select(
@@ -42,9 +42,9 @@ def _recursive(node: syntax_commands.CreateView) -> syntax.Select:
     )
 
 
-@at_once
+@as_generator
 def create_view(environment: DdlEnvironment, node: syntax_commands.CreateView) -> str:
-    """CREATE VIEW; OR REPLACE may add columns at the end but not change the others (42P16)."""
+    """Execute CREATE VIEW. OR REPLACE may append columns, but raises 42P16 if it changes existing ones."""
     query = expressions.bind_view(environment, _recursive(node) if node.recursive else node.query)
     persistence = node.persistence
     if persistence == "permanent" and any(map(is_temporary, query.relations)):
@@ -86,13 +86,13 @@ def create_view(environment: DdlEnvironment, node: syntax_commands.CreateView) -
         grouped_keys=query.grouped_keys,
         options=options,
         comment=None if old is None else old.comment,
-        acl=first_acl(draft.catalog, "r", owner, schema.oid) if old is None else old.acl,
+        acl=initial_acl(draft.catalog, "r", owner, schema.oid) if old is None else old.acl,
         version=0 if old is None else old.version,
     )
     if old is not None and old.oid in query.relations:
         raise SqlError("42P17", f'infinite recursion detected in rules for relation "{old.name}"')
     if old is not None:
-        views_follow(environment, old, view.columns)
+        update_dependent_views(environment, old, view.columns)
     draft.put(view)
     draft.rely_on(schema.oid, *query.relations)
     return "CREATE VIEW"

@@ -1,4 +1,4 @@
-"""Types and expressions as PostgreSQL prints them; the half of `deparse` that needs no queries but those inside of expressions."""
+"""Deparsing of types and expressions in PostgreSQL's format. A subclass prints the subqueries inside them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from frontend.sql.parser.syntax import Expression, Select, TypeName
 
 
 def _string(text: str) -> str:
-    """A string constant of an expression; PostgreSQL prints these without E, for standard_conforming_strings."""
+    """Quote a string constant without an E prefix, as PostgreSQL does with standard_conforming_strings."""
     escaped = text.replace("'", "''")
     return f"'{escaped}'"
 
@@ -47,7 +47,7 @@ _ZONES = {
 }
 
 
-# by what PostgreSQL's isSimpleNode says: what needs no parentheses as a part of another expression …
+# Nodes that need no parentheses inside another expression, following PostgreSQL's isSimpleNode.
 _PRIMARIES = (
     syntax.ColumnReference,
     syntax.Constant,
@@ -68,7 +68,7 @@ _PRIMARIES = (
     syntax.SetToDefault,
     syntax.CurrentOf,
 )
-# … and what prints its own parentheses when the style is not pretty
+# Nodes that are always parenthesized unless pretty-printing is on.
 _OPERATIONS = (
     syntax.Operator,
     syntax.Quantified,
@@ -92,7 +92,7 @@ def _operator_name(name: str, schema: str | None) -> str:
 
 
 def _function_name(names: list[str]) -> str:
-    """A function's name: keywords that may name functions stand unquoted, those that may not are quoted."""
+    """Format a function name, quoting it if it is a keyword that requires quotes."""
     if len(names) == 1:
         category = KEYWORDS.get(names[0], "U")
         if category == "T" and PLAIN_IDENTIFIER.match(names[0]):
@@ -104,15 +104,15 @@ PARENTHESISED_SYNTAX = ("is normalized", "at time zone", "overlaps")
 
 
 def _is_wordy(node: syntax.FunctionCall) -> bool:
-    """Whether the call is written as an operator of words, which needs parentheses inside of others."""
+    """Check whether the call is written as a keyword operator, which needs parentheses when nested."""
     return node.syntax in PARENTHESISED_SYNTAX
 
 
 def _is_simple(node: Expression, parent: Expression) -> bool:
-    """Whether pretty printing leaves out the parentheses of an operation in its parent (isSimpleNode)."""
+    """Check whether pretty-printing omits the parentheses around `node` in `parent` (isSimpleNode)."""
     if isinstance(parent, syntax.BooleanExpression):
         if isinstance(node, syntax.BooleanExpression):
-            # a chain inside of one of its kind keeps its parentheses: it was not written flat
+            # AND inside AND, or OR inside OR, keeps its parentheses, because the original was nested.
             return parent.kind != "not" and (node.kind == "not" or (node.kind, parent.kind) == ("and", "or"))
         return isinstance(node, _OPERATIONS)
     if isinstance(node, syntax.Operator) and isinstance(parent, syntax.Operator):
@@ -128,11 +128,11 @@ def _is_simple(node: Expression, parent: Expression) -> bool:
 
 
 class ExpressionDeparser:
-    """Prints trees in one style.
+    """Converts expression syntax trees to SQL text.
 
     Args:
-        pretty: leave out parentheses as pg_get_expr(…, true) does, which psql shows; otherwise print them all, as for
-            pg_dump and for storing.
+        pretty: Omit redundant parentheses, like pg_get_expr(…, true), which psql uses. Otherwise print all of them, as
+            for pg_dump and for stored text.
     """
 
     __slots__ = ("indentation", "pretty")
@@ -142,14 +142,14 @@ class ExpressionDeparser:
         self.indentation = 0
 
     def type_name(self, name: TypeName) -> str:
-        """A type's name as format_type prints it."""
+        """Format a type name as format_type does."""
         modifiers = f"({','.join(self.expression(item) for item in name.modifiers)})" if name.modifiers else ""
         names = name.names
         if len(names) == 2 and names[0] == "pg_catalog" and names[1] in _TYPE_WORDS and not name.percent_type:
             kind = names[1]
             text = _TYPE_WORDS[kind]
             if kind in ("bpchar", "bit") and not modifiers:
-                text = f"pg_catalog.{kind}"  # `character` without a length would be character(1)
+                text = f"pg_catalog.{kind}"  # `character` without a length would mean character(1)
             if kind == "interval" and name.interval_fields:
                 text += " " + name.interval_fields
             text += modifiers + _ZONES.get(kind, "")
@@ -159,7 +159,7 @@ class ExpressionDeparser:
         return "SETOF " + text if name.setof else text
 
     def expression(self, node: Expression) -> str:
-        """An expression that stands alone or in a list: in parentheses of its own unless the style is pretty."""
+        """Format a standalone expression or list item. Operations are parenthesized unless `pretty` is set."""
         text = self._bare(node)
         return f"({text})" if not self.pretty and isinstance(node, _OPERATIONS) else text
 
@@ -173,7 +173,7 @@ class ExpressionDeparser:
         return ", ".join(self.expression(node) for node in nodes)
 
     def _operand(self, node: Expression, parent: Expression | None = None) -> str:
-        """An expression as part of `parent`: in parentheses unless it cannot be misread."""
+        """Format an operand of `parent`, in parentheses unless it is unambiguous without them."""
         text = self._bare(node)
         if isinstance(node, _PRIMARIES) or (isinstance(node, syntax.FunctionCall) and not _is_wordy(node)):
             return text
@@ -196,7 +196,7 @@ class ExpressionDeparser:
         if node.array is not None:
             inside = self.expression(node.array)
             if isinstance(node.array, syntax.SubqueryExpression) and node.array.kind == "scalar":
-                inside = f"({inside})"  # one pair would make it the query itself
+                inside = f"({inside})"  # with only one pair, this would parse as ANY (subquery)
         name = _operator_name(node.name, node.schema)
         return f"{self._operand(node.left)} {name} {node.kind.upper()} ({inside})"
 
@@ -261,7 +261,7 @@ class ExpressionDeparser:
         return text if node.escape is None else f"{text} ESCAPE {self._operand(node.escape)}"
 
     def _case(self, node: syntax.Case) -> str:
-        """On lines of its own, as PostgreSQL prints CASE in every style."""
+        """Format CASE on multiple lines, as PostgreSQL does with or without pretty-printing."""
         edge = "\n" + " " * self.indentation
         self.indentation += 4
         inside = "\n" + " " * self.indentation
@@ -278,7 +278,8 @@ class ExpressionDeparser:
     def _cast(self, node: syntax.Cast) -> str:
         name = self.type_name(node.type)
         if node.literal and isinstance(node.operand, syntax.Constant):
-            # printed as a cast would be shorter, but INTERVAL's fields and the tree want it as it was
+            # Keep the typed-literal syntax. A cast would be shorter, but would change the tree and the handling of
+            # INTERVAL fields.
             return self._typed_literal(node, node.operand)
         operand = node.operand
         literal = isinstance(operand, syntax.Parameter) or (
@@ -309,7 +310,7 @@ class ExpressionDeparser:
         return f"{'ROW' if node.explicit else ''}({self._list(node.elements)})"
 
     def _indirection_base(self, node: Expression) -> str:
-        """What may be followed by brackets or a field without parentheses, and all else in them."""
+        """Format the operand of a subscript or field selection, in parentheses where required."""
         text = self._bare(node)
         if isinstance(node, syntax.Parameter | syntax.Subscript | syntax.FieldSelection):
             return text
@@ -391,7 +392,7 @@ class ExpressionDeparser:
         return "VARIADIC " + self.expression(argument)
 
     def _special(self, node: syntax.FunctionCall) -> str:
-        """The special syntaxes as they are written; the arguments are in the order of the function."""
+        """Format a call that has special SQL syntax. `node.arguments` is in the function's parameter order."""
         function = node.names[-1]
         arguments = node.arguments
         text = [self.expression(argument) for argument in arguments]
@@ -438,7 +439,7 @@ class ExpressionDeparser:
         return ", ".join(self._sort_item(item) for item in items)
 
     def _sortable(self, node: Expression) -> str:
-        """An item of ORDER BY or GROUP BY, with the parentheses that PostgreSQL puts around what is no plain column."""
+        """Format an ORDER BY or GROUP BY item, parenthesizing complex expressions as PostgreSQL does."""
         text = self.expression(node)
         if isinstance(node, syntax.ColumnReference | syntax.Constant | syntax.Parameter | syntax.GroupingSet):
             return text
@@ -479,6 +480,7 @@ class ExpressionDeparser:
         return f"{self._operand(bound.offset)} {bound.kind.split()[1].upper()}"
 
     def query(self, query: Select) -> str:
+        """Format a query. Subclasses must implement this."""
         raise NotImplementedError
 
     def _column(self, node: syntax.ColumnReference) -> str:

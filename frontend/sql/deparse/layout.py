@@ -1,14 +1,15 @@
-"""Queries over several lines, laid out as PostgreSQL lays out view definitions (pg_get_viewdef, psql's \\d+ and \\sv).
+"""Multi-line query formatting that matches PostgreSQL's view definitions (pg_get_viewdef, psql's \\d+ and \\sv).
 
-Each clause begins a line; its keyword stands 1 to 3 columns in, so that the clauses' ends line up under SELECT:
+Each clause starts a new line. Its keyword is indented by 1 to 3 columns, so that it aligns under SELECT:
 
-     SELECT a.id,                      a query in a query is 8 columns further in:
+     SELECT a.id,                      a subquery is indented by 8 more columns:
         b.v                                ( SELECT max(t.id) AS max
        FROM a                                     FROM t)
          JOIN b ON a.id = b.id
       WHERE a.id > 5
 
-`name_targets` adds the names that PostgreSQL writes out: AS max for an unnamed max(…), AS x for a view's own column names.
+`name_targets` adds the aliases that PostgreSQL prints: AS max for an unnamed max(…), and AS x for the view's own column
+names.
 """
 
 from __future__ import annotations
@@ -24,20 +25,20 @@ from frontend.sql.parser import syntax
 from frontend.sql.parser.syntax import Expression, FromItem, Select, Target
 
 STEP = 8
-"""Columns from a query to the queries inside it."""
+"""The indentation of a subquery relative to its parent, in columns."""
 
 
 class LayoutDeparser(Deparser):
-    """`Deparser` with line breaks; `indentation` is the column of the query that is being written."""
+    """A `Deparser` that inserts line breaks. `indentation` is the column of the query being formatted."""
 
     __slots__ = ()
 
     def _line(self, text: str, plus: int) -> str:
-        """A line of its own, `plus` columns further in than the query it belongs to."""
+        """Start a new line that is indented `plus` columns from the current query."""
         return "\n" + " " * (self.indentation - STEP + plus) + text
 
     def query(self, query: Select) -> str:
-        """A query; its first line begins with a blank."""
+        """Format a query on multiple lines. The first line starts with a space."""
         text = ""
         if query.with_ is not None:
             self.indentation += STEP
@@ -148,7 +149,7 @@ class LayoutDeparser(Deparser):
 
 
 def name_targets(query: Select, names: Sequence[str]) -> None:
-    """Write out the names of output columns: `names` at the top, what they are called inside."""
+    """Add explicit output column aliases in place: `names` at the top level, default names elsewhere."""
     expressions = [node.query for node in walk(query) if isinstance(node, syntax.SubqueryExpression)]
     unnamed = {id(leaf) for inner in expressions for leaf in _leaves(inner)}
     for node in walk(query):
@@ -164,9 +165,9 @@ def name_targets(query: Select, names: Sequence[str]) -> None:
 
 
 def qualify_columns(query: Select, columns_of: Callable[[syntax.TableItem], Collection[str]]) -> None:
-    """Columns get their table's name, except in a query that is alone and has but one table.
+    """Qualify column names with their table in place, but unqualify them in a top level without WITH.
 
-    Only where a query reads one table: with more, the names are as they were written.
+    Only queries that read a single table are changed. In other queries the names stay as written.
     """
     for node in walk(query):
         if not isinstance(node, Select) or len(node.from_) != 1 or not isinstance(node.from_[0], syntax.TableItem):
@@ -187,7 +188,7 @@ def qualify_columns(query: Select, columns_of: Callable[[syntax.TableItem], Coll
 
 
 def _own_columns(value: object) -> Iterator[syntax.ColumnReference]:
-    """Column references that are not inside a query of their own."""
+    """Yield the column references in `value`, excluding those in subqueries."""
     if isinstance(value, syntax.ColumnReference):
         if not value.star:
             yield value
@@ -200,7 +201,7 @@ def _own_columns(value: object) -> Iterator[syntax.ColumnReference]:
 
 
 def _leaves(query: Select) -> Iterator[Select]:
-    """The plain queries of a set operation, or the query itself."""
+    """Yield the leaf queries of a set operation, or the query itself if it is not one."""
     if query.operation is None:
         yield query
         return
@@ -237,11 +238,11 @@ def deparse_view(
     *,
     pretty: bool = False,
 ) -> str:
-    """A view's query with a leading blank and without a semicolon; edits the tree.
+    """Format a view's query with a leading space and no semicolon. This modifies the tree.
 
     Args:
-        names: the view's columns.
-        columns_of: the columns of a table in FROM; empty for what is none (a WITH query).
+        names: The view's column names.
+        columns_of: Returns the column names of a FROM item, or nothing if it is not a table (a WITH query).
     """
     qualify_columns(query, columns_of)
     name_targets(query, names)

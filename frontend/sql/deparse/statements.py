@@ -1,16 +1,16 @@
-"""Syntax tree → SQL text, in the form in which PostgreSQL prints stored expressions and views.
+"""Converts syntax trees to SQL text, in the format that PostgreSQL uses for stored expressions and views.
 
-    deparse_expression(tree)   as pg_get_expr: ((a > 1) AND (b = 'x'::text)); pretty: a > 1 AND b = 'x'::text
-    deparse_query(tree)        as pg_get_viewdef without its line breaks and semicolon
-    deparse_type(tree)         as format_type: integer, character varying(10), timestamp(3) with time zone
+    deparse_expression(tree)   like pg_get_expr: ((a > 1) AND (b = 'x'::text)); pretty: a > 1 AND b = 'x'::text
+    deparse_query(tree)        like pg_get_viewdef, without line breaks or semicolon
+    deparse_type(tree)         like format_type: integer, character varying(10), timestamp(3) with time zone
 
-Used to keep defaults, checks, views and index expressions as text and to show them in \\d. PostgreSQL prints an analysed
-tree, this prints a syntax tree, so what analysis adds (types of literals, implicit casts, qualified columns) is printed
-only if the tree has it: the binder writes it into the tree before it is stored. The layout is PostgreSQL's: operations in
-parentheses (fewer when pretty), casts as `::`, keywords in capitals.
+This is used to store defaults, checks, views and index expressions as text, and to show them in \\d. PostgreSQL prints
+an analyzed tree, whereas this module prints a syntax tree. The results of analysis (literal types, implicit casts,
+qualified columns) therefore appear only if they were written into the tree before it was stored. The layout is
+PostgreSQL's: parenthesized operations (fewer when pretty-printing), casts as `::`, and uppercase keywords.
 
-`parse(deparse(tree))` is the same tree but for positions (`syntax.same`); tests/frontend/sql/test_deparse.py proves it over
-the whole corpus of statements.
+`parse(deparse(tree))` equals the original tree except for positions (`syntax.same`). tests/frontend/sql/test_deparse.py
+checks this for the whole statement corpus.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from frontend.sql.parser.syntax import Expression, FromItem, Select, Target, Typ
 
 
 def relation(name: syntax.RelationName) -> str:
+    """Format a possibly qualified relation name, quoting its parts as needed."""
     return qualified([part for part in (name.catalog, name.schema, name.name) if part is not None])
 
 
@@ -59,19 +60,19 @@ _CALLS = (syntax.FunctionCall, syntax.Coalesce, syntax.NullIf, syntax.MinMax, sy
 
 
 def is_call(node: Expression) -> bool:
-    """Whether an expression looks like a call, which stands in definitions without parentheses of its own."""
+    """Check whether an expression prints like a function call, and so needs no parentheses in DDL."""
     return isinstance(node, _CALLS) and not (
         isinstance(node, syntax.FunctionCall) and node.syntax in PARENTHESISED_SYNTAX
     )
 
 
 class Deparser(ExpressionDeparser):
-    """Prints queries and statements, too."""
+    """Extends `ExpressionDeparser` to queries and DML statements."""
 
     __slots__ = ()
 
     def query(self, query: Select) -> str:
-        """A query on one line, without a semicolon."""
+        """Format a query on one line, without a semicolon."""
         parts = []
         if query.with_ is not None:
             parts.append(self._with(query.with_))
@@ -98,7 +99,7 @@ class Deparser(ExpressionDeparser):
         return " ".join(parts)
 
     def _branch(self, query: Select, parent: Select) -> str:
-        """One side of a set operation: in parentheses where it has clauses of its own or is one that binds otherwise."""
+        """Format one side of a set operation, in parentheses if its clauses or precedence require them."""
         text = self.query(query)
         own = query.order_by or query.limit or query.offset or query.locking or query.with_
         same = (query.operation, query.all_rows) == (parent.operation, parent.all_rows) and query is parent.left
@@ -176,7 +177,7 @@ class Deparser(ExpressionDeparser):
         return f"({', '.join(one(column) for column in columns)})"
 
     def _modified_table(self, item: syntax.TableItem) -> str:
-        """The target of UPDATE, DELETE and MERGE; its alias may be a word that needs AS."""
+        """Format the target of UPDATE, DELETE or MERGE. AS is always printed, since some aliases need it."""
         return ("ONLY " if item.only else "") + relation(item.relation) + _alias(item.alias)
 
     def _function_item(self, item: syntax.FunctionItem) -> str:
@@ -212,10 +213,7 @@ class Deparser(ExpressionDeparser):
         return f"{self._from_item(item.left)} {word} {right} ON ({self.expression(item.condition)})"
 
     def row_statement(self, statement: syntax.Statement) -> str:
-        """A query, INSERT, UPDATE, DELETE or MERGE.
-
-        Raises: SqlError 0A000 for any other statement.
-        """
+        """Format a query, INSERT, UPDATE, DELETE or MERGE. Raise 0A000 for any other statement."""
         if isinstance(statement, Select):
             return self.query(statement)
         if isinstance(statement, syntax.Insert):
@@ -302,7 +300,10 @@ class Deparser(ExpressionDeparser):
         return text + (" DEFAULT VALUES" if when.values is None else f" VALUES ({self._list(when.values)})")
 
     def index_element(self, element: syntax.IndexElement) -> str:
-        """A column or expression of an index, as pg_get_indexdef prints it: functions bare, other expressions in ( )."""
+        """Format an index column or expression as pg_get_indexdef does.
+
+        Expressions other than function calls are parenthesized.
+        """
         if element.name is not None:
             text = quote_identifier(element.name)
         else:
@@ -324,28 +325,28 @@ class Deparser(ExpressionDeparser):
 
 
 def deparse_expression(node: Expression, *, pretty: bool = False) -> str:
-    """An expression as pg_get_expr prints it."""
+    """Format an expression as pg_get_expr does."""
     return Deparser(pretty=pretty).expression(node)
 
 
 def deparse_query(query: Select, *, pretty: bool = False) -> str:
-    """A query on one line, without a semicolon."""
+    """Format a query on one line, without a semicolon."""
     return Deparser(pretty=pretty).query(query)
 
 
 def deparse_row_statement(statement: syntax.Statement, *, pretty: bool = False) -> str:
-    """A query, INSERT, UPDATE, DELETE or MERGE.
-
-    Raises: SqlError 0A000 for any other statement.
-    """
+    """Format a query, INSERT, UPDATE, DELETE or MERGE. Raise 0A000 for any other statement."""
     return Deparser(pretty=pretty).row_statement(statement)
 
 
 def deparse_type(name: TypeName) -> str:
-    """A type's name as format_type prints it."""
+    """Format a type name as format_type does."""
     return Deparser().type_name(name)
 
 
 def deparse_index_element(element: syntax.IndexElement, *, pretty: bool = False) -> str:
-    """A column or expression of an index, as pg_get_indexdef prints it: functions bare, other expressions in ( )."""
+    """Format an index column or expression as pg_get_indexdef does.
+
+    Expressions other than function calls are parenthesized.
+    """
     return Deparser(pretty=pretty).index_element(element)

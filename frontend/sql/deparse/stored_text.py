@@ -1,4 +1,4 @@
-"""Editing SQL text that the catalog stores: parse, change the tree, print it again."""
+"""Editing of SQL text stored in the catalog: parse it, modify the tree, and deparse it again."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from frontend.sql.parser import syntax
 from frontend.sql.parser.statements import parse, parse_expression
 
 Name = tuple[str, str]
-"""(schema, relation)."""
+"""(schema name, relation name)."""
 
 
 @cache
 def parsed_expression(text: str) -> syntax.Expression:
-    """A stored expression as a tree; shared, so it must not be changed."""
+    """Parse a stored expression. The tree is cached and shared; do not modify it."""
     return parse_expression(text)
 
 
 def parse_view(text: str) -> syntax.Select:
-    """A stored view query as a tree."""
+    """Parse a stored view query into a new tree. Raise XX000 if the text is not a single query."""
     statements = parse(text)
     statement = statements[0].statement
     if len(statements) != 1 or not isinstance(statement, syntax.Select):
@@ -32,7 +32,7 @@ def parse_view(text: str) -> syntax.Select:
 
 
 def walk(node: object) -> Iterator[syntax.Node]:
-    """Every node of a tree, parents first."""
+    """Yield every node of a syntax tree, parents first."""
     if isinstance(node, syntax.Node):
         yield node
         for name in node.__struct_fields__:
@@ -49,7 +49,7 @@ def _change_tables(query: syntax.Select, change: Callable[[syntax.TableItem], No
 
 
 def expression_with_column_renamed(text: str, old: str, new: str) -> str:
-    """An expression of a table (whose columns it names plainly) after one of them got another name."""
+    """Return the text of a table's stored expression with references to column `old` renamed to `new`."""
     tree = parse_expression(text)
     changed = False
     for node in walk(tree):
@@ -60,9 +60,11 @@ def expression_with_column_renamed(text: str, old: str, new: str) -> str:
 
 
 def view_with_relation_renamed(text: str, before: Name, after: Name, *, alias: str | None) -> str:
-    """A view's query after a relation that it reads got another name or schema.
+    """Return a view's query text, updated for a relation that was renamed or moved to another schema.
 
-    `alias`: what columns are qualified with in the text; given to the relation where it has no alias yet.
+    Args:
+        alias: The name that qualifies the relation's columns in the text. It becomes the relation's alias where it has
+            none.
     """
 
     def change(item: syntax.TableItem) -> None:
@@ -79,10 +81,11 @@ def view_with_relation_renamed(text: str, before: Name, after: Name, *, alias: s
 def view_following_columns(
     query: syntax.Select, relation: Name, before: Sequence[tuple[int, str]], after: Sequence[tuple[int, str]]
 ) -> bool:
-    """Edit a view's query after the live columns (number, name) of a relation that it reads have changed; whether that was needed.
+    """Update a view's query in place after a relation's columns changed. Return True if it was modified.
 
-    Columns keep the names that the query knows them by, in an alias list where those differ from their own; a new column
-    whose name the query gives to another one, or joins by (USING), gets a name that it does not use.
+    `before` and `after` list the relation's live columns as (number, name). Existing columns keep the names that the
+    query uses for them, through a column alias list where necessary. A new column gets an unused alias if the query
+    already uses its name for another column or in USING.
     """
     changed = False
     joined = {name for node in walk(query) if isinstance(node, syntax.JoinItem) for name in node.using}

@@ -1,1 +1,1 @@
-"""The run time of compiled plans: what generated code calls because it is not worth generating."""
+"""Runtime library of compiled plans: helpers that generated code calls because they are not worth generating."""

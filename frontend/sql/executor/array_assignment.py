@@ -1,8 +1,8 @@
-"""UPDATE … SET array[i] = value: the array with an element or a slice replaced, by PostgreSQL's rules of array_set.
+"""Assignment to array elements and slices (UPDATE … SET array[i] = value), following PostgreSQL's array_set.
 
-Arrays are Python lists whose lower bounds are all 1. What PostgreSQL would answer with another lower bound (writing before the
-first element, or into the middle of nowhere of an empty array) is therefore refused with 0A000. A one-dimensional array
-grows; the elements between become NULL.
+Arrays are Python lists, and their lower bounds are always 1. An assignment that would give another lower bound in
+PostgreSQL (before the first element, or at a subscript other than 1 in an empty array) is therefore rejected with
+0A000. A one-dimensional array grows as needed, and any gap is filled with NULLs.
 """
 
 from __future__ import annotations
@@ -15,11 +15,15 @@ from frontend.sql.executor.values import OMITTED
 Subscripts = tuple[Any, ...]
 
 ELEMENTS_MAX = 134_217_727
-"""PostgreSQL's MaxArraySize: elements of one array (54000 above)."""
+"""Maximum number of elements in an array (PostgreSQL's MaxArraySize). Exceeding it raises 54000."""
 
 
 def assign_element(array: Any, subscripts: Subscripts, value: Any) -> Any:
-    """array[i][j]… = value. 2202E where the subscripts do not fit the dimensions."""
+    """Return a copy of `array` with the element at `subscripts` set to `value`.
+
+    Raises:
+        SqlError: 2202E if the subscripts do not fit the array's dimensions.
+    """
     _require_numbers(subscripts)
     if not array:
         return _single(subscripts, value)
@@ -34,7 +38,11 @@ def assign_element(array: Any, subscripts: Subscripts, value: Any) -> Any:
 
 
 def assign_slice(array: Any, subscripts: Subscripts, source: Any) -> Any:
-    """array[a:b]… = source; a NULL source changes nothing."""
+    """Return a copy of `array` with a slice replaced by `source`. A NULL source changes nothing.
+
+    Args:
+        subscripts: (lower, upper) for each dimension; either bound can be `OMITTED`.
+    """
     if source is None:
         return array
     for bounds in subscripts:
@@ -87,7 +95,7 @@ def _lower_bound() -> SqlError:
 
 
 def _single(subscripts: Subscripts, value: Any) -> Any:
-    """A new array of one element."""
+    """Return a new array with one element and one dimension per subscript."""
     if any(subscript != 1 for subscript in subscripts):
         raise _lower_bound()
     for _ in subscripts:
@@ -96,7 +104,7 @@ def _single(subscripts: Subscripts, value: Any) -> Any:
 
 
 def _extend(result: list[Any], place: int) -> None:
-    """Make room for `place` with NULLs."""
+    """Pad `result` with NULLs so that it has the index `place`."""
     if place < 0:
         raise _lower_bound()
     if place >= ELEMENTS_MAX:
@@ -105,7 +113,7 @@ def _extend(result: list[Any], place: int) -> None:
 
 
 def _replaced(array: list[Any], subscripts: Subscripts, value: Any) -> list[Any]:
-    """A copy of an array of several dimensions with one element replaced; it does not grow."""
+    """Return a copy of a multidimensional array with one element replaced. Such an array cannot grow."""
     place = subscripts[0] - 1
     if not 0 <= place < len(array):
         raise SqlError("2202E", "array subscript out of range")
@@ -115,7 +123,7 @@ def _replaced(array: list[Any], subscripts: Subscripts, value: Any) -> list[Any]
 
 
 def _taken(source: list[Any], low: int, high: int) -> list[Any]:
-    """The elements that fill low:high."""
+    """Return the leading elements of `source` that fill the slice low:high."""
     if high < low:
         raise SqlError("2202E", "upper bound cannot be less than lower bound")
     values = _flat(source)

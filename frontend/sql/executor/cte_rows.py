@@ -1,7 +1,7 @@
-"""The rows of a WITH query, which any number of scans read, each at its own pace.
+"""The cached rows of a WITH query, which any number of scans can read independently.
 
-As in PostgreSQL, the query runs once, and only as far as a scan asks: a LIMIT ends a recursion that has no end, and rows that
-are never fetched are not locked. Rows are kept for the other scans, on disk beyond `work_mem`.
+As in PostgreSQL, the query runs once, and only as far as a scan reads. A LIMIT therefore ends an infinite recursion,
+and rows that are never fetched are not locked. Rows are kept for the other scans, and spill to disk beyond `work_mem`.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ class CommonRows:
     """One evaluation of a WITH query.
 
     Args:
-        function: the query's generated function, which takes the state and `arguments`; None if the rows are complete.
-        account: number for `ExecutionState.keep`.
-        arguments: values of the outer columns that the query refers to.
+        function: The query's generated function, which takes the state and `arguments`; None if the rows are complete.
+        account: Memory accounting id for `ExecutionState.keep`.
+        arguments: Values of the outer columns that the query references.
     """
 
     __slots__ = ("_account", "_arguments", "_function", "_rows", "_source")
@@ -36,30 +36,30 @@ class CommonRows:
 
     @staticmethod
     def of(rows: list[Any]) -> CommonRows:
-        """Wrap rows that are complete: the work table of a recursive query."""
+        """Wrap a complete list of rows, such as the working table of a recursive query."""
         made = CommonRows(None, 0)
         made._rows = rows
         return made
 
     def all(self, state: ExecutionState) -> list[Any]:
-        """Return all rows at once, in an inline plan."""
+        """Return all rows without yielding, for an inline plan."""
         if self._function is not None:
             self._rows, self._function = self._function(state, *self._arguments), None
         return self._rows
 
     def complete(self, state: ExecutionState) -> Iterator[Any]:
-        """Run the query to its end. Yields what a plan yields when it has no rows to give."""
+        """Run the query to completion, yielding only empty batches and signals such as `Sleep`."""
         while self._function is not None:
             batch = yield from self._advance(state)
             yield [] if type(batch) is list else batch
 
     def batches(self, state: ExecutionState) -> Iterator[Any]:
-        """Yield all rows in lists, and between them the signals of the query, such as `Sleep`."""
+        """Yield all rows in batches, interleaved with the query's signals, such as `Sleep`."""
         place = 0
         while True:
             rows = self._rows
             end = count_of(rows)
-            if place < end and self._function is None and not place:  # the usual case of all scans but the first
+            if place < end and self._function is None and not place:  # The usual case for later scans.
                 walker = iter(rows)
                 while batch := list(islice(walker, _BATCH_ROWS)):
                     yield batch
@@ -77,7 +77,7 @@ class CommonRows:
                 yield made
 
     def _advance(self, state: ExecutionState) -> Any:
-        """Keep and return the query's next batch, or return its next signal. This is a generator."""
+        """Cache and return the query's next batch, or return its next signal. Call with `yield from`."""
         assert self._function is not None
         if self._source is None:
             self._source = self._function(state, *self._arguments)

@@ -1,4 +1,4 @@
-"""Errors of data modification that generated code raises."""
+"""Errors that the generated code of INSERT, UPDATE, DELETE and MERGE raises."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from frontend.errors import SqlError
 
 
 def no_arbiter() -> SqlError:
-    """42P10: no unique index is what ON CONFLICT names."""
+    """Build the 42P10 error for an ON CONFLICT target that matches no unique index."""
     return SqlError("42P10", "there is no unique or exclusion constraint matching the ON CONFLICT specification")
 
 
 def second_time() -> SqlError:
-    """21000: two proposed rows of one INSERT … ON CONFLICT DO UPDATE meet the same row."""
+    """Build the 21000 error for an ON CONFLICT DO UPDATE that would affect the same row twice."""
     return SqlError(
         "21000",
         "ON CONFLICT DO UPDATE command cannot affect row a second time",
@@ -20,15 +20,18 @@ def second_time() -> SqlError:
 
 
 def policy_violation(table: str, policy: str | None, exists: bool, subject: str) -> SqlError:
-    """42501: a row does not pass the table's policies; `exists`: it is there already, in the way of an INSERT … ON CONFLICT DO UPDATE or
-    changed by MERGE."""
+    """Build the 42501 error for a row that violates a row-level security policy.
+
+    Args:
+        exists: Whether it is an existing row, which ON CONFLICT DO UPDATE or MERGE would change.
+    """
     named = "" if policy is None else f' "{policy}"'
     using = " (USING expression)" if exists else ""
     return SqlError("42501", f'{subject} violates row-level security policy{named}{using} for table "{table}"')
 
 
 def merged_twice() -> SqlError:
-    """21000: two source rows of one MERGE change the same row."""
+    """Build the 21000 error for a MERGE in which two source rows change the same target row."""
     return SqlError(
         "21000",
         "MERGE command cannot affect row a second time",

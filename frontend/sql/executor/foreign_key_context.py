@@ -1,4 +1,4 @@
-"""The CONTEXT of errors inside of foreign-key actions: the statement that PostgreSQL runs for them (ri_triggers.c).
+"""The CONTEXT of errors in foreign key actions, which quotes the statement that PostgreSQL runs (ri_triggers.c).
 
 SQL statement "UPDATE ONLY "public"."child" SET "a" = $1 WHERE $2 OPERATOR(pg_catalog.=) "a""
 """
@@ -18,11 +18,11 @@ from storage.catalog.type_oids import form_of, holds_labels
 def action_context(
     catalog: Catalog, child: Table, constraint: Constraint, action: str, assigned: tuple[int, ...] | None
 ) -> str:
-    """CONTEXT of an error in an action.
+    """Return the CONTEXT text for an error raised in a foreign key action.
 
     Args:
-        action: "c", "n" or "d" as in `Constraint.on_update`.
-        assigned: attribute numbers that the action sets, None where it deletes.
+        action: "c", "n" or "d", as in `Constraint.on_update`.
+        assigned: Attribute numbers of the columns that the action sets; None if it deletes rows.
     """
     parent = catalog.table(constraint.foreign_table)
     schema = catalog.objects.get(child.schema)
@@ -70,7 +70,7 @@ def _cast_to(oid: int) -> str:
 
 
 def _equality(parent_type: int, child_type: int) -> Operator:
-    """The operator that the constraint compares with: of the parent's operator class."""
+    """Return the constraint's equality operator, which comes from the parent's operator class."""
     own = _class_type(parent_type)
     operator = operator_named("=", own, form_of(child_type)) or operator_named("=", own, own)
     assert operator is not None
@@ -78,7 +78,7 @@ def _equality(parent_type: int, child_type: int) -> Operator:
 
 
 def _class_type(oid: int) -> int:
-    """The built-in type that a type's operator class is for."""
+    """Return the built-in input type of a type's operator class."""
     form = form_of(oid)
     if holds_labels(oid):
         return oids.ANYENUM
@@ -90,5 +90,5 @@ def _class_type(oid: int) -> int:
         return oids.ANYMULTIRANGE
     if operator_named("=", form, form) is not None:
         return form
-    facts = type_facts().get(form)  # the types of extensions have none
+    facts = type_facts().get(form)  # Extension types have no entry.
     return oids.TEXT if facts is None or facts.category == "S" else oids.OID

@@ -1,13 +1,14 @@
-"""Inverted indexes (USING gin): an entry for each item of a value, and which items the rows have that a condition wants.
+"""Inverted indexes (USING gin): one entry per item of a value, searched by the items that a condition requires.
 
-    value   {"tags": ["a", "b"]}   ──items──▶  tags, a, b     one entry each: prefix + part + item + the row key's suffix
-    query   @> {"tags": ["b"]}     ──wants──▶  tags and b     every row that meets the condition has all of them; others may, too
+    value   {"tags": ["a", "b"]}   ──items──▶  tags, a, b    one entry each: prefix + part + item + row key suffix
+    query   @> {"tags": ["b"]}     ──wants──▶  tags and b    every matching row has all of them; other rows may too
 
-So an index only proposes rows; the condition itself is tested again. What an operator class takes for items is its entry in `CLASSES`. Items are bytes
-none of which is the beginning of another one.
+The index therefore only returns candidate rows, and the condition is rechecked on each. An `OperatorClass` defines the
+items of a value. Items are byte strings, and no item is a prefix of another.
 
-Rows are found by reading the lists of all wanted items side by side, a chunk of each in turn. The shortest one ends first and gives the candidates;
-the others sort some of them out as long as that is cheaper than looking at the rows. So a frequent item costs no more than a rare one beside it.
+A search reads the posting lists of all required items in round-robin order, one chunk at a time. The shortest list ends
+first and supplies the candidates. The other lists eliminate candidates for as long as that is cheaper than reading the
+rows. A frequent item therefore costs no more than a rare item in the same search.
 """
 
 from __future__ import annotations
@@ -30,22 +31,24 @@ from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
 
 Items = set[bytes]
 Groups = list[Items] | None
-"""Each group has an item that the row must have. None: the condition tells nothing, any row may meet it."""
+"""The items that a condition requires: a matching row has at least one item of each group. None means that any row may
+match.
+"""
 
 CHUNK_ENTRIES = 512
 ROW_ENTRIES = 4
-"""Reading a row costs as much as so many entries."""
+"""Cost of reading one row, in index entries."""
 
 _text = column_encoder(KeyColumn(oids.TEXT, nullable=False))
 _number = column_encoder(KeyColumn(oids.NUMERIC, nullable=False))
 
 
 class OperatorClass(NamedTuple):
-    """What one operator class does.
+    """A GIN operator class, specialized for the type of the indexed values.
 
     Attributes:
-        items: from a value to its items; made for the type of the indexed values.
-        wants: by operator, from the other operand to the groups.
+        items: Extracts the items of an indexed value.
+        wants: For each operator, a function from the other operand to the required `Groups`.
     """
 
     items: Callable[[Any], Items]
@@ -58,7 +61,7 @@ def _all(items: Items) -> Groups:
 
 # ── arrays ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-_EMPTY, _HAS_NULL = b"\x00", b"\x01"  # markers beside the elements, which begin with another byte
+_EMPTY, _HAS_NULL = b"\x00", b"\x01"  # Markers. Element items start with a different byte.
 
 
 def _array_class(element: int) -> OperatorClass:
@@ -90,7 +93,7 @@ def _array_class(element: int) -> OperatorClass:
 
 
 def _scalar(value: Any, of_member: bool) -> bytes:
-    """A value in a document. Strings that are elements count as keys, because `?` finds both."""
+    """Encode a JSON scalar as an item. String array elements count as keys, because `?` matches both."""
     if isinstance(value, JsonNumber):
         return b"n" + _number(parse_numeric(value))
     if isinstance(value, str):
@@ -99,7 +102,7 @@ def _scalar(value: Any, of_member: bool) -> bytes:
 
 
 def _document_items(text: str) -> Items:
-    """Keys and values, wherever they are."""
+    """Return the items for all keys and scalar values of a document, at any depth."""
     found: Items = set()
     stack = [(parse_json(text), False)]
     while stack:
@@ -115,7 +118,7 @@ def _document_items(text: str) -> Items:
 
 
 def _path_items(text: str) -> Items:
-    """A checksum of each value with all the keys that lead to it."""
+    """Return a hash of each scalar value together with its key path, for jsonb_path_ops."""
     found: Items = set()
     stack: list[tuple[Any, bytes]] = [(parse_json(text), b"")]
     while stack:
@@ -191,19 +194,19 @@ _TRIGRAMS = OperatorClass(
 
 
 def _value_class(type_oid: int) -> OperatorClass:
-    """Of btree_gin: a value is its only item."""
+    """Return the btree_gin operator class of a type, in which a value is its own only item."""
     encode = column_encoder(KeyColumn(type_oid, nullable=False))
     low, high = INTEGER_RANGES.get(type_oid, (None, None))
 
     def equal(value: Any) -> Groups:
-        """The operand may be of a wider type."""
+        """Return the groups for `= value`. The operand can be of a wider integer type than the column."""
         return [set() if low is not None and not low <= value <= high else {encode(value)}]
 
     return OperatorClass(lambda value: {encode(value)}, {"=": equal})
 
 
 def operator_class(name: str | None, type_oid: int) -> OperatorClass:
-    """Of a part of an index: the class's name (None: the type's default one) and the type of the values."""
+    """Return the operator class `name` for values of type `type_oid`; None selects the type's default."""
     element = element_type(type_oid)
     if name == "gin_trgm_ops":
         return _TRIGRAMS
@@ -215,7 +218,7 @@ def operator_class(name: str | None, type_oid: int) -> OperatorClass:
 
 
 def index_classes(index: Index) -> list[OperatorClass]:
-    """Of the parts of an inverted index."""
+    """Return the operator class of each key part of an inverted index."""
     return [operator_class(part.operator_class, part.type) for part in index.key]
 
 
@@ -223,7 +226,10 @@ def index_classes(index: Index) -> list[OperatorClass]:
 
 
 def entry_maker(storage: int, index_id: int, classes: Sequence[OperatorClass]) -> Callable[..., Items]:
-    """From the values of the index's parts to the keys of a row's entries, without the row's suffix. NULL has none."""
+    """Return a function from an index's key values to the row's entry keys, without the row key suffix.
+
+    A NULL value has no entries.
+    """
     start = prefix(storage, index_id)
     parts = [(start + bytes([place]), one.items) for place, one in enumerate(classes)]
 
@@ -249,10 +255,10 @@ class Reader(Protocol):
 
 
 class Search:
-    """Finds the rows that an index proposes for some conditions.
+    """Finds the candidate rows for a set of conditions in an inverted index.
 
     Args:
-        wants: for each condition the number of the index's part, and what turns its operand into groups.
+        wants: For each condition, (number of the index's key part, function from the operand to `Groups`).
     """
 
     def __init__(self, storage: int, index_id: int, wants: Sequence[tuple[int, Callable[[Any], Groups]]]) -> None:
@@ -261,11 +267,11 @@ class Search:
         self._wants = wants
 
     def __call__(self, reader: Reader, operands: Sequence[Any]) -> Iterator[list[bytes]]:
-        """Suffixes of row keys in chunks, which may be empty: each ends after some work."""
+        """Yield the row key suffixes of the candidates in chunks. Empty chunks serve as yield points."""
         lists: list[_List] = []
         for (part, want), operand in zip(self._wants, operands, strict=True):
             if operand is None:
-                return  # the operators are strict
+                return  # The operators are strict.
             base = self._start + bytes([part])
             lists += [_List(reader, [base + item for item in group]) for group in want(operand) or ()]
         if not lists:
@@ -295,7 +301,7 @@ class Search:
             yield ordered[place : place + CHUNK_ENTRIES]
 
     def _everything(self, reader: Reader) -> Iterator[list[bytes]]:
-        """All rows: nothing is known of those that are wanted."""
+        """Yield the key suffixes of all rows, for conditions that require no item."""
         skip = len(self._rows)
         scan = reader.scan(self._rows, successor(self._rows))
         while not scan.done:
@@ -303,7 +309,7 @@ class Search:
 
 
 class _List:
-    """The rows that have one of some items, as far as they have been read."""
+    """The union of the posting lists of a group of items, as far as it has been read."""
 
     def __init__(self, reader: Reader, entries: list[bytes]) -> None:
         self.found: set[bytes] = set()
@@ -313,7 +319,7 @@ class _List:
         self.done = not entries
 
     def read(self) -> None:
-        """The next chunk."""
+        """Read the next chunk of entries into `found`."""
         if self._scan is None:
             low = self._waiting.pop()
             self._scan = self._reader.scan(low, successor(low))

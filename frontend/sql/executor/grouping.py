@@ -1,10 +1,12 @@
-"""Aggregates that need their input ordered or distinct: gathered while the groups are built, fed to the accumulator at the end.
+"""Runtime support for aggregates that need sorted or distinct input.
 
-ORDER BY            rows (sort key, arguments), sorted
-DISTINCT            each arguments once; in their own order where no ORDER BY says otherwise, as PostgreSQL gives them
-WITHIN GROUP        ordered-set: sorted values, direct arguments to result(); hypothetical: see functions/registry.py
+The input is collected while the groups are built, and fed to the accumulator at the end.
 
-Where that is more than `work_mem`, the rows go on on disk, and duplicates are found when they are sorted.
+    ORDER BY       rows (sort key, arguments), sorted
+    DISTINCT       each argument tuple once; without ORDER BY, sorted by the arguments, as in PostgreSQL
+    WITHIN GROUP   ordered-set: sorted values, direct arguments to result(); hypothetical: see frontend.builtin.registry
+
+Input beyond `work_mem` spills to disk, and duplicates are then removed during the sort.
 """
 
 from __future__ import annotations
@@ -15,8 +17,8 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from frontend.sql.executor.sorting import MERGE_CHUNK, SortOrder, sort_all, sort_rows
-from frontend.sql.executor.spilling import PIECE_ROWS_MAX, SpilledTable, spill_table
-from frontend.sql.executor.state import hold, size_of
+from frontend.sql.executor.spilling import CHUNK_ROWS_MAX, SpilledTable, spill_table
+from frontend.sql.executor.state import check_memory_limit, size_of
 from frontend.sql.executor.temporary_files import Place, TemporaryFile
 
 if TYPE_CHECKING:
@@ -33,22 +35,22 @@ Row = tuple[Any, tuple[Any, ...]]
 
 
 class Gathered:
-    """The rows of one group for one aggregate, as (sort key, arguments).
+    """The collected input of one aggregate in one group, as (sort key, arguments) rows.
 
     Attributes:
-        pieces: those that are on disk; they came before the others, and may be there several times though they should be distinct.
+        chunks: Locations of the spilled rows, which precede those in memory. They may have duplicates despite DISTINCT.
     """
 
-    __slots__ = ("file", "pieces", "rows", "seen")
+    __slots__ = ("file", "chunks", "rows", "seen")
 
     def __init__(self) -> None:
         self.rows: list[Row] = []
         self.seen: set[Any] = set()
-        self.pieces: list[Place] = []
+        self.chunks: list[Place] = []
         self.file: TemporaryFile | None = None
 
     def add_distinct(self, identity: Any, key: Any, arguments: tuple[Any, ...]) -> bool:
-        """Take in arguments that have not been seen; whether that is so."""
+        """Add the arguments unless `identity` has been seen already, and return whether they were added."""
         if identity in self.seen:
             return False
         self.seen.add(identity)
@@ -56,41 +58,41 @@ class Gathered:
         return True
 
     def spill(self, file: TemporaryFile) -> None:
-        """Keep the rows there, which is the same file each time."""
-        for start in range(0, len(self.rows), PIECE_ROWS_MAX):
-            self.pieces.append(file.store(self.rows[start : start + PIECE_ROWS_MAX]))
+        """Move the in-memory rows to `file`, which must be the same file on every call."""
+        for start in range(0, len(self.rows), CHUNK_ROWS_MAX):
+            self.chunks.append(file.store(self.rows[start : start + CHUNK_ROWS_MAX]))
         self.file = file
         self.rows = []
         self.seen = set()
 
     def stored(self) -> Iterator[list[Row]]:
-        """All rows, in lists."""
+        """Yield all rows in lists, the spilled ones first."""
         if self.file is not None:
-            yield from map(self.file.load, self.pieces)
+            yield from map(self.file.load, self.chunks)
         yield self.rows
 
 
 def _sorted(state: ExecutionState, gathered: Gathered, reverse: bool) -> Finish:
-    if not gathered.pieces:
+    if not gathered.chunks:
         return (yield from sort_rows(gathered.rows, SortOrder(_FIRST, reverse)))
     return (yield from sort_all(state, gathered.stored(), SortOrder(_FIRST, reverse)))
 
 
 def _each_once(state: ExecutionState, gathered: Gathered, natural: Callable[[tuple[Any, ...]], Any]) -> Finish:
-    """Distinct rows in the order of their arguments, as lists."""
+    """Return an iterator over lists of the distinct rows, sorted by their arguments."""
     keyed = ([(natural(row[1]), row) for row in piece] for piece in gathered.stored())
     rows = yield from sort_all(state, keyed, SortOrder())
     return _without_equal(rows)
 
 
 def _without_equal(rows: Iterable[tuple[Any, Row]]) -> Iterator[list[Row]]:
-    previous: Any = Gathered  # equal to no key
+    previous: Any = Gathered  # A sentinel that equals no key.
     some: list[Row] = []
     for key, row in rows:
         if key != previous:
             previous = key
             some.append(row)
-            if len(some) >= PIECE_ROWS_MAX:
+            if len(some) >= CHUNK_ROWS_MAX:
                 yield some
                 some = []
     yield some
@@ -113,22 +115,26 @@ def finish_gathered(
     reverse: bool,
     natural: Callable[[tuple[Any, ...]], Any] | None,
 ) -> Finish:
-    """Sort, feed, result. `natural`: of DISTINCT, the sort key of arguments."""
+    """Sort the collected rows, feed them to a new accumulator, and return its result.
+
+    Args:
+        natural: For DISTINCT, returns the sort key of an argument tuple; otherwise None.
+    """
     rows: Iterable[Row]
-    if not gathered.pieces:
+    if not gathered.chunks:
         rows = gathered.rows
         if natural is not None and not ordered:
             rows = yield from sort_rows([(natural(arguments), arguments) for _, arguments in rows], SortOrder())
-        elif natural is not None and rows and len(rows[0][1]) > 1:  # what ORDER BY leaves open
+        elif natural is not None and rows and len(rows[0][1]) > 1:  # Break the ties of ORDER BY.
             rows = yield from sort_rows(rows, SortOrder(lambda row: natural(row[1])))
         if ordered:
             rows = yield from sort_rows(rows, SortOrder(_FIRST, reverse))
     elif natural is not None:
-        pieces = yield from _each_once(state, gathered, natural)
+        chunks = yield from _each_once(state, gathered, natural)
         if ordered:
-            rows = yield from sort_all(state, pieces, SortOrder(_FIRST, reverse))
+            rows = yield from sort_all(state, chunks, SortOrder(_FIRST, reverse))
         else:
-            rows = chain.from_iterable(pieces)
+            rows = chain.from_iterable(chunks)
     elif ordered:
         rows = yield from _sorted(state, gathered, reverse)
     else:
@@ -139,7 +145,11 @@ def finish_gathered(
 def finish_ordered_set(
     state: ExecutionState, gathered: Gathered, create: Callable[[], Any], reverse: bool, direct: tuple[Any, ...]
 ) -> Finish:
-    """percentile_cont, mode …: `direct` are the arguments before WITHIN GROUP."""
+    """Return the result of an ordered-set aggregate such as percentile_cont or mode.
+
+    Args:
+        direct: The direct arguments, which are written before WITHIN GROUP.
+    """
     rows = yield from _sorted(state, gathered, reverse)
     return (yield from _fed(create(), rows)).result(*direct)
 
@@ -152,7 +162,10 @@ def finish_hypothetical(
     direct: tuple[Any, ...],
     key_of: Callable[..., Any],
 ) -> Finish:
-    """rank, dense_rank …: each row compared with the hypothetical one."""
+    """Return the result of a hypothetical-set aggregate such as rank or dense_rank.
+
+    Each row is compared with the hypothetical row, whose sort key is `key_of(*direct)`.
+    """
     rows = yield from _sorted(state, gathered, reverse)
     wanted = key_of(*direct)
     accumulator = create()
@@ -166,23 +179,23 @@ def finish_hypothetical(
     return accumulator.result()
 
 
-# ── on disk ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── spilling ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _FEW_ROWS = 32
-"""So many are written with their group."""
+"""Up to this many collected rows are spilled as part of their group's record."""
 
 _LARGE_BYTES = 16 << 10
 
 
 class _Sizes:
-    """Of the accumulators that have to stay in memory, because what they give is as large as they are."""
+    """Total size of the accumulators that must stay in memory because their results are as large as their states."""
 
     def __init__(self, file: TemporaryFile) -> None:
         self.file = file
         self.bytes = 0
 
     def stays(self, states: Iterable[Any]) -> bool:
-        """Whether one of them is large. Gathered rows go to disk instead."""
+        """Check whether any of a group's states is large and must stay in memory; spill collected rows."""
         is_large = False
         for item in states:
             if type(item) is Gathered:
@@ -197,23 +210,29 @@ class _Sizes:
 
 
 def spill_groups(state: ExecutionState, groups: dict[Any, list[Any]]) -> Finish:
-    """The same groups, which have accumulators, on disk; but for those that would be read and written again and again.
+    """Spill groups that have accumulators to disk, and return the spilled table.
+
+    Groups with large accumulators stay in memory, because they would be read and rewritten repeatedly.
 
     Raises:
-        SqlError: 53200, these are too large.
+        SqlError: 53200 if the groups that stay in memory are too large.
     """
     file = (groups.file if isinstance(groups, SpilledTable) else None) or TemporaryFile(state.files)
     sizes = _Sizes(file)
     spilled = yield from spill_table(state, groups, sizes.stays, file)
-    hold(sizes.bytes)
+    check_memory_limit(sizes.bytes)
     return spilled
 
 
 def spill_states(state: ExecutionState, states: tuple[Any, ...]) -> Finish:
-    """What the only group has gathered goes on on disk. Raises SqlError: 53200, the rest is too large."""
+    """Spill the collected rows of an aggregation without grouping keys to disk.
+
+    Raises:
+        SqlError: 53200 if the states that stay in memory are too large.
+    """
     sizes = _Sizes(
         next((item.file for item in states if type(item) is Gathered and item.file), TemporaryFile(state.files))
     )
     sizes.stays(states)
-    hold(sizes.bytes)
+    check_memory_limit(sizes.bytes)
     yield EMPTY

@@ -1,7 +1,7 @@
-"""What EXPLAIN ANALYZE wants to know of each node of a plan.
+"""Per-node execution statistics for EXPLAIN ANALYZE.
 
-In a pipeline, a node's code has that of its consumers in its midst. Their time is taken out by moving the node's beginning; what is left is the
-node's own time and that of the nodes that it reads, as PostgreSQL counts it.
+In a pipeline, the consumers' code runs inside the node's code. Their time is subtracted by moving the node's start time
+forward. The remainder is the time of the node and its inputs, which is what PostgreSQL reports.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from frontend.sql.executor.state import ELEMENT_BYTES, size_of
 
 
 class Memory(NamedTuple):
-    """What a sort or a hash table has taken: kilobytes in memory, and on disk; `method` is a sort's."""
+    """Space used by a sort or hash table, in kilobytes of memory and of disk. `method` is set for sorts only."""
 
     memory: int
     disk: int
@@ -22,15 +22,16 @@ class Memory(NamedTuple):
 
 
 class Instrument:
-    """Of one node.
+    """Execution statistics of one plan node.
 
     Attributes:
-        rows: given, in all loops.
-        loops: how often it was run.
-        removed: pairs of rows that a join's further condition has removed.
-        began: when the loop under way began, less what its consumers have taken since; 0: there is none.
-        startup_seconds, total_seconds: until the first rows of all loops, and until their ends.
-        memory: None where it keeps nothing.
+        rows: Rows produced, summed over all loops.
+        loops: Number of times the node was run.
+        removed: Row pairs rejected by a join filter.
+        began: Start time of the current loop plus the time its consumers have used since; 0 if no loop is running.
+        startup_seconds: Time until the first row, summed over all loops.
+        total_seconds: Time until the end, summed over all loops.
+        memory: Space used; None if the node stores no rows.
     """
 
     __slots__ = (
@@ -52,14 +53,14 @@ class Instrument:
         self._is_first = False
 
     def begin(self, now: float) -> None:
-        """The node runs, perhaps again."""
-        self.settle()
+        """Record the start of a loop, that is, of one run of the node."""
+        self.finish_loop()
         self.loops += 1
         self.began = self._last = now
         self._is_first = True
 
-    def give(self, now: float) -> None:
-        """It has a row."""
+    def record_row(self, now: float) -> None:
+        """Record that the node produced a row."""
         self.rows += 1
         self._last = now
         if self._is_first:
@@ -67,12 +68,15 @@ class Instrument:
             self.startup_seconds += now - self.began
 
     def end(self, now: float) -> None:
-        """It has no more."""
+        """Record that the node has produced its last row in this loop."""
         self._last = now
-        self.settle()
+        self.finish_loop()
 
-    def settle(self) -> None:
-        """A loop that nobody has ended was stopped at its last row, by a LIMIT for example."""
+    def finish_loop(self) -> None:
+        """Add the current loop's time to the totals.
+
+        A loop that did not reach `end`, for example because of a LIMIT, counts as stopped at its last row.
+        """
         if self.began:
             seconds = max(self._last - self.began, 0.0)
             self.total_seconds += seconds
@@ -80,8 +84,12 @@ class Instrument:
                 self.startup_seconds += seconds
             self.began = 0.0
 
-    def has_sorted(self, rows: list[Any], is_cut: bool) -> None:
-        """What is about to be sorted. `is_cut`: under a LIMIT, of which something was left out."""
+    def record_sort(self, rows: list[Any], is_cut: bool) -> None:
+        """Record the sort method and the space used by `rows`, which are about to be sorted.
+
+        Args:
+            is_cut: Whether a top-N sort has discarded rows.
+        """
         if isinstance(rows, SortedRuns):
             self.memory = Memory(0, rows.stored_bytes + 1023 >> 10, "external merge")
         else:
@@ -89,8 +97,8 @@ class Instrument:
                 method="top-N heapsort" if is_cut else "quicksort"
             )
 
-    def has_hashed(self, table: Any, newest: Any) -> None:
-        """A table that is complete."""
+    def record_hash_table(self, table: Any, newest: Any) -> None:
+        """Record the space used by a completed hash table, estimated from its element `newest`."""
         taken = _taken(table, newest)
         if isinstance(table, SpilledBuckets | SpilledSet | SpilledTable):
             taken = taken._replace(disk=table.records.stored_bytes + 1023 >> 10)

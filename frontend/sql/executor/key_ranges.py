@@ -1,11 +1,12 @@
-"""From the values of an access path to view keys: points and ranges, for scans and index nested loops.
+"""Builds storage view keys and key ranges from the values of an access path, for scans and index nested loops.
 
-    primary key   prefix(storage, 0)  + columns without NULL marker                     value: the row
+    primary key   prefix(storage, 0)  + columns without NULL marker                      value: the row
     index         prefix(storage, id) + columns with NULL marker [+ row key's suffix]    value: the row key's suffix
 
-A range over the column behind the leading equalities becomes a half-open key range. NULL entries are never part of a range:
-values lie between the markers 02 and 03 (ascending) or FD and FE (descending, where all bytes are complemented). Integer
-bounds that the column's type cannot hold are clamped rather than refused, so that `int4_column < $1::bigint` works for all $1.
+A range condition on the column after the leading equalities becomes a half-open key range. NULL entries are never part
+of a range: non-NULL values lie between the markers 02 and 03 (ascending) or FD and FE (descending, where all bytes are
+complemented). Integer bounds outside the range of the column's type are clamped rather than rejected, so that
+`int4_column < $1::bigint` works for every $1.
 """
 
 from __future__ import annotations
@@ -27,11 +28,14 @@ INTEGER_RANGES: dict[int, tuple[int, int]] = {
 Range = tuple[bytes, bytes]
 
 UNBOUNDED = object()
-"""In place of the upper bound of a range, where it turns out at run time that there is none."""
+"""Sentinel for the upper bound of a range that turns out at run time to have none."""
 
 
 def integer_packer(storage_id: int, column: KeyColumn) -> tuple[Callable[..., bytes], int] | None:
-    """(pack, bias) such that pack(storage, 0, value + bias) is the row key of a one-integer primary key."""
+    """Return (pack, bias) such that `pack(storage, 0, value + bias)` is the row key for `value`.
+
+    Return None unless the primary key column is an ascending, non-nullable int4 or int8.
+    """
     if column.nullable or column.descending:
         return None
     if column.type == 23:
@@ -42,7 +46,7 @@ def integer_packer(storage_id: int, column: KeyColumn) -> tuple[Callable[..., by
 
 
 def key_maker(key_prefix: bytes, columns: Sequence[KeyColumn]) -> Callable[..., bytes]:
-    """A function from the columns' values (as separate arguments) to the key."""
+    """Return a function that encodes the columns' values, given as separate arguments, into a key."""
     packed = _integer_key_maker(key_prefix, columns)
     if packed is not None:
         return packed
@@ -61,11 +65,14 @@ def key_maker(key_prefix: bytes, columns: Sequence[KeyColumn]) -> Callable[..., 
 
 
 _PACKED = {21: ("H", 1 << 15), 23: ("I", 1 << 31), 20: ("Q", 1 << 63)}
-"""Form and bias of integers in a key."""
+"""The `struct` format and bias of each integer type in a key, by type OID."""
 
 
 def _integer_key_maker(key_prefix: bytes, columns: Sequence[KeyColumn]) -> Callable[..., bytes] | None:
-    """The same for a key of integers only, in one call; None for any other. HOT."""
+    """Return a faster `key_maker` function for keys of ascending integers, or None for other keys.
+
+    Hot path: the function encodes the whole key with one `struct` call.
+    """
     if not columns or any(column.type not in _PACKED or column.descending for column in columns):
         return None
     names = [f"v{place}" for place in range(len(columns))]
@@ -87,7 +94,7 @@ def _integer_key_maker(key_prefix: bytes, columns: Sequence[KeyColumn]) -> Calla
 
 
 def values_range(base: bytes, column: KeyColumn) -> Range:
-    """All entries below `base` whose next column is not NULL."""
+    """Return the range of all keys that start with `base` and whose next column is not NULL."""
     if not column.nullable:
         return base, successor(base)
     if column.descending:
@@ -103,10 +110,14 @@ def range_maker(
     high: bool | None,
     not_null: bool,
 ) -> Callable[..., Range | None]:
-    """A function (values of the equalities, low, high) → key range, None where it is empty.
+    """Return a function from (equality values, low value, high value) to a key range, or None if empty.
 
-    `low` and `high`: None where there is no such bound, else whether it is inclusive. Two more arguments may extend
-    inclusive bounds with the values of the following columns, which must have the same direction.
+    The function accepts two more arguments that extend inclusive bounds with values for the following columns, which
+    must have the same sort direction.
+
+    Args:
+        low: Whether the lower bound is inclusive; None if there is no lower bound.
+        high: The same for the upper bound.
     """
     make_base = key_maker(key_prefix, columns[:equal_count])
     if low is None and high is None and not not_null:
@@ -177,7 +188,7 @@ def _leading_key(columns: Sequence[KeyColumn], values: Sequence[Any]) -> bytes:
 def prefix_range_maker(
     key_prefix: bytes, columns: Sequence[KeyColumn], equal_count: int, text: str
 ) -> Callable[[tuple[Any, ...], Any, Any], Range | None]:
-    """LIKE 'text%': the strings that begin with `text`."""
+    """Return a function like `range_maker`'s for the strings that start with `text` (LIKE 'text%')."""
     make_base = key_maker(key_prefix, columns[:equal_count])
     column = columns[equal_count]
     marker = b"\x02" if column.nullable else b""
@@ -193,7 +204,7 @@ def prefix_range_maker(
 
 
 def fitting(values: Sequence[Any] | None, type_oid: int, key: Callable[[Any], Any] | None) -> list[Any]:
-    """The distinct values of an IN list that the column's type can hold, NULLs left out."""
+    """Return the distinct non-NULL values of an IN list that the column's type can hold."""
     if values is None:
         return []
     limits = INTEGER_RANGES.get(type_oid)
@@ -205,9 +216,10 @@ def fitting(values: Sequence[Any] | None, type_oid: int, key: Callable[[Any], An
 
 
 def tid_of(row_key: bytes) -> tuple[int, int]:
-    """ctid of a row: its key's suffix, of a long one a digest, as (block, offset); unique in the table.
+    """Return a row's ctid as (block, offset), which is unique within the table.
 
-    The block may exceed PostgreSQL's 32 bits.
+    It is derived from the row key's suffix, or from a hash of it if the suffix is long. The block number can exceed
+    PostgreSQL's 32 bits.
     """
     suffix = row_key[6:]
     number = int.from_bytes(suffix if len(suffix) <= 16 else blake2b(suffix, digest_size=16).digest(), "big")
@@ -215,6 +227,6 @@ def tid_of(row_key: bytes) -> tuple[int, int]:
 
 
 def tid_of_integer(row_key: bytes) -> tuple[int, int]:
-    """The same where the key is one integer: the row of key 1 is (0,1)."""
+    """Return the ctid of a row whose key is a single integer. The row with key 1 has ctid (0,1)."""
     number = int.from_bytes(row_key[6:], "big") ^ 1 << 8 * (len(row_key) - 6) - 1
     return number >> 16, number & 0xFFFF

@@ -1,8 +1,8 @@
-"""A foreign key whose columns have other types than the key that they refer to, and what makes two keys equal.
+"""Key equality, and type conversion for foreign keys whose column types differ from those of the referenced key.
 
-PostgreSQL compares both sides with an equality operator between their types, or after an implicit cast of the child's value. The
-parent is found by its key's bytes, so the child's value is converted to the parent's type; where that may lose something (a
-timestamp as a date) the result must convert back to the same value.
+PostgreSQL compares the two sides with a cross-type equality operator, or after an implicit cast of the child's value.
+Boreal looks up the parent by its key bytes, so it converts the child's value to the parent's type. If that conversion
+can lose information (timestamp to date), the result must convert back to the original value.
 """
 
 from __future__ import annotations
@@ -28,16 +28,21 @@ _ALIKE: tuple[frozenset[int], ...] = (
     frozenset({oids.FLOAT4, oids.FLOAT8}),
     frozenset({oids.TEXT, oids.VARCHAR, oids.NAME}),
 )
-"""Types whose equal values are the same Python value and the same bytes of a key, if both can hold it."""
+"""Groups of types whose equal values are the same Python value and the same key bytes, provided that both types can
+hold the value.
+"""
 
 
 def is_alike(left: int, right: int) -> bool:
-    """Whether a value of one type can be looked up among the other's as it stands."""
+    """Check whether a value of one type can be looked up among values of the other without conversion."""
     return left == right or any(left in group and right in group for group in _ALIKE)
 
 
 def comparable(table: Table, numbers: Sequence[int], values: Values) -> Values:
-    """What equal keys share: values as the types of these columns compare them (1 day and 24 hours, blanks at the end of char(n), NaN)."""
+    """Return `values` normalized so that keys that are equal in SQL are equal in Python.
+
+    This matters for intervals (1 day and 24 hours), trailing blanks in char(n), and NaN.
+    """
     keys = [hash_key(table.columns[number - 1].type) for number in numbers]
     if not any(keys):
         return values
@@ -47,19 +52,22 @@ def comparable(table: Table, numbers: Sequence[int], values: Values) -> Values:
 
 
 def types_of(table: Table, numbers: Sequence[int]) -> tuple[int, ...]:
-    """The types of these columns; of those that users made, what their values are kept as."""
+    """Return the type OIDs of the columns, with user-defined types replaced by their storage types."""
     return tuple([form_of(table.columns[number - 1].type) for number in numbers])
 
 
 def in_parent_types(
     child: Table, parent: Table, constraint: Constraint, values: Values, context: Context
 ) -> Values | None:
-    """The child's values as the parent's columns hold them; None where they cannot hold one, so that there is no such parent."""
+    """Return the child's key values converted to the parent's column types.
+
+    Return None if a value is not representable in the parent's type, in which case no such parent can exist.
+    """
     for number, foreign in zip(constraint.columns, constraint.foreign_columns, strict=True):
         if child.columns[number - 1].type != parent.columns[foreign - 1].type:
             break
     else:
-        return values  # nearly always
+        return values  # The common case.
     converters = _converters(types_of(child, constraint.columns), types_of(parent, constraint.foreign_columns))
     if converters is None:
         return values
@@ -74,14 +82,17 @@ def in_parent_types(
 
 
 def in_child_type(parent_type: int, child_type: int, value: Any) -> Any:
-    """The one value of the child's type that equals the parent's; None where there is none. Only where `is_invertible`."""
+    """Return the value of the child's type that equals the parent's `value`, or None if there is none.
+
+    The types must satisfy `is_invertible`.
+    """
     if is_alike(parent_type, child_type):
         return value
     return int(value) if value.is_finite() and value == int(value) else None
 
 
 def is_invertible(parent_type: int, child_type: int) -> bool:
-    """Whether at most one value of the child's type equals a value of the parent's, and `in_child_type` finds it."""
+    """Check whether a parent value equals at most one child value, which `in_child_type` can compute."""
     return is_alike(parent_type, child_type) or (parent_type == oids.NUMERIC and child_type in _ALIKE[0])
 
 
@@ -96,7 +107,7 @@ def _converter(source: int, target: int) -> Convert:
     there = find_cast(source, target, "assignment")
     back = find_cast(target, source, "implicit")
     if there is None:
-        raise LookupError(f"no equality between types {source} and {target}")  # refused when the constraint was made
+        raise LookupError(f"no equality between types {source} and {target}")  # DDL rejects such constraints.
     go = _function(there)
     if there.context == "i" or back is None:
         return go

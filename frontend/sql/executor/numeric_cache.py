@@ -1,7 +1,7 @@
-"""Numerics by the text that rows have of them.
+"""A per-column cache of Decimal objects, keyed by the text that is stored in rows.
 
-Making a Decimal of a text costs ten times as much as finding one that has been made. Quantities, rates and many prices have few different values; which
-columns do is known to the planner (`logical.Scan.repeated`).
+Constructing a Decimal from text costs ten times as much as a cache lookup. Quantities, rates and many prices have few
+distinct values, and the planner knows which columns are like that (`logical.Scan.repeated`).
 """
 
 from __future__ import annotations
@@ -9,12 +9,12 @@ from __future__ import annotations
 from decimal import Decimal
 
 VALUES_MAX = 500
-"""Of one column; further ones are made each time."""
+"""Maximum number of cached values per column. Further values are parsed every time."""
 COLUMNS_MAX = 200
 
 
 class StoredNumbers(dict[str | None, Decimal | None]):
-    """See the module's text. Asked for what it does not have, it makes it."""
+    """Maps stored text to a Decimal, parsing and caching missing values on demand."""
 
     __slots__ = ()
 
@@ -29,7 +29,7 @@ _known: dict[tuple[int, int], StoredNumbers] = {}
 
 
 def stored_numbers(storage: int, attribute: int) -> StoredNumbers:
-    """Those of a table's column."""
+    """Return the Decimal cache of a table's column."""
     numbers = _known.get((storage, attribute))
     if numbers is None:
         if len(_known) >= COLUMNS_MAX:

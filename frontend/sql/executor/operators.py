@@ -1,7 +1,7 @@
-"""The run time of generated plans: remembering subqueries, joining rows of functions, small checks.
+"""Runtime helpers for generated plans: subquery memoization, combining function results, and small checks.
 
-What may take long is a generator that yields an empty batch now and then and returns its value; generated code says
-`yield from`, and plans of bounded work use `run_to_end`.
+A helper that can run for long is a generator that periodically yields an empty batch and finally returns its value.
+Generated code calls it with `yield from`; inline plans use `run_to_end`.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ NULL_LOW = (-1,)
 
 
 class Stop(Exception):
-    """Enough has been seen."""
+    """Raised by generated code to leave its loops when it has seen enough rows."""
 
 
 class Descending:
-    """A sort key in reverse order, for keys that cannot be negated."""
+    """A wrapper that reverses the order of a sort key that cannot be negated."""
 
     __slots__ = ("value",)
 
@@ -57,7 +57,7 @@ class Descending:
 
 
 def run_to_end(generator: Generator[Any, None, Any]) -> Any:
-    """The value of a generator whose yields have no reader."""
+    """Run a generator to completion, discarding what it yields, and return its result."""
     try:
         while True:
             next(generator)
@@ -66,7 +66,11 @@ def run_to_end(generator: Generator[Any, None, Any]) -> Any:
 
 
 def row_count(value: int | None, limit: bool) -> int | None:
-    """LIMIT's or OFFSET's number; negative ones are refused as PostgreSQL does."""
+    """Validate and return the argument of LIMIT (if `limit` is True) or OFFSET.
+
+    Raises:
+        SqlError: 2201W for a negative LIMIT, 2201X for a negative OFFSET, as in PostgreSQL.
+    """
     if value is not None and value < 0:
         if limit:
             raise SqlError("2201W", "LIMIT must not be negative")
@@ -75,13 +79,16 @@ def row_count(value: int | None, limit: bool) -> int | None:
 
 
 def remember(frame: list[Any], slot: int, value: Any) -> tuple[Any]:
-    """Keep the value of an uncorrelated subquery for the rest of the execution."""
+    """Cache an uncorrelated subquery's value for the rest of the execution, and return it as a 1-tuple."""
     frame[slot] = cell = (value,)
     return cell
 
 
 def remember_keyed(memo: dict[Any, Any], key: Any, value: Any) -> tuple[Any]:
-    """Keep the value of a correlated subquery for these outer values; the memory is bounded."""
+    """Cache a correlated subquery's value for the outer values `key`, and return it as a 1-tuple.
+
+    The cache is cleared when it reaches `MEMO_ENTRIES_MAX` entries.
+    """
     if len(memo) >= MEMO_ENTRIES_MAX:
         memo.clear()
     memo[key] = cell = (value,)
@@ -91,7 +98,7 @@ def remember_keyed(memo: dict[Any, Any], key: Any, value: Any) -> tuple[Any]:
 def quantified_rows(
     operands: tuple[Any, ...], rows: Iterable[tuple[Any, ...]], compare: Callable[..., Any], every: bool
 ) -> bool | None:
-    """operands OP ANY/ALL (rows)."""
+    """Evaluate `operands OP ALL (rows)` if `every` is True, otherwise `operands OP ANY (rows)`."""
     unknown = False
     for row in rows:
         outcome = compare(*operands, *row)
@@ -103,12 +110,12 @@ def quantified_rows(
 
 
 def single(row: Any) -> Sequence[Any]:
-    """A row or None as a sequence of rows."""
+    """Return a sequence that contains only `row`, or an empty one if `row` is None."""
     return () if row is None else (row,)
 
 
 def spread_rows(rows: Iterable[Any], width: int) -> Iterator[Sequence[Any]]:
-    """Rows of a function that returns records: NULL becomes a row of NULLs."""
+    """Yield the rows of a function that returns records, replacing a NULL record with a row of NULLs."""
     nulls = (None,) * width
     for row in rows:
         yield nulls if row is None else row
@@ -117,7 +124,11 @@ def spread_rows(rows: Iterable[Any], width: int) -> Iterator[Sequence[Any]]:
 def side_by_side(
     sources: Sequence[Iterable[Any]], widths: Sequence[int], ordinality: bool
 ) -> Iterator[tuple[Any, ...]]:
-    """ROWS FROM: one row from each function at a time; widths are 0 for functions that give plain values."""
+    """Yield the rows of ROWS FROM, combining one row from each function and padding with NULLs.
+
+    Args:
+        widths: Number of columns of each function; 0 for a function that returns scalars.
+    """
     missing = object()
     for number, parts in enumerate(zip_longest(*sources, fillvalue=missing), 1):
         row: list[Any] = []
@@ -134,7 +145,7 @@ def side_by_side(
 
 
 def row_key_maker(keys: Sequence[Callable[[Any], Any] | None]) -> Callable[[tuple[Any, ...]], Any]:
-    """A function from a row to what equal rows share; NULLs are alike."""
+    """Return a function from a row to a hash key that is equal for equal rows, with NULLs equal."""
     if not any(keys):
         return lambda row: row
     return lambda row: tuple(
@@ -143,7 +154,10 @@ def row_key_maker(keys: Sequence[Callable[[Any], Any] | None]) -> Callable[[tupl
 
 
 def row_version(transaction: Transaction, reader: Reader, key: bytes) -> int:
-    """Return xmin: the low 32 bits of the version's commit timestamp, or of the transaction's id for its own writes."""
+    """Return xmin: the low 32 bits of the row version's commit timestamp.
+
+    For a row that the transaction itself wrote, return the low 32 bits of the transaction id.
+    """
     if reader.written(key) is not None:
         return transaction.txid & 0xFFFFFFFF
     found = reader.store.get_version(key, reader.snapshot)

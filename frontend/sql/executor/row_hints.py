@@ -1,17 +1,20 @@
-"""Where rows probably are, by an integer primary key that is beside them.
+"""A cache of probable row ids, for tables whose integer primary key is a separate index.
 
-    key ──hint──▶ row id ──one seek──▶ a row with that key: it is the one
-                     └─ no hint, or another row ──▶ the index ──▶ row id ──▶ the row; the hint is put right
+    key ──hint──▶ row id ──one seek──▶ a row with that key: done
+                     └─ no hint, or another row ──▶ the index ──▶ row id ──▶ the row; the hint is corrected
 
-A primary key that came after the rows is an index, so a read by it takes two seeks: a quarter fewer point reads. That is every table of a restored database.
-A hint saves the first seek. It is never trusted, and therefore no write has to forget it: a snapshot has one row with a key at most, so a row that has the
-key is the right one, however it was found.
+A primary key that was added after the rows were loaded is a separate index. This applies to every table of a restored
+database. A lookup then takes two seeks, which lowers point read throughput by a quarter. A hint saves the first seek.
+Hints are always verified, so writes need not invalidate them: a snapshot has at most one row with a given key, so a row
+that has the key is the right one, however it was found.
 
-Hints are learned for a block of neighbouring keys at once, and take 8 bytes a key. Keys that are far apart get none. Rows that were loaded in the order of
-their keys have ids at even steps, so a dozen entries of a block tell the rest. Any other block has to be read, which costs what forty hints save. The next
-`PAUSE_READS` reads then learn nothing: who reads little never pays much.
+Hints are learned for a block of adjacent keys at a time, and take 8 bytes per key. Sparse keys get no hints. Rows that
+were loaded in key order have evenly spaced ids, so about a dozen index entries determine a whole block. Any other block
+has to be read in full, which costs as much as forty hints save. After such a read, the next `PAUSE_READS` reads learn
+nothing, which limits the overhead for workloads that read little.
 
-HOT PATH: 0.4 µs beside reading the row. Guarded by `python -m loadtest.compare`, since pgbench adds its keys last.
+Hot path: 0.4 µs in addition to reading the row. Benchmarked by `python -m loadtest.compare`, since pgbench adds its
+primary keys after loading.
 """
 
 from __future__ import annotations
@@ -31,20 +34,22 @@ if TYPE_CHECKING:
     from frontend.transaction.visibility import Reader
 
 BLOCKS_MAX = 16_384
-"""Of all tables together: 32 MiB, for four million keys."""
+"""Maximum number of blocks for all tables together: 32 MiB, enough for four million keys."""
 
 KEYS_PER_BLOCK_MIN = 16
-"""In the mean. An index that has fewer gets no more than `FIRST_BLOCKS`."""
+"""Minimum average number of keys per block. A sparser index gets only about `FIRST_BLOCKS` blocks."""
 
 FIRST_BLOCKS = 16
 
 PAUSE_READS = 30
 
 MISSES_MAX = 1_000_000
-"""After so many reads for which there was no room all hints are forgotten: other tables may be read by now."""
+"""After this many reads have found the cache full, all hints are discarded, because the workload may have moved to
+other tables.
+"""
 
 _BLOCK_KEYS = 256
-"""The keys of a block differ in their last byte only."""
+"""Keys per block. The keys of a block differ only in their last byte."""
 
 _RUNS_MAX = 4
 
@@ -52,16 +57,18 @@ _row_key = Struct(">IHQ").pack
 
 Row = list[Any]
 Finder = Callable[["Reader", int], tuple[bytes, Row] | None]
-"""(transaction, key) → the row's view key and its values; None where there is no such row."""
+"""A function from (transaction, key value) to (the row's storage view key, its values), or None if there is no such
+row.
+"""
 
 
 class _Hints:
-    """Those of one index. The plans that use them keep them alive.
+    """The hints of one index. They live as long as a plan that uses them.
 
     Attributes:
-        blocks: by key // 256, the row id for each key of the block; 0 where none is known.
-        keys_count: how many keys the blocks had when they were learned.
-        pause_reads: so many reads that find no block are yet to pass before one is learned.
+        blocks: Maps key // 256 to the row id of each key in that block; 0 means unknown.
+        keys_count: Number of keys that the blocks contained when they were learned.
+        pause_reads: Number of block misses to skip before another block is learned.
     """
 
     __slots__ = ("__weakref__", "blocks", "keys_count", "pause_reads")
@@ -72,16 +79,16 @@ class _Hints:
         self.pause_reads = 0
 
 
-class _Room:
-    """The hints of a process, and their bound."""
+class _HintCache:
+    """All hints of the process, with the limit on their total size."""
 
     def __init__(self) -> None:
         self.hints: WeakValueDictionary[bytes, _Hints] = WeakValueDictionary()
-        self._blocks_count = 0  # at most: some may have gone with their plans
+        self._blocks_count = 0  # An upper bound: blocks are freed with their plans.
         self._misses = 0
 
     def take(self, hints: _Hints) -> bool:
-        """Whether a read that found no block is to learn it."""
+        """Decide whether a read that missed a block should learn it, and if so reserve space for the block."""
         if hints.pause_reads:
             hints.pause_reads -= 1
             return False
@@ -99,28 +106,28 @@ class _Room:
         return False
 
 
-_room = _Room()
+_hint_cache = _HintCache()
 
 
 def row_finder(
     table: Table, index: Index, column: keys.KeyColumn, decode: Callable[[bytes], Row], *, is_joined: bool
 ) -> Finder:
-    """What finds rows by a primary key of one integer that is beside them.
+    """Return a `Finder` for a table whose single-integer primary key is a separate index.
 
     Args:
-        column: how the index has that integer.
-        decode: makes a list of a stored row.
-        is_joined: other rows lead to them (`Reader.get_joined`).
+        column: Encoding of the integer in the index.
+        decode: Decodes a stored row to a list.
+        is_joined: Whether the keys come from other rows, so that `Reader.get_joined` is used.
     """
     storage, place = table.storage, index.key[0].number - 1
     entries_at, rows_at = keys.prefix(storage, index.index_id), keys.prefix(storage, 0)
     make_key = key_ranges.key_maker(entries_at, [column])
-    hints = _room.hints.setdefault(entries_at, _Hints())
+    hints = _hint_cache.hints.setdefault(entries_at, _Hints())
     block_of = hints.blocks.get
 
     def find(transaction: Reader, number: int) -> tuple[bytes, Row] | None:
         block = block_of(number >> 8)
-        # A wrong hint would count as a read, and a serializable transaction could lose because of it.
+        # A wrong hint would enter the read set, and could cause a needless serialization failure.
         if block is not None and (row_id := block[number & 255]) and not transaction.serializable:
             key = _row_key(storage, 0, row_id)
             value = transaction.get_joined(key) if is_joined else transaction.get(key)
@@ -134,7 +141,7 @@ def row_finder(
             block[number & 255] = int.from_bytes(suffix or b"")
         if suffix is None:
             return None
-        if block is None and _room.take(hints):
+        if block is None and _hint_cache.take(hints):
             _learn(hints, transaction, number >> 8, entry[:-1])
         value = transaction.get(rows_at + suffix)
         return None if value is None else (rows_at + suffix, decode(value))
@@ -143,7 +150,10 @@ def row_finder(
 
 
 def _learn(hints: _Hints, transaction: Reader, number: int, low: bytes) -> None:
-    """Learn a block from its committed entries. They begin with `low`, and their last byte is their place in it."""
+    """Learn a block from its committed index entries.
+
+    The entries' keys start with `low`, and their last byte is their index in the block.
+    """
     store, snapshot = transaction.store, transaction.snapshot
     block = _guess(lambda place: int.from_bytes(store.get(low + place.to_bytes(), snapshot) or b""))
     if block is not None:
@@ -159,10 +169,12 @@ def _learn(hints: _Hints, transaction: Reader, number: int, low: bytes) -> None:
 
 
 def _guess(row_id_at: Callable[[int], int]) -> array[int] | None:
-    """A block's row ids, if they seem to be a few runs at even steps; each batch of a load is such a run.
+    """Infer a block's row ids if they appear to form a few evenly spaced runs; otherwise return None.
+
+    Each batch of a bulk load produces one such run.
 
     Args:
-        row_id_at: of a place in the block; 0 where there is no row.
+        row_id_at: Returns the row id at an index of the block, or 0 if there is no row.
     """
     block = array("Q")
     step, last = row_id_at(1) - row_id_at(0), row_id_at(_BLOCK_KEYS - 1)
@@ -179,5 +191,5 @@ def _guess(row_id_at: Callable[[int], int]) -> array[int] | None:
 
 
 def _agreeing(run: range, start: int, row_id_at: Callable[[int], int]) -> int:
-    """For how many places from `start` on the run holds: at least one, and not all."""
+    """Return how many row ids from index `start` on match `run`: at least one, and fewer than all."""
     return bisect_left(range(len(run) - 1), True, 1, key=lambda at: row_id_at(start + at) != run[at])

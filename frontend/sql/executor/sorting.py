@@ -1,9 +1,12 @@
-"""Sorting: in runs of a few thousand rows, so that others have their turn; and beyond `work_mem` in longer runs on disk.
+"""Sorting that yields to other sessions, with an external merge sort beyond `work_mem`.
+
+In memory, rows are sorted in runs of a few thousand, with a yield after each. Beyond `work_mem`, longer runs are
+written to disk.
 
     rows ──▶ too many? ──▶ sorted ──▶ a run on disk ─┐
-              └─ the rest ─▶ sorted ─────────────────┴─▶ merged while they are read
+              └─ the rest ─▶ sorted ─────────────────┴─▶ merged as they are read
 
-All of it is stable: rows with equal keys stay in the order in which they came.
+All sorts are stable: rows with equal keys keep their input order.
 """
 
 from __future__ import annotations
@@ -14,24 +17,24 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from frontend.sql.executor.spilling import piece_rows
+from frontend.sql.executor.spilling import rows_per_chunk
 from frontend.sql.executor.temporary_files import Place, TemporaryFile, TemporaryFiles
 
 if TYPE_CHECKING:
     from frontend.sql.executor.state import ExecutionState
 
 EMPTY: list[Any] = []
-SORT_RUN = 4096  # rows sorted at one go: 1 to 3 ms
+SORT_RUN = 4096  # Rows sorted without yielding, which takes 1 to 3 ms.
 MERGE_CHUNK = 512
 
 RUNS_MAX = 64
-"""So many runs are merged at once; more become one longer run first."""
+"""Number of runs at one merge level that are merged into one longer run."""
 
 Yields = Generator[list[Any], None, Any]
 
 
 class SortOrder:
-    """How rows are compared. The compiler completes it when it knows their form."""
+    """The key function and direction of a sort. The compiler sets them once it knows the row layout."""
 
     __slots__ = ("key", "reverse")
 
@@ -41,13 +44,13 @@ class SortOrder:
 
 
 def sort_rows(rows: list[Any], order: SortOrder) -> Yields:
-    """The rows sorted, to be iterated over once."""
+    """Sort `rows`, and return an iterable that can be read once. Call with `yield from`."""
     ordered = yield from _sort_in_memory(rows, order)
     return rows.in_order(ordered, order) if type(rows) is SortedRuns else ordered
 
 
 def _sort_in_memory(rows: list[Any], order: SortOrder) -> Yields:
-    """Sorted in runs with a yield after each, then merged with a yield every few hundred rows."""
+    """Sort in runs with a yield after each, then merge the runs with a yield every few hundred rows."""
     key, reverse = order.key, order.reverse
     if len(rows) <= SORT_RUN:
         rows.sort(key=key, reverse=reverse)
@@ -68,20 +71,22 @@ def _sort_in_memory(rows: list[Any], order: SortOrder) -> Yields:
 
 
 class SortedRuns(list[Any]):
-    """A list that is to be sorted. Most of it is on disk, in sorted runs; the list itself has those that came last, in no order."""
+    """The input of an external sort. Most rows are on disk in sorted runs; the list itself holds the newest rows,
+    unsorted.
+    """
 
     def __init__(self, files: TemporaryFiles) -> None:
         super().__init__()
         self._files = files
-        self._runs: list[tuple[int, TemporaryFile, list[Place]]] = []  # how often it was merged, and where it is
+        self._runs: list[tuple[int, TemporaryFile, list[Place]]] = []  # (merge level, file, chunk locations)
 
     @property
     def stored_bytes(self) -> int:
-        """On disk."""
+        """Return the size of the runs' files in bytes."""
         return sum({id(file): file.size for _, file, _ in self._runs}.values())
 
     def store(self, rows: Iterable[Any], size: int, level: int = 0) -> Yields:
-        """Sorted rows become a run, in pieces of `size`."""
+        """Write sorted `rows` to disk as one run, in chunks of `size` rows."""
         file = next((file for other, file, _ in self._runs if other == level), None) or TemporaryFile(self._files)
         places: list[Place] = []
         walker = iter(rows)
@@ -91,14 +96,17 @@ class SortedRuns(list[Any]):
         self._runs.append((level, file, places))
 
     def join_runs(self, order: SortOrder, size: int) -> Yields:
-        """Where there are too many runs of one level, they become one of the next. So there are few to merge, and older rows stay before newer ones."""
+        """Merge `RUNS_MAX` runs of one level into one run of the next level, as long as there are that many.
+
+        This keeps the final merge small, and keeps older rows ahead of newer ones.
+        """
         while len(self._runs) >= RUNS_MAX and self._runs[-RUNS_MAX][0] == self._runs[-1][0]:
             joined = self._runs[-RUNS_MAX:]
             del self._runs[-RUNS_MAX:]
             yield from self.store(_merged(joined, order), size, joined[0][0] + 1)
 
     def in_order(self, rows: Iterable[Any], order: SortOrder) -> Iterator[Any]:
-        """All rows; `rows` are those that were in memory, sorted."""
+        """Return an iterator that merges the runs on disk with `rows`, the sorted in-memory rows."""
         return _merged(self._runs, order, rows)
 
 
@@ -110,9 +118,9 @@ def _merged(
 
 
 def spill_sorted(state: ExecutionState, rows: list[Any], order: SortOrder) -> Yields:
-    """The same rows, for `sort_rows`, all of them on disk."""
+    """Sort the in-memory rows, move them to disk, and return a `SortedRuns` to pass to `sort_rows`."""
     spilled = rows if type(rows) is SortedRuns else SortedRuns(state.files)
-    size = min(piece_rows(rows), len(rows) // RUNS_MAX + 1)  # a piece of each run is in memory when they are merged
+    size = min(rows_per_chunk(rows), len(rows) // RUNS_MAX + 1)  # Merging holds one chunk per run in memory.
     ordered = yield from _sort_in_memory(rows, order)
     yield from spilled.store(ordered, size)
     rows.clear()
@@ -120,10 +128,10 @@ def spill_sorted(state: ExecutionState, rows: list[Any], order: SortOrder) -> Yi
     return spilled
 
 
-def sort_all(state: ExecutionState, pieces: Iterable[list[Any]], order: SortOrder) -> Yields:
-    """Rows that come in lists, sorted, to be iterated over once; on disk where they are too many."""
+def sort_all(state: ExecutionState, chunks: Iterable[list[Any]], order: SortOrder) -> Yields:
+    """Sort rows that arrive in lists, spilling if necessary; return an iterable that can be read once."""
     rows: list[Any] = []
-    for piece in pieces:
+    for piece in chunks:
         rows.extend(piece)
         if rows and state.keep(_SORTED, len(rows), rows[-1]):
             rows = yield from spill_sorted(state, rows, order)
@@ -132,4 +140,4 @@ def sort_all(state: ExecutionState, pieces: Iterable[list[Any]], order: SortOrde
 
 
 _SORTED = -1
-"""What `sort_all` accounts for; it is never at work twice at the same time in one execution."""
+"""Memory accounting id of `sort_all`. One id is enough, because an execution never runs two such sorts concurrently."""

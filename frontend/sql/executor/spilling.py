@@ -1,20 +1,21 @@
-"""Lists, sets and dictionaries of a statement that go on on disk when they hold more than `work_mem`.
+"""Lists, sets and dicts that spill to disk when a statement's data exceeds `work_mem`.
 
     generated code      rows.append(row)        if key not in seen        group = groups.get(key)
     at each tick        if state.keep(…): rows = yield from spill_rows(state, rows)
-                                             └─▶ the same rows in an object of the same kind, most of them in a file
+                                                 └─▶ the same rows in an object of the same kind, mostly in a file
 
-Each is a subclass of the built-in type, whose own part holds what came last, or was asked for last. So generated code is the same
-for rows in memory and on disk, and gives the same answers in the same order; as long as everything fits, it pays nothing.
+Each class is a subclass of the built-in type, whose own storage holds the most recently added or requested elements.
+The generated code is therefore the same for data in memory and on disk, and returns the same results in the same order.
+There is no overhead as long as everything fits in memory.
 
-    SpilledRows     a list                                    materialised inputs, WITH queries, rows to be written
-    SpilledSet      keys                                      DISTINCT, UNION
-    SpilledTable    keys and values that change               groups, INTERSECT, EXCEPT
-    SpilledBuckets  keys and rows, written only, then read    hash joins
+    SpilledRows     a list                                     materialized inputs, WITH queries, rows to be written
+    SpilledSet      keys                                       DISTINCT, UNION
+    SpilledTable    keys with mutable values                   groups, INTERSECT, EXCEPT
+    SpilledBuckets  keys with rows, first written, then read   hash joins
 
-What is hashed is found on disk by `Records`. PostgreSQL partitions such input, and runs its operators again for each part. In generated
-code, where all operators of a pipeline are one nest of loops, that would need a second copy of everything above; and the rows would
-have to be brought back into order, which costs as much as looking them up.
+Hashed data is looked up on disk through `Records`. PostgreSQL instead partitions such input and reruns the operator for
+each partition. In generated code, all operators of a pipeline form one loop nest, so that approach would need a second
+copy of all downstream code. The rows would also have to be put back in order, which costs as much as looking them up.
 """
 
 from __future__ import annotations
@@ -34,83 +35,83 @@ if TYPE_CHECKING:
     from frontend.sql.executor.state import ExecutionState
 
 EMPTY: list[Any] = []
-PIECE_BYTES = 64 << 10
-PIECE_ROWS_MAX = 512
-"""Rows are written and read in pieces of about so much."""
+CHUNK_BYTES = 64 << 10
+CHUNK_ROWS_MAX = 512
+"""Rows are written and read in chunks of at most about `CHUNK_BYTES` bytes and this many rows."""
 
 Yields = Generator[list[Any], None, Any]
 
 
-def piece_rows(rows: list[Any]) -> int:
-    """How many rows like the last one are written at once."""
-    return max(1, min(PIECE_ROWS_MAX, PIECE_BYTES // (size_of(rows[-1]) + 1)))
+def rows_per_chunk(rows: list[Any]) -> int:
+    """Return the number of rows per chunk, estimated from the size of the last row."""
+    return max(1, min(CHUNK_ROWS_MAX, CHUNK_BYTES // (size_of(rows[-1]) + 1)))
 
 
 # ── lists ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class SpilledRows(list[Any]):
-    """A list whose beginning is on disk. What a list does by itself it does with the rest, which is in memory."""
+    """A list whose leading rows are on disk. Inherited list methods apply only to the remaining rows in memory."""
 
     def __init__(self, files: TemporaryFiles) -> None:
         super().__init__()
         self._files = files
         self._file = TemporaryFile(files)
-        self._pieces: list[tuple[TemporaryFile, Place, int]] = []  # where they are, and how many rows each has
+        self._chunks: list[tuple[TemporaryFile, Place, int]] = []  # (file, location, row count)
         self._stored_count = 0
 
     def __iter__(self) -> Iterator[Any]:
-        return chain(chain.from_iterable(file.load(place) for file, place, _ in self._pieces), super().__iter__())
+        return chain(chain.from_iterable(file.load(place) for file, place, _ in self._chunks), super().__iter__())
 
     @property
     def total(self) -> int:
-        """How many rows there are, on disk and in memory."""
+        """Return the number of rows on disk and in memory."""
         return self._stored_count + len(self)
 
     def store(self, rows: list[Any]) -> None:
-        """Rows that come after all that were stored, and before those in memory."""
+        """Write `rows` to disk, after all stored rows and before the rows in memory."""
         if rows:
             self._add(self._file, self._file.store(rows), len(rows))
 
     def _add(self, file: TemporaryFile, place: Place, count: int) -> None:
-        self._pieces.append((file, place, count))
+        self._chunks.append((file, place, count))
         self._stored_count += count
 
     def take_first(self, count_max: int) -> list[Any]:
-        """Take out some of the first rows, at least one if there is any."""
-        if not self._pieces:
+        """Remove and return up to `count_max` leading rows; at least one unless the list is empty."""
+        if not self._chunks:
             rows = self[:count_max]
             del self[:count_max]
             return rows
-        file, place, count = self._pieces.pop(0)
+        file, place, count = self._chunks.pop(0)
         rows = cast("list[Any]", file.load(place))
         if count > count_max:
-            self._pieces.insert(0, (self._file, self._file.store(rows[count_max:]), count - count_max))
+            self._chunks.insert(0, (self._file, self._file.store(rows[count_max:]), count - count_max))
         self._stored_count -= min(count, count_max)
         return rows[:count_max]
 
     def between(self, low: int, high: int) -> list[Any]:
-        """Rows number `low` up to before `high`, counted from 0. Where they are many they stay where they are."""
+        """Return the rows with indexes in [low, high). A large result stays on disk as a `SpilledRows`."""
         found = SpilledRows(self._files)
         first = 0
-        for file, place, count in self._pieces:
-            if low <= first and first + count <= high and high - low > PIECE_ROWS_MAX:
+        for file, place, count in self._chunks:
+            if low <= first and first + count <= high and high - low > CHUNK_ROWS_MAX:
                 found._add(file, place, count)
             elif first < high and first + count > low:
                 rows = file.load(place)[max(low - first, 0) : high - first]
-                if high - low > PIECE_ROWS_MAX:
+                if high - low > CHUNK_ROWS_MAX:
                     found.store(rows)
                 else:
                     found.extend(rows)
             first += count
         found.extend(self[max(low - first, 0) : max(high - first, 0)])
-        return found if found._pieces else found[:]
+        return found if found._chunks else found[:]
 
 
 def spill_rows(state: ExecutionState, rows: list[Any]) -> Yields:
-    """The same rows, all of them on disk."""
+    """Move all rows to disk, and return the `SpilledRows` that replaces `rows`."""
     spilled = rows if type(rows) is SpilledRows else SpilledRows(state.files)
-    size = piece_rows(rows)
+    size = rows_per_chunk(rows)
     for start in range(0, len(rows), size):
         spilled.store(rows[start : start + size])
         yield EMPTY
@@ -119,11 +120,11 @@ def spill_rows(state: ExecutionState, rows: list[Any]) -> Yields:
 
 
 def count_of(rows: list[Any]) -> int:
-    """How many there are, in memory and on disk."""
+    """Return the number of rows in a list, including those that were spilled to disk."""
     return rows.total if type(rows) is SpilledRows else len(rows)
 
 
-# ── what is hashed ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── hashed collections ──────────────────────────────────────────────────────────────────────────────────────────────
 
 _PARTS = 64
 _MARK_BITS = 28
@@ -133,24 +134,25 @@ _FIRST_BITS = 4
 _LENGTH_BYTES = 4
 _BUFFER_BYTES = 64 << 10
 _FIRST_READ_BYTES = 256
-"""Most records are not longer, so that they are read at once."""
+"""Size of the first read of a record. Most records are shorter, and so need only one read."""
 _GARBAGE_BYTES = 16 << 20
 
 
 class Records:
-    """Keys with values on disk, numbered as they come, and found by the keys' hashes.
+    """Key-value records on disk, numbered in insertion order and indexed by the hash of the key.
 
-    In memory a record takes 8 bytes for its place and 11 to 21 for its hash: slots of open hash tables, each with a number and the 28 bits of the hash that
-    say where in the table it belongs. The other bits choose one of 64 tables, so that growing is short work.
+    In memory, a record takes 8 bytes for its file offset and 11 to 21 bytes in the hash index. The index consists of
+    open-addressing tables. Each slot holds a record number and the 28 hash bits that determine its position in the
+    table. Other hash bits select one of 64 tables, so that growing a table is quick.
 
     Args:
-        shared: see `_Packer`.
+        shared: Serializer for values that reference shared objects (see `_Packer`); None for plain pickling.
     """
 
     def __init__(self, files: TemporaryFiles, shared: _Packer | None = None) -> None:
         self._files = files
         self._file = TemporaryFile(files)
-        self._buffer = bytearray()  # what comes next in the file
+        self._buffer = bytearray()  # Data not yet appended to the file.
         self._places = array("Q")
         self._tables = [array("Q", bytes(8 << _FIRST_BITS)) for _ in range(_PARTS)]
         self._counts = [0] * _PARTS
@@ -163,14 +165,14 @@ class Records:
 
     @property
     def stored_bytes(self) -> int:
-        """On disk."""
+        """Return the size of the file in bytes, including buffered data."""
         return self._file.size + len(self._buffer)
 
     def add(self, key: Any, value: Any) -> None:
-        """A new record. There may be others with its key."""
+        """Add a record. Duplicate keys are allowed."""
         number = len(self._places)
         self._places.append(self._write(key, value))
-        hashed = hash((key,)) & _HASH  # a tuple's hash is well mixed, an integer's is the integer
+        hashed = hash((key,)) & _HASH  # A tuple's hash is well mixed; an int's hash is the int itself.
         part = hashed % _PARTS
         self._counts[part] += 1
         if self._counts[part] * 3 > len(self._tables[part]) * 2:
@@ -195,12 +197,12 @@ class Records:
             table[slot] = entry
 
     def replace(self, number: int, key: Any, value: Any) -> None:
-        """The record of this number has another value."""
+        """Replace the value of record `number`."""
         self._garbage_bytes += len(self._record(self._places[number]))
         self._places[number] = self._write(key, value)
 
     def find(self, key: Any) -> Sequence[tuple[int, Any]]:
-        """Numbers and values of all records with this key, in no order."""
+        """Return (record number, value) for all records with `key`, in no particular order."""
         hashed = hash((key,)) & _HASH
         table = self._tables[hashed % _PARTS]
         mark = hashed >> 64 - _MARK_BITS
@@ -219,12 +221,12 @@ class Records:
         return found or ()
 
     def get(self, number: int) -> tuple[Any, Any]:
-        """Key and value of a record."""
+        """Return (key, value) of record `number`."""
         found: tuple[Any, Any] = self._unpack(self._record(self._places[number]))
         return found
 
-    def tidy(self) -> Yields:
-        """Where most of the file is values that were replaced, the others go into a new one."""
+    def compact(self) -> Yields:
+        """Copy the live records to a new file if most of the current file consists of replaced values."""
         if self._garbage_bytes < max(_GARBAGE_BYTES, self._file.size // 4 * 3):
             return
         old = Records.__new__(Records)
@@ -232,7 +234,7 @@ class Records:
         self._file, self._buffer, self._garbage_bytes = TemporaryFile(self._files), bytearray(), 0
         for number, place in enumerate(self._places):
             self._places[number] = self._append(old._record(place))
-            if not number % PIECE_ROWS_MAX:
+            if not number % CHUNK_ROWS_MAX:
                 yield EMPTY
 
     def _write(self, key: Any, value: Any) -> int:
@@ -264,7 +266,10 @@ def _pickled(value: Any) -> bytes:
 
 
 class _Packer:
-    """Packs states of aggregates. Functions, files and the session's context, to which these refer, stay where they are."""
+    """Pickles aggregate states.
+
+    Functions, files and the session's context stay in memory and are stored by reference.
+    """
 
     def __init__(self, context: object) -> None:
         self._context = context
@@ -290,7 +295,7 @@ class _Packer:
 
 
 class SpilledSet(set[Any]):
-    """A set most of whose keys are on disk."""
+    """A set that keeps most of its keys on disk."""
 
     def __init__(self, files: TemporaryFiles) -> None:
         super().__init__()
@@ -301,33 +306,34 @@ class SpilledSet(set[Any]):
 
 
 def spill_set(state: ExecutionState, keys: set[Any]) -> Yields:
-    """The same keys, all of them on disk."""
+    """Move all keys to disk, and return the `SpilledSet` that replaces `keys`."""
     spilled = keys if type(keys) is SpilledSet else SpilledSet(state.files)
     for count, key in enumerate(set.__iter__(keys)):
         spilled.records.add(key, None)
-        if not count % PIECE_ROWS_MAX:
+        if not count % CHUNK_ROWS_MAX:
             yield EMPTY
     keys.clear()
     return spilled
 
 
 class SpilledTable(dict[Any, Any]):
-    """A dictionary most of which is on disk. What `get` gives may be changed, and is written again later.
+    """A dict that keeps most of its entries on disk.
 
-    Only for keys that it has not may values be set, or for those that `get` was asked for.
+    A value returned by `get` may be mutated; it is written back by the next spill. A key may be assigned only if it is
+    new or has been loaded with `get`.
 
     Attributes:
-        file: where values keep parts of theirs; None: nowhere.
+        file: The file to which values spill their own data, or None.
     """
 
     def __init__(self, files: TemporaryFiles, packer: _Packer | None = None, file: TemporaryFile | None = None) -> None:
         super().__init__()
         self.records = Records(files, packer)
         self.file = file
-        self.numbers: dict[Any, int] = {}  # of the keys in memory that have a record
+        self.numbers: dict[Any, int] = {}  # Record numbers of in-memory keys that are also on disk.
 
     def get(self, key: Any, default: Any = None) -> Any:
-        """The value, which is in memory from now on."""
+        """Return the value for `key`, loading it into memory if it is on disk."""
         value = super().get(key)
         if value is not None:
             return value
@@ -344,7 +350,7 @@ class SpilledTable(dict[Any, Any]):
         return (key for key, _ in self._in_order())
 
     def values(self) -> Any:
-        """In the order in which the keys came."""
+        """Return an iterator over the values, in the insertion order of their keys."""
         return (value for _, value in self._in_order())
 
     def _in_order(self) -> Iterator[tuple[Any, Any]]:
@@ -366,11 +372,11 @@ def spill_table(
     stays: Callable[[Any], bool] | None = None,
     file: TemporaryFile | None = None,
 ) -> Yields:
-    """The same keys and values, on disk.
+    """Move the entries to disk, and return the `SpilledTable` that replaces `table`.
 
     Args:
-        stays: of values with accumulators in them, whether one is to stay in memory; None: there are none.
-        file: where these keep parts of theirs.
+        stays: Checks whether a value that contains accumulators must stay in memory; None if no value has any.
+        file: The file to which those values spill their own data.
     """
     if type(table) is SpilledTable:
         spilled = table
@@ -390,17 +396,17 @@ def spill_table(
             records.add(key, value)
         else:
             records.replace(number, key, value)
-        if not count % PIECE_ROWS_MAX:
+        if not count % CHUNK_ROWS_MAX:
             yield EMPTY
     table.clear()
     spilled.update(staying)
     spilled.numbers = staying_numbers
-    yield from records.tidy()
+    yield from records.compact()
     return spilled
 
 
 class SpilledBuckets(dict[Any, Any]):
-    """The table of a hash join while it is filled: what is on disk is not looked at. `built` makes it ready to be read."""
+    """A spilled hash join table during the build phase. Lookups ignore the rows on disk until `built` converts it."""
 
     def __init__(self, files: TemporaryFiles) -> None:
         super().__init__()
@@ -408,18 +414,18 @@ class SpilledBuckets(dict[Any, Any]):
 
 
 def spill_buckets(state: ExecutionState, table: dict[Any, Any]) -> Yields:
-    """The same rows by key, all of them on disk."""
+    """Move all buckets to disk, and return the `SpilledBuckets` that replaces `table`."""
     spilled = table if type(table) is SpilledBuckets else SpilledBuckets(state.files)
     for count, (key, bucket) in enumerate(table.items()):
         spilled.records.add(key, bucket)
-        if not count % PIECE_ROWS_MAX:
+        if not count % CHUNK_ROWS_MAX:
             yield EMPTY
     table.clear()
     return spilled
 
 
 class StoredBuckets:
-    """The table of a hash join whose rows are on disk. Some of them are remembered."""
+    """A spilled hash join table during the probe phase, with a cache of recent lookups."""
 
     __slots__ = ("_last", "_recent", "_records")
 
@@ -429,7 +435,7 @@ class StoredBuckets:
         self._recent: dict[Any, Any] = {}
 
     def get(self, key: Any, default: Any = None) -> Any:
-        """The row, or the rows in the order in which they came."""
+        """Return the rows for `key` in insertion order, or the single row if the build key is unique."""
         recent = self._recent
         found = recent.get(key)
         if found is not None:
@@ -456,5 +462,5 @@ RECENT_MAX = 1000
 
 
 def built(table: dict[Any, Any]) -> Any:
-    """The table of a hash join, ready to be read."""
+    """Return the hash join table in a form that is ready for probing."""
     return StoredBuckets(table) if type(table) is SpilledBuckets else table

@@ -1,13 +1,15 @@
-"""What one execution of a compiled plan carries, and how it gives way to others.
+"""The state of one execution of a compiled plan, and the protocol by which it yields to other sessions.
 
-    session ──creates──▶ ExecutionState ──▶ CompiledPlan.run(state)  ──yields──▶  [row, row, …]   rows for the client
-                                                                              []            a yield: nothing yet
-                                                                              Sleep(s)      wait that long, then go on
+    session ──creates──▶ ExecutionState ──▶ CompiledPlan.run(state) ──yields──▶ [row, …]   rows for the client
+                                                                                []         no rows yet
+                                                                                Sleep(s)   wait, then continue
 
-The generator yields at least every millisecond or so of work, whatever it is doing; between two yields the session looks
-at cancel requests and timeouts and lets other sessions run. Memory is accounted where rows are kept (sorts, hash tables,
-materialised inputs): `keep` estimates the bytes of a growing collection from its newest element, so that counting costs nothing
-a row, and says when it has to go on on disk (`spilling`). What can be in memory only, as the arrays of array_agg, has a limit of its own (`hold`).
+The generator yields after about every millisecond of work, whatever it is doing. At each yield, the session checks for
+cancel requests and timeouts, and lets other sessions run.
+
+Memory is accounted for wherever rows are stored (sorts, hash tables, materialized inputs). `keep` estimates the size of
+a growing collection from its newest element, so there is no per-row cost, and reports when the collection must spill to
+disk (`spilling`). Data that cannot spill, such as the arrays of array_agg, has a separate limit (`check_memory_limit`).
 """
 
 from __future__ import annotations
@@ -27,13 +29,13 @@ if TYPE_CHECKING:
 
 WORK_BYTES_MAX = 64 << 20
 HELD_BYTES_MAX = 512 << 20
-"""Of the values that an operator can have in memory only: 53200 above."""
+"""Limit on an operator's data that cannot spill to disk. Exceeding it raises 53200."""
 
-ELEMENT_BYTES = 64  # a dictionary slot or list slot and what the allocator adds
+ELEMENT_BYTES = 64  # Overhead per element: a dict or list slot, plus allocator overhead.
 
 
 class Sleep:
-    """Yielded in place of a batch: the session waits `seconds` without blocking anybody, then goes on."""
+    """Yielded instead of a batch to make the session wait for `seconds`, without blocking other sessions."""
 
     __slots__ = ("seconds",)
 
@@ -45,23 +47,25 @@ Batch = list[tuple[Any, ...]]
 
 
 class ExecutionState:
-    """One execution of one plan.
+    """The mutable state of one execution of a plan.
 
     Attributes:
-        transaction: what the plan writes to, and what its constraints are checked against.
-        cursor_view: the transaction as it was when a cursor or portal began, if other statements may run between its rows.
-        reader: what all scans of the plan read; the plan sets it when it begins (`frontend.transaction.visibility`).
-        parameters: decoded values of $1…$n, in order.
-        context: what expressions may ask of the session.
-        processed: rows inserted, updated or deleted by the statement proper (for the command tag); for SELECT the session
-            counts what it gets.
-        frame: the plan's own slots (materialised WITH queries, memoised subqueries); made by the plan.
-        work_bytes_max: what an operator keeps in memory before it goes on on disk (work_mem).
-        hash_bytes_max: the same for what is hashed (work_mem times hash_mem_multiplier).
-        files: where it goes on.
-        deferred: deferrable foreign-key checks to do at COMMIT (see foreign_keys.check_deferred); shared by all statements
-            of a transaction, the session passes the same list each time.
-        constraints_deferred: names/OIDs state of SET CONSTRAINTS: constraint OID → deferred; None key: ALL.
+        transaction: The transaction that the plan writes to and checks constraints against.
+        cursor_view: The transaction's state when a cursor or portal started, if other statements can run between
+            fetches.
+        reader: The reader for all scans, set by the plan when it starts (`frontend.transaction.visibility`).
+        parameters: Decoded values of $1…$n, in order.
+        context: The session information that expressions can use.
+        processed: Rows inserted, updated or deleted by the top-level statement, for the command tag. For SELECT, the
+            session counts the rows that it receives.
+        frame: Slots that the plan creates for its own use (materialized WITH queries, memoized subqueries).
+        work_bytes_max: Memory that an operator may use before it spills to disk (work_mem).
+        hash_bytes_max: The same for hash tables (work_mem times hash_mem_multiplier).
+        files: The temporary files to spill to.
+        deferred: Deferred constraint checks to run at COMMIT (see `foreign_keys.check_deferred`). The session passes
+            the same list to all statements of a transaction.
+        constraints_deferred: The SET CONSTRAINTS state: whether each constraint OID is deferred. The key None means
+            ALL.
     """
 
     __slots__ = (
@@ -97,30 +101,37 @@ class ExecutionState:
         self._kept: dict[int, tuple[int, int]] = {}
 
     def keep(self, slot: int, count: int, newest: Any, hashed: bool = False) -> bool:
-        """Account for a collection (identified by `slot`) that has now `count` elements like `newest` in memory; whether that is too much."""
+        """Update a collection's estimated size, and return True if it exceeds the limit and must spill.
+
+        Args:
+            slot: The collection's memory accounting id.
+            count: Number of elements now in memory.
+            newest: An element that is typical of those added since the last call.
+            hashed: Apply `hash_bytes_max` instead of `work_bytes_max`.
+        """
         before, used = self._kept.get(slot, _NOTHING)
         if count == before:
             return False
-        if count < before:  # it has begun anew
+        if count < before:  # The collection was reset.
             before = used = 0
         used += (count - before) * (ELEMENT_BYTES + size_of(newest))
         is_full = used > (self.hash_bytes_max if hashed else self.work_bytes_max)
         if is_full and not ENABLED.spilling:
-            hold(used)
+            check_memory_limit(used)
             is_full = False
         self._kept[slot] = _NOTHING if is_full else (count, used)
         return is_full
 
     def forget_memory(self) -> None:
-        """Another execution begins."""
+        """Reset the memory accounting for a new execution."""
         self._kept.clear()
 
 
 _NOTHING = 0, 0
 
 
-def hold(size: int) -> None:
-    """An operator has so many bytes that can be in memory only. Raises SqlError: 53200, that is too much."""
+def check_memory_limit(size: int) -> None:
+    """Raise 53200 if `size` bytes of data that cannot spill to disk exceed `HELD_BYTES_MAX`."""
     if size > HELD_BYTES_MAX:
         raise out_of_memory(size, HELD_BYTES_MAX)
 
@@ -129,7 +140,7 @@ _SAMPLE = 64
 
 
 def size_of(value: Any, depth: int = 2) -> int:
-    """Bytes of a row or a value, with what is in it; of long lists, the first elements stand for all."""
+    """Estimate the size in bytes of a row or value and its contents, sampling the start of long lists."""
     if not isinstance(value, list | tuple) or not value:
         return getsizeof(value)
     sample = value[:_SAMPLE]
@@ -138,7 +149,7 @@ def size_of(value: Any, depth: int = 2) -> int:
 
 
 def out_of_memory(used: int, limit: int) -> SqlError:
-    """53200: a statement holds more than it may."""
+    """Build the 53200 error for a statement that uses `used` bytes when `limit` bytes are allowed."""
     return SqlError(
         "53200",
         "out of memory",

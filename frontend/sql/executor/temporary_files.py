@@ -1,10 +1,10 @@
-"""Temporary files: where statements keep rows that are more than `work_mem` lets them keep in memory.
+"""Temporary files, to which statements spill rows that exceed `work_mem`.
 
-No other process ever sees such a file, since it has no name. So nothing is left behind, whatever ends the process: the system frees the
-space with the last descriptor.
+The files have no names, so unrelated processes cannot see them and nothing is left behind however the process ends: the
+operating system frees the space when the last descriptor is closed.
 
-**Copies of the process** (`frontend.offload`) get the open files with everything else. A copy reads what was written before the fork, and
-begins a file of its own for what it writes: the node may still go on with the other one.
+Forked workers (`frontend.offload`) inherit the open files. A worker reads the data written before the fork, but writes
+to a new file of its own, because the parent process may continue to use the original.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class Counts(Protocol):
-    """How many temporary files there were in a database, and their sizes together."""
+    """A database's statistics on temporary files: their number and total size."""
 
     temporary_files: int
     temporary_bytes: int
 
 
 class TemporaryFiles:
-    """All temporary files of one session, and what it may have of them.
+    """The settings and space accounting for all temporary files of one session.
 
     Args:
-        directory: where they are; None: where the system has its own.
-        counts: where files are counted when they are closed; None: nowhere.
+        directory: Directory for the files; None for the system's temporary directory.
+        counts: Statistics to update when a file is closed, or None.
 
     Attributes:
-        bytes_max: of all that are open at once (temp_file_limit); None: no limit.
-        log_bytes_min: files of this size and more are logged (log_temp_files); None: none are.
-        bytes: in those that are open.
+        bytes_max: Limit on the total size of the open files (temp_file_limit); None for no limit.
+        log_bytes_min: Files of at least this size are logged (log_temp_files); None disables logging.
+        bytes: Total size of the open files.
     """
 
     __slots__ = ("_counts", "bytes", "bytes_max", "directory", "log_bytes_min")
@@ -69,29 +69,29 @@ class TemporaryFiles:
 
 
 Place = tuple[int, int]
-"""Where something is in a file, and its length."""
+"""(offset, length) in bytes of data in a temporary file."""
 
 
 class TemporaryFile:
-    """A file that only grows, and is gone with this object.
+    """An append-only temporary file that is deleted with this object.
 
     Attributes:
-        size: bytes.
+        size: Size in bytes.
     """
 
     __slots__ = ("_files", "_parts", "_process", "size")
 
     def __init__(self, files: TemporaryFiles) -> None:
         self._files = files
-        self._parts: list[tuple[int, FileIO]] = []  # where each begins; there are several only in copies of the process
+        self._parts: list[tuple[int, FileIO]] = []  # (start offset, file); several only in forked workers.
         self._process = 0
         self.size = 0
 
     def append(self, data: bytes | bytearray) -> Place:
-        """Write at the end.
+        """Append `data`, and return its (offset, length).
 
         Raises:
-            SqlError: 53400 above temp_file_limit, 53100 where the disk is full, 58030 where it fails.
+            SqlError: 53400 if temp_file_limit is exceeded, 53100 if the disk is full, 58030 for other I/O errors.
         """
         if self._process != os.getpid():
             self._begin_part()
@@ -99,7 +99,7 @@ class TemporaryFile:
         self._files._take(size)
         begin, part = self._parts[-1]
         place = self.size
-        self.size += size  # it is given back in any case
+        self.size += size  # Count it even if the write fails: closing releases this amount.
         rest = memoryview(data)
         offset = place - begin
         try:
@@ -112,7 +112,15 @@ class TemporaryFile:
         return place, size
 
     def read(self, place: int, size: int, size_min: int | None = None) -> bytes:
-        """What is there; where one append ends, less may come, but not less than `size_min`. Raises SqlError: 58030."""
+        """Read `size` bytes at the offset `place`.
+
+        Args:
+            size_min: If given, a read that passes the end of one `append` may return fewer bytes, but at least this
+                many.
+
+        Raises:
+            SqlError: 58030 for an I/O error or a short read.
+        """
         for begin, part in reversed(self._parts):
             if place >= begin:
                 try:
@@ -125,11 +133,14 @@ class TemporaryFile:
         raise AssertionError("nothing was written there")
 
     def store(self, value: object) -> Place:
-        """Write a value that `load` gives back."""
+        """Pickle and append `value`, and return the location to pass to `load`."""
         return self.append(pickle.dumps(value, pickle.HIGHEST_PROTOCOL))
 
     def load(self, place: Place) -> Any:
-        """What `store` has written. Only this process and the one that it is a copy of can have written it."""
+        """Return the value that `store` wrote at `place`.
+
+        Unpickling is safe, because only this process or the one that it was forked from can have written the data.
+        """
         return pickle.loads(self.read(*place))
 
     def _begin_part(self) -> None:

@@ -1,4 +1,6 @@
-"""What generated expressions call where a template would be too long: arrays, rows, quantifiers, extremes, waiting."""
+"""Runtime helpers for expressions that are too long to inline: arrays, rows, ANY/ALL, GREATEST/LEAST and blocking
+calls.
+"""
 
 from __future__ import annotations
 
@@ -11,44 +13,44 @@ from frontend.sql.executor.state import Sleep
 
 Key = Callable[[Any], Any] | None
 OMITTED = object()
-"""A bound that a slice leaves out; NULL as a bound is something else (the result is NULL)."""
+"""Sentinel for an omitted slice bound. It differs from a NULL bound, which makes the result NULL."""
 
 
 def keep_first(cell: list[Any], value: Any) -> Any:
-    """Note a value that is computed once; gives it."""
+    """Cache a value that is computed only once in `cell`, and return it."""
     cell.append(value)
     return value
 
 
 def apply_typmod(apply: Callable[[Any, int, bool], Any], typmod: int, explicit: bool, value: Any) -> Any:
-    """A modifier applied to a value."""
+    """Apply a type modifier to `value`. The value comes last so that `partial` can bind the rest."""
     return apply(value, typmod, explicit)
 
 
 def row_is_null(row: Any) -> bool:
-    """row IS NULL: NULL itself or all fields NULL."""
+    """Evaluate `row IS NULL`: true if the row itself is NULL or all its fields are."""
     return row is None or all(field is None for field in row)
 
 
 def row_not_null(row: Any) -> bool:
-    """row IS NOT NULL: all fields not NULL."""
+    """Evaluate `row IS NOT NULL`: true if neither the row nor any of its fields is NULL."""
     return row is not None and not any(field is None for field in row)
 
 
 def greatest(key: Key, items: Sequence[Any]) -> Any:
-    """GREATEST: NULLs ignored."""
+    """Evaluate GREATEST, ignoring NULLs."""
     present = [item for item in items if item is not None]
     return max(present, key=key) if present else None
 
 
 def least(key: Key, items: Sequence[Any]) -> Any:
-    """LEAST: NULLs ignored."""
+    """Evaluate LEAST, ignoring NULLs."""
     present = [item for item in items if item is not None]
     return min(present, key=key) if present else None
 
 
 def membership(key: Key, items: Iterable[Any] | None) -> tuple[frozenset[Any], bool] | None:
-    """(hash keys of the values, whether a NULL is among them); None for no list at all."""
+    """Return (hash keys of the non-NULL items, whether any item is NULL), or None if `items` is None."""
     if items is None:
         return None
     listed = list(items)
@@ -57,10 +59,11 @@ def membership(key: Key, items: Iterable[Any] | None) -> tuple[frozenset[Any], b
 
 
 class RowMembership(NamedTuple):
-    """Rows of hash keys, to be asked whether one is IN them.
+    """The hashed rows of a subquery, for row-valued IN tests.
 
     Attributes:
-        whole: those without NULLs; `partial`: those with some, each once.
+        whole: The rows without NULLs.
+        partial: The distinct rows that contain a NULL.
     """
 
     whole: frozenset[tuple[Any, ...]]
@@ -68,14 +71,14 @@ class RowMembership(NamedTuple):
 
 
 def row_membership(keys: Sequence[Key], rows: Iterable[tuple[Any, ...]]) -> RowMembership:
-    """The rows of a subquery; `keys` has a function for each column."""
+    """Hash the rows of a subquery. `keys` has the hash key function of each column, or None."""
     hashed = {_hashed_row(keys, row) for row in rows}
     partial = {row for row in hashed if None in row}
     return RowMembership(frozenset(hashed - partial), tuple(partial))
 
 
 def row_is_member(keys: Sequence[Key], row: tuple[Any, ...], members: RowMembership) -> bool | None:
-    """(a, b) IN (SELECT c, d): NULL where only a NULL keeps the row from being equal to one."""
+    """Evaluate `(a, b) IN (SELECT c, d)`; the result is NULL if only NULLs prevent a match."""
     wanted = _hashed_row(keys, row)
     candidates: Iterable[tuple[Any, ...]] = members.partial
     if None in wanted:
@@ -93,14 +96,14 @@ def _hashed_row(keys: Sequence[Key], row: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def flattened(array: list[Any] | None) -> list[Any] | None:
-    """All elements of an array of any dimensions."""
+    """Return the elements of an array of any number of dimensions as a flat list, or None for NULL."""
     if array is None or not array or not isinstance(array[0], list):
         return array
     return [element for part in array for element in flattened(part) or ()]
 
 
 def quantified_any(operand: Any, array: list[Any] | None, compare: Callable[[Any, Any], Any]) -> bool | None:
-    """operand OP ANY (array)."""
+    """Evaluate `operand OP ANY (array)` with three-valued logic."""
     if array is None:
         return None
     unknown = False
@@ -113,7 +116,7 @@ def quantified_any(operand: Any, array: list[Any] | None, compare: Callable[[Any
 
 
 def quantified_all(operand: Any, array: list[Any] | None, compare: Callable[[Any, Any], Any]) -> bool | None:
-    """operand OP ALL (array)."""
+    """Evaluate `operand OP ALL (array)` with three-valued logic."""
     if array is None:
         return None
     unknown = False
@@ -130,7 +133,13 @@ def _shape(array: Any) -> tuple[int, ...]:
 
 
 def joined_arrays(arrays: list[Any]) -> list[Any]:
-    """ARRAY[array, …]: one dimension more; empty ones vanish, shapes must match (2202E)."""
+    """Evaluate ARRAY[array, …], which adds a dimension.
+
+    The result is empty if all subarrays are empty or NULL.
+
+    Raises:
+        SqlError: 2202E if the subarrays have different dimensions.
+    """
     present = [array for array in arrays if array is not None and array]
     if len(present) < len(arrays) and present:
         raise _mismatch()
@@ -147,7 +156,11 @@ NAME_BYTES = 64
 
 
 def array_element(array: Any, subscripts: tuple[Any, ...], base: int) -> Any:
-    """array[i][j]: NULL outside the bounds or where the dimensions do not fit."""
+    """Evaluate array[i][j]…, giving NULL if a subscript is out of bounds or their number is wrong.
+
+    Args:
+        base: Subscript of the first element.
+    """
     for subscript in subscripts:
         if array is None or subscript is None or not isinstance(array, list):
             return None
@@ -159,7 +172,7 @@ def array_element(array: Any, subscripts: tuple[Any, ...], base: int) -> Any:
 
 
 def name_character(name: str | None, subscripts: tuple[Any, ...]) -> str | None:
-    """name[i], counted from 0: a byte of it; NULL outside."""
+    """Evaluate name[i]: the byte at zero-based index i as a character, or NULL if out of bounds."""
     (place,) = subscripts
     if name is None or place is None or not 0 <= place < NAME_BYTES:
         return None
@@ -168,7 +181,7 @@ def name_character(name: str | None, subscripts: tuple[Any, ...]) -> str | None:
 
 
 def array_slice(array: Any, subscripts: tuple[tuple[Any, Any], ...], base: int) -> Any:
-    """array[a:b][c:d]: an empty array where nothing is left, NULL where a bound is NULL."""
+    """Evaluate array[a:b][c:d]…, giving an empty array if nothing is selected and NULL for a NULL bound."""
     if array is None or any(low is None or high is None for low, high in subscripts):
         return None
     return _slice(array, subscripts, base)
@@ -190,12 +203,16 @@ def _slice(array: Any, subscripts: tuple[tuple[Any, Any], ...], base: int) -> An
 
 
 def more_than_one_row() -> SqlError:
-    """21000 of a scalar subquery."""
+    """Build the 21000 error for a scalar subquery that returns more than one row."""
     return SqlError("21000", "more than one row returned by a subquery used as an expression")
 
 
 def waiting(steps: Generator[float, None, Any] | None) -> Generator[Any, None, Any]:
-    """The value of a function that waits (`ScalarImplementation.blocking`): the execution pauses as long as it says."""
+    """Run a blocking function (`ScalarImplementation.blocking`), and return its result.
+
+    Each wait time that the function yields is passed on as a `Sleep`. `steps` is None if a strict function had a NULL
+    argument.
+    """
     if steps is None:
         return None
     try:

@@ -1,4 +1,4 @@
-"""What the compiler says of a Window node: its frame, its calls, and how its rows compare."""
+"""The compiler's description of a Window node for the executor: its frame, its calls and its row order."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class FrameSpecification:
-    """A frame clause: kinds of the bounds as in `logical.WindowFrame`.
+    """A frame clause, with the kinds of bounds as in `logical.WindowFrame`.
 
-    `start_offset` and `end_offset` take the parameters' values (see `WindowPlan`); for RANGE, `before` and `after` compute the
-    sort value shifted by an offset: (value, offset) → (sort key of value - offset, of value + offset).
+    The offsets are not part of it: they can depend on parameters, and are passed at run time. For RANGE frames,
+    `WindowPlan.subtract` and `WindowPlan.add` shift the ORDER BY value by an offset.
     """
 
     mode: str
@@ -28,9 +28,13 @@ class FrameSpecification:
 
 @dataclass(frozen=True, slots=True)
 class WindowCallPlan:
-    """One call: a pure window function, or an aggregate's factory. `arguments` are positions in the gathered arguments.
+    """One window call: either a true window function or an aggregate's accumulator factory.
 
-    `filter` is the position of the FILTER condition's value, -1 for none. `skips_null` and `context` as in the registry.
+    Attributes:
+        arguments: Indexes of the call's arguments among the values collected for each row.
+        filter: Index of the FILTER condition's value, or -1 if there is none.
+        skips_null: As in the aggregate's registry entry.
+        context: As in the aggregate's registry entry.
     """
 
     function: WindowFunction | None
@@ -43,7 +47,7 @@ class WindowCallPlan:
 
 @dataclass(frozen=True, slots=True)
 class WindowPlan:
-    """Everything about one Window node that does not depend on the execution."""
+    """The description of one Window node that is shared by all executions."""
 
     reverse: bool
     ordered: bool

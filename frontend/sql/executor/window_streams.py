@@ -1,7 +1,8 @@
-"""Windows over more rows than fit into memory: one partition after the other.
+"""Window functions over more rows than fit in memory, computed one partition at a time.
 
-rows in window order ──▶ sorted by partition ──▶ the usual frames (from the first row to this one, or its peers): row by row, in any number
-                                             └─▶ all others: what the calls look at is in memory, the rest of the rows is not
+The rows arrive in window order and are sorted by partition. The common frames, from the first row to the current row or
+its peers, are computed in a streaming pass over partitions of any size. For all other frames, the values that the calls
+use must fit in memory, but the rest of each row can spill to disk.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.sql.executor.sorting import SortOrder, sort_all
 from frontend.sql.executor.spilling import spill_rows
-from frontend.sql.executor.state import hold, size_of
+from frontend.sql.executor.state import check_memory_limit, size_of
 
 if TYPE_CHECKING:
     from frontend.sql.executor.state import ExecutionState
@@ -30,13 +31,13 @@ _COUNTING = ("row_number", "rank", "dense_rank")
 def compute_on_disk(
     plan: WindowPlan, state: ExecutionState, rows: Iterable[Any], values_of: Callable[[list[Any]], Yields]
 ) -> Yields:
-    """`windows.compute`, for rows that are sorted already.
+    """Compute the same result as `windows.compute` for spilled rows that are already in window order.
 
     Args:
-        values_of: gives the results of the calls for a partition in memory.
+        values_of: Computes the calls' results for a partition in memory.
 
     Raises:
-        SqlError: 53200, a partition is too large to be in memory, and has to be.
+        SqlError: 53200 if a partition has to be held in memory and is too large.
     """
     result = _Results(state)
     numbered = yield from sort_all(state, _numbered(rows), SortOrder())
@@ -50,7 +51,7 @@ def compute_on_disk(
 
 
 def _numbered(rows: Iterable[Any]) -> Iterator[list[Any]]:
-    """Each row with the number of its partition, in lists; they are numbered as they come."""
+    """Yield lists of (partition number, row). Partitions are numbered in order of first appearance."""
     numbers: dict[Any, int] = {}
     walker = iter(rows)
     while some := list(islice(walker, ROWS_PER_YIELD)):
@@ -58,7 +59,7 @@ def _numbered(rows: Iterable[Any]) -> Iterator[list[Any]]:
 
 
 class _Results:
-    """Rows with their results, on disk as soon as they are too many."""
+    """Output rows with their window results, spilled to disk beyond `work_mem`."""
 
     def __init__(self, state: ExecutionState) -> None:
         self._state = state
@@ -66,7 +67,7 @@ class _Results:
         self.rows: list[Any] = []
 
     def add(self, payload: Any, values: tuple[Any, ...]) -> Yields:
-        """The next row."""
+        """Append an output row, periodically checking memory use and yielding."""
         self.rows.append((payload, values))
         self._untested += 1
         if self._untested >= ROWS_PER_YIELD:
@@ -77,7 +78,7 @@ class _Results:
 
 
 _RESULTS, _PAYLOADS, _PEERS = -2, -3, -4
-"""What is accounted for."""
+"""Memory accounting ids for `ExecutionState.keep`."""
 
 
 def _as_a_whole(
@@ -89,7 +90,7 @@ def _as_a_whole(
         partition.append((None, row[1], None, row[3], row[4]))
         payloads.append(row[2])
         if not count % ROWS_PER_YIELD:
-            hold(len(partition) * size_of(partition[-1]))
+            check_memory_limit(len(partition) * size_of(partition[-1]))
             if state.keep(_PAYLOADS, len(payloads), payloads[-1]):
                 payloads = yield from spill_rows(state, payloads)
             yield EMPTY
@@ -102,7 +103,7 @@ def _as_a_whole(
 
 
 def _runs_forward(plan: WindowPlan) -> bool:
-    """Whether what a row gets depends only on the rows before it, and on its peers."""
+    """Check whether each row's results depend only on the preceding rows and its peers."""
     frame = plan.frame
     return (
         frame.start == "unbounded_preceding"
@@ -137,20 +138,20 @@ def _row_by_row(plan: WindowPlan, state: ExecutionState, rows: Iterable[Any], re
 
 
 class _Running:
-    """The calls' states in one partition."""
+    """The running states of the window calls in one partition."""
 
     def __init__(self, calls: tuple[WindowCallPlan, ...]) -> None:
         self._calls = calls
         self._accumulators = [None if call.create is None else call.create() for call in calls]
-        self._added = self._told = self._rank = self._dense_rank = 0
+        self._added = self._row_number = self._rank = self._dense_rank = 0
 
     def begin_peers(self) -> None:
-        """The next row has another order than those before it."""
+        """Start a new peer group, because the next row has a different ORDER BY key."""
         self._rank = self._added + 1
         self._dense_rank += 1
 
     def add(self, row: Any) -> None:
-        """Take in a row."""
+        """Add a row to the accumulators."""
         self._added += 1
         values = row[3]
         for call, accumulator in zip(self._calls, self._accumulators, strict=True):
@@ -161,13 +162,13 @@ class _Running:
                 accumulator.add(*arguments)
 
     def totals(self) -> list[Any]:
-        """The aggregates of all rows so far."""
+        """Return each aggregate's result over the rows so far, with None for calls that are not aggregates."""
         return [None if accumulator is None else accumulator.result() for accumulator in self._accumulators]
 
     def values(self, totals: list[Any]) -> tuple[Any, ...]:
-        """The results of the next row that has not got any."""
-        self._told += 1
-        numbers = {"row_number": self._told, "rank": self._rank, "dense_rank": self._dense_rank}
+        """Return the results of all calls for the next output row, given the aggregates' `totals`."""
+        self._row_number += 1
+        numbers = {"row_number": self._row_number, "rank": self._rank, "dense_rank": self._dense_rank}
         return tuple(
             [
                 total if call.function is None else numbers[call.function.__name__]

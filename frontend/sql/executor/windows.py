@@ -1,11 +1,13 @@
-"""Window functions at run time: partitions, peers, frames.
+"""Runtime evaluation of window functions: partitions, peer groups and frames.
 
-    rows ──sort by partition and order──▶ partitions ──▶ peer ranges ──▶ frame ranges ──▶ one value a row and call
+    rows ──sort by partition and order──▶ partitions ──▶ peer ranges ──▶ frame ranges ──▶ one value per row and call
 
-The generated code gathers each row as (partition key, order key, row, arguments of the calls…, order value); this module sorts
-and computes. Frames are half-open index ranges. Aggregates over frames run forward: a frame that only grows adds rows to one
-accumulator; one that slides uses the accumulator's `remove` where it has it, else it is computed anew from its rows; frames with
-EXCLUDE are computed row by row. Frames that are the same for several rows in turn are computed once.
+The generated code collects each row as (partition key, order key, row, call arguments, order value); this module sorts
+the rows and computes the results. Frames are half-open index ranges.
+
+Aggregates over frames are computed incrementally. A growing frame adds rows to one accumulator. A sliding frame uses
+the accumulator's `remove` method if it has one, and is otherwise recomputed from its rows. Frames with EXCLUDE are
+recomputed for each row. Other frames that are the same for consecutive rows are computed once.
 """
 
 from __future__ import annotations
@@ -37,7 +39,14 @@ _ORDER = itemgetter(1)
 
 
 def compute(plan: WindowPlan, state: ExecutionState, rows: list[Any], start_offset: Any, end_offset: Any) -> Yields:
-    """rows are (partition key, order key, payload, arguments, order value); gives (payload, results) in window order."""
+    """Compute the window calls, and return a list of (payload, results) in window order.
+
+    Args:
+        rows: Tuples of (partition key, order key, payload, arguments, order value).
+
+    Raises:
+        SqlError: 22004 for a NULL frame offset, 22013 for a negative one.
+    """
     context = state.context
     _check_offsets(plan.frame, start_offset, end_offset)
     if any(call.context for call in plan.calls):
@@ -123,7 +132,7 @@ def _excluding_values(
     frame_start: Sequence[int],
     frame_end: Sequence[int],
 ) -> list[Any]:
-    """first_value, last_value and nth_value over frames with holes: each frame as a partition of its own."""
+    """Compute first_value, last_value or nth_value with EXCLUDE, treating each frame as a partition."""
     values: list[Any] = []
     for row in range(len(peer_start)):
         chosen = _included(plan.frame.exclusion, row, peer_start, peer_end, frame_start[row], frame_end[row])
@@ -131,7 +140,7 @@ def _excluding_values(
         if not size:
             values.append(None)
             continue
-        # Only the value argument follows the frame; the others belong to the current row.
+        # Only the value argument comes from the frame's rows; the other arguments come from the current row.
         picked = [
             [column[at] for at in chosen] if place == 0 else [column[row]] * size
             for place, column in enumerate(arguments)
@@ -178,7 +187,7 @@ def _frames(
 
 
 def _row_bounds(kind: str, offset: Any, size: int, extra: int) -> list[int]:
-    """ROWS: extra is 0 for a start and 1 for an (exclusive) end."""
+    """Return each row's frame bound in ROWS mode. `extra` is 0 for the start and 1 for the exclusive end."""
     if kind == "unbounded_preceding":
         return [0] * size
     if kind == "unbounded_following":
@@ -226,7 +235,7 @@ def _range_bounds(
     assert plan.add is not None
     assert plan.subtract is not None
     order = plan.order_key or (lambda value: value)
-    # Values run up or down the partition with NULLs at one end; NULL's frame is its peers.
+    # The values ascend or descend, with the NULLs at one end. For a NULL row, the bound is the edge of its peer group.
     values = [row[4] for row in rows]
     first = next((place for place, value in enumerate(values) if value is not None), size)
     last = next((place for place in range(size, 0, -1) if values[place - 1] is not None), 0)
@@ -247,10 +256,10 @@ def _range_bounds(
         except SqlError as error:
             if error.sqlstate != "22003":
                 raise
-            found = 0 if shift is plan.subtract else len(keys)  # beyond all numbers of the type
+            found = 0 if shift is plan.subtract else len(keys)  # The bound is outside the type's range.
             result.append(last - found if descending else first + found)
             continue
-        if moved != moved and value == value:  # infinity less infinity: as far as there are numbers
+        if moved != moved and value == value:  # Infinity minus infinity: treat the bound as unlimited.
             moved = type(value)("inf" if is_start == descending else "-inf")
         wanted = order(moved)
         if not descending:
@@ -266,7 +275,7 @@ def _range_bounds(
 
 
 def _kept(call: WindowCallPlan, rows: list[Any], arguments: list[list[Any]]) -> list[bool] | None:
-    """Which rows the aggregate takes; None for all."""
+    """Return whether the aggregate includes each row (after FILTER and NULL skipping), or None for all."""
     if call.filter < 0 and not call.skips_null:
         return None
     keep = [call.filter < 0 or row[3][call.filter] is True for row in rows]

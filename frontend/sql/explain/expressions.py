@@ -1,4 +1,4 @@
-"""Expressions of a plan as PostgreSQL's EXPLAIN prints them."""
+"""Formatting of plan expressions as PostgreSQL's EXPLAIN prints them."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ if TYPE_CHECKING:
     from storage.catalog.objects import Catalog
 
 _COMMUTED = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
-_NOBODY: frozenset[int] = frozenset()
+_NO_COLUMNS: frozenset[int] = frozenset()
 _DEPTH_MAX = 40
-"""Columns that are defined by others are written out to this depth, then named."""
+"""Computed columns are expanded to their expressions up to this depth, and printed by name beyond it."""
 
 
-class Texts:
-    """Writes the expressions of one plan.
+class ExpressionFormatter:
+    """Formats the expressions of one plan.
 
     Args:
-        context: for the forms of values.
-        is_verbose: columns always have their relation's name, as with VERBOSE.
+        context: Supplies the output formats of constants.
+        is_verbose: Qualify columns with their relation's name, as VERBOSE does.
     """
 
     def __init__(self, plan: logical.Plan, catalog: Catalog | None, context: Context, is_verbose: bool) -> None:
@@ -39,7 +39,7 @@ class Texts:
         self._relations: dict[int, str] = {}
         self._defined: dict[int, logical.Expression | logical.AggregateCall | logical.WindowCall] = {}
         self._subplans: dict[int, int] = {}
-        self._own = _NOBODY
+        self._own = _NO_COLUMNS
         self._is_qualified = False
         self._depth = 0
         relations = 0
@@ -58,16 +58,20 @@ class Texts:
         self._has_several = relations > 1
 
     def subplan(self, expression: logical.Expression) -> int:
-        """The number of a subquery."""
+        """Return the SubPlan number of a subquery, assigning the next one on first use."""
         return self._subplans.setdefault(id(expression), len(self._subplans) + 1)
 
-    def condition(self, expression: logical.Expression, own: frozenset[int] = _NOBODY) -> str:
-        """What a node tests or sorts by. `own`: columns of the relation that it reads, or of the groups that it makes: their names are enough."""
+    def condition(self, expression: logical.Expression, own: frozenset[int] = _NO_COLUMNS) -> str:
+        """Format a condition or key of a plan node.
+
+        Args:
+            own: IDs of the columns that the node scans or groups by, which need no qualification.
+        """
         self._own, self._is_qualified = own, self._has_several or self._is_verbose
         return self._text(expression)
 
     def index_condition(self, expression: logical.Expression, own: frozenset[int]) -> str:
-        """A condition that an index answers: its column stands first."""
+        """Format an index condition, commuted if necessary so that the indexed column comes first."""
         if isinstance(expression, logical.Call) and expression.operator in _COMMUTED and len(expression.arguments) == 2:
             left, right = expression.arguments
             if references(right) & own and not references(left) & own:
@@ -76,17 +80,17 @@ class Texts:
         return self.condition(expression, own)
 
     def output(self, expression: logical.Expression) -> str:
-        """One of a node's columns."""
-        self._own, self._is_qualified = _NOBODY, self._has_several
+        """Format an output expression of a plan node."""
+        self._own, self._is_qualified = _NO_COLUMNS, self._has_several
         return self._text(expression)
 
     def output_column(self, column: logical.Column) -> str:
-        """The same for a column that is not computed there."""
-        self._own, self._is_qualified = _NOBODY, self._has_several
+        """Format an output column that the node passes through without computing it."""
+        self._own, self._is_qualified = _NO_COLUMNS, self._has_several
         return self._column(column.id)
 
     def sort_key(self, key: logical.SortKey) -> str:
-        """An item of ORDER BY."""
+        """Format an ORDER BY item."""
         text = self.condition(key.expression)
         if not isinstance(key.expression, logical.ColumnRef | logical.Constant) and not text.startswith("("):
             text = f"({text})"
@@ -178,7 +182,7 @@ class Texts:
         return ", ".join([self._text(item) for item in items])
 
     def _construct(self, expression: logical.Expression) -> str:
-        """What has a syntax of its own."""
+        """Format an expression that has special syntax, such as CASE, ROW or ARRAY."""
         text, listed = self._text, self._listed
         match expression:
             case logical.RowComparison(left=left, right=right, operator=operator):
@@ -217,7 +221,7 @@ class Texts:
         words = ["CASE"] if case.operand is None else ["CASE", self._text(case.operand)]
         for condition, result in case.branches:
             if case.operand is not None and isinstance(condition, logical.Call):
-                condition = condition.arguments[1]  # the other one is the operand
+                condition = condition.arguments[1]  # the first argument is the CASE operand
             words += ["WHEN", self._text(condition), "THEN", self._text(result)]
         return " ".join([*words, "ELSE", self._text(case.otherwise), "END"])
 
@@ -240,7 +244,7 @@ class Texts:
         return self._constant(array, constants)
 
     def _constant(self, kind: int, value: Any) -> str:
-        """By ruleutils.c: numbers stand without quotes where they would be read as what they are."""
+        """Format a constant as ruleutils.c does: a number is unquoted if it would parse as the same type."""
         if value is None:
             return f"NULL::{self._type(kind)}"
         if value is True or value is False:
@@ -260,7 +264,7 @@ class Texts:
 
 
 def _definitions(node: logical.Plan) -> dict[int, Any]:
-    """What a node's columns are computed from, by their ids."""
+    """Return the expressions or calls that compute a node's columns, by column ID."""
     columns = [column.id for column in node.columns]
     made: Sequence[Any] = ()
     if isinstance(node, logical.Project):

@@ -1,4 +1,4 @@
-"""EXPLAIN's document as text, JSON, YAML and XML, laid out as PostgreSQL does."""
+"""Rendering of EXPLAIN output as text, JSON, YAML and XML, in PostgreSQL's layout."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _BOOLEAN_OPTIONS = ("analyze", "verbose", "costs", "timing", "summary", "buffers
 
 
 class Options:
-    """What was asked for."""
+    """The parsed and validated options of an EXPLAIN statement."""
 
     def __init__(self, node: syntax_commands.Explain) -> None:
         self.format = "text"
@@ -51,7 +51,7 @@ class Options:
             raise SqlError("22023", "EXPLAIN options ANALYZE and GENERIC_PLAN cannot be used together")
 
 
-# ── for programs ────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── structured formats ────────────────────────────────────────────────────────────────────────────────────────────────
 
 _COSTS = frozenset(("Startup Cost", "Total Cost", "Plan Rows", "Plan Width"))
 _TIMES = frozenset(("Actual Startup Time", "Actual Total Time"))
@@ -59,19 +59,22 @@ _BLOCKS = (
     "Shared Hit Blocks", "Shared Read Blocks", "Shared Dirtied Blocks", "Shared Written Blocks", "Local Hit Blocks", "Local Read Blocks",
     "Local Dirtied Blocks", "Local Written Blocks", "Temp Read Blocks", "Temp Written Blocks",
 )  # fmt: skip
-"""What programs expect with BUFFERS. There are no shared buffers, and temporary tables are in memory; of temporary files it is known what was written, which is
-read once."""
+"""Keys that tools expect with BUFFERS.
+
+Only the Temp counters can be nonzero, because there are no shared buffers and temporary tables are in memory. For
+temporary files, only the amount written is measured; it is read back once.
+"""
 
 _FIRST = (
     "Node Type", "Strategy", "Partial Mode", "Operation", "Command", "Parent Relationship", "Subplan Name", "Parallel Aware", "Async Capable", "Join Type",
     "Scan Direction", "Index Name", "Relation Name", "Schema", "CTE Name", "Function Name", "Alias", "Startup Cost", "Total Cost", "Plan Rows", "Plan Width",
     "Actual Startup Time", "Actual Total Time", "Actual Rows", "Actual Loops", "Output",
 )  # fmt: skip
-"""In this order; then everything else, and the node's children last."""
+"""Keys that are output first, in this order. Other keys follow, and the node's children come last."""
 
 
-def for_programs(node: Node, options: Options) -> Node:
-    """A node as the formats other than TEXT have it: without the figures that were not asked for."""
+def structured_node(node: Node, options: Options) -> Node:
+    """Return a plan node as JSON, YAML and XML show it, without the statistics that were not requested."""
     left_out = (frozenset() if options.costs else _COSTS) | (frozenset() if options.timing else _TIMES)
     all_of_it = {**node, "Parallel Aware": False, "Async Capable": False}
     result = {key: all_of_it[key] for key in _FIRST if key in all_of_it and key not in left_out}
@@ -82,11 +85,11 @@ def for_programs(node: Node, options: Options) -> Node:
         written = node.get("Temp Written Blocks", 0)
         result.update({key: written if key.startswith("Temp") else 0 for key in _BLOCKS})
     if "Plans" in node:
-        result["Plans"] = [for_programs(child, options) for child in node["Plans"]]
+        result["Plans"] = [structured_node(child, options) for child in node["Plans"]]
     return result
 
 
-# ── for people ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── text format ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _SHOWN = (
     "Output", "One-Time Filter", "Recheck Cond", "Index Cond", "Hash Cond", "Join Filter", "Rows Removed by Join Filter", "Sort Key", "Presorted Key", "Group Key",
@@ -95,7 +98,7 @@ _SHOWN = (
 
 
 def render(document: dict[str, Any], options: Options) -> list[str]:
-    """The lines of FORMAT TEXT."""
+    """Return the lines of an EXPLAIN document in FORMAT TEXT."""
     lines = render_node(document["Plan"], options)
     if document.get("Settings"):
         lines.append("Settings: " + ", ".join([f"{name} = '{value}'" for name, value in document["Settings"].items()]))
@@ -104,7 +107,7 @@ def render(document: dict[str, Any], options: Options) -> list[str]:
 
 
 def render_node(node: Node, options: Options, indent: int = 0) -> list[str]:
-    """The lines of a node and its children; `indent` counts pairs of spaces."""
+    """Return the text lines of a node and its children. `indent` is in units of two spaces."""
     lines: list[str] = []
     if "Subplan Name" in node:
         lines.append("  " * indent + str(node["Subplan Name"]))
@@ -181,13 +184,13 @@ def _figures(node: Node, options: Options) -> str:
     return text
 
 
-# ── documents ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── JSON, YAML and XML serialization ──────────────────────────────────────────────────────────────────────────────────
 
 NAMESPACE = "http://www.postgresql.org/2009/explain"
 
 
 def as_json(document: dict[str, Any]) -> str:
-    """An array with the document."""
+    """Serialize the document as a JSON array with one element."""
     return f"[\n  {_json(document, '  ')}\n]"
 
 
@@ -202,7 +205,7 @@ def _json(value: Any, margin: str) -> str:
 
 
 def as_yaml(document: dict[str, Any]) -> str:
-    """A list with the document."""
+    """Serialize the document as a YAML list with one item."""
     return "\n".join(_item(document, ""))
 
 
@@ -229,7 +232,7 @@ def _members(node: dict[str, Any], margin: str) -> Iterator[str]:
 
 
 def as_xml(document: dict[str, Any]) -> str:
-    """An element `explain` with a `Query`."""
+    """Serialize the document as an XML `explain` element that contains one `Query`."""
     root = ElementTree.Element("explain", xmlns=NAMESPACE)
     _add(ElementTree.SubElement(root, "Query"), document)
     ElementTree.indent(root)

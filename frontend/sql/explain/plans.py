@@ -1,7 +1,8 @@
-"""A compiled plan as EXPLAIN's tree: nested dictionaries with the keys of FORMAT JSON.
+"""Conversion of a compiled plan to EXPLAIN's tree: nested dictionaries with the keys of FORMAT JSON.
 
-The tree that is shown is the one that runs: filters are lines of the node that they stand on, projections are not shown, a hash join's build side is under
-a Hash node. Costs and widths are the planner's coarse estimates in no particular unit.
+The tree shows the plan that actually runs. Filters appear as properties of their input node, projections are omitted,
+and the build side of a hash join appears under a Hash node. Costs and widths are the planner's rough estimates, in
+arbitrary units.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.evaluation.context import PLAIN_CONTEXT
-from frontend.sql.explain.expressions import Texts
+from frontend.sql.explain.expressions import ExpressionFormatter
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
@@ -21,7 +22,7 @@ from frontend.sql.plan.physical import (
     OrderedAggregate,
     PresortedSort,
     VirtualPath,
-    retested,
+    recheck_conditions,
 )
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access_paths import conjunction
@@ -45,13 +46,13 @@ _BLOCK_BYTES_LOG2 = 13
 
 
 class PlanDescriber:
-    """Describes one plan, and what its run has counted.
+    """Builds the EXPLAIN tree (`root`) of one plan, including run-time statistics for ANALYZE.
 
     Args:
-        statistics: for the estimates.
-        context: for the forms of values.
-        is_verbose: with schemas, output columns and qualified names.
-        state: of the run with ANALYZE, for which the plan was compiled with instruments.
+        statistics: Table statistics for the estimates.
+        context: Supplies the output formats of constants.
+        is_verbose: Include schemas, output columns and qualified names.
+        state: The execution state of the ANALYZE run, for which the plan was compiled with instrumentation.
     """
 
     def __init__(
@@ -71,18 +72,18 @@ class PlanDescriber:
         self._is_verbose = is_verbose
         self._planner = Planner(catalog, statistics)
         self._planner.learn(plan)
-        self._texts = Texts(plan, catalog, context, is_verbose)
+        self._texts = ExpressionFormatter(plan, catalog, context, is_verbose)
         self._cte_names = {item.id: item.name for item in walk.walk(plan) if isinstance(item, logical.CteDefinition)}
         self._work_tables: set[int] = set()
-        self._given: dict[int, int] = {}  # rows of all loops, by the identity of the node's dictionary
+        self._given: dict[int, int] = {}  # total rows over all loops, by id() of the node's dictionary
         for instrument in self._instruments or ():
-            instrument.settle()
+            instrument.finish_loop()
         self.root = self._node(plan)
 
     # ── nodes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _node(self, plan: logical.Plan) -> Node:
-        """One plan node with its children; nodes that only pass on are skipped."""
+        """Describe a plan node and its children, skipping nodes that only pass rows through."""
         if isinstance(plan, logical.Project) and not isinstance(plan.input, logical.OneRow):
             inner = self._node(plan.input)
             if self._is_verbose:
@@ -103,7 +104,7 @@ class PlanDescriber:
         found["Total Cost"] = round(cost.total, 2)
         found["Plan Rows"] = max(round(self._planner.rows(plan)), 1) if returns else 0
         found["Plan Width"] = _width_of(plan.columns)
-        self._add_figures(found, plan)
+        self._add_actuals(found, plan)
         if self._is_verbose and plan.columns:
             made = plan.expressions if isinstance(plan, logical.Project) else ()
             found["Output"] = [self._texts.output(item) for item in made] or [
@@ -117,13 +118,15 @@ class PlanDescriber:
         return found
 
     def _filter(self, plan: logical.Filter) -> Node:
-        """A line of the node that it stands on."""
+        """Describe a filter as a property of its input node."""
         inner = self._node(plan.input)
         below = plan.input
         while isinstance(below, logical.Filter):
             below = below.input
         own = frozenset([column.id for column in below.columns]) if isinstance(below, _NAMED) else frozenset()
-        condition = conjunction([part for part in conjuncts(plan.condition) if part not in retested(plan.input)])
+        condition = conjunction(
+            [part for part in conjuncts(plan.condition) if part not in recheck_conditions(plan.input)]
+        )
         if condition is not None:
             text = self._texts.condition(condition, own)
             inner["Filter"] = f"({inner['Filter']} AND {text})" if "Filter" in inner else text
@@ -131,7 +134,7 @@ class PlanDescriber:
         instrument = self._instrument(plan)
         if instrument is not None and read is not None and loops:
             reason = "Index Recheck" if condition is None else "Filter"
-            self._add_figures(inner, plan, loops=loops)
+            self._add_actuals(inner, plan, loops=loops)
             removed = f"Rows Removed by {reason}"
             inner[removed] = max(read - inner["Actual Rows"], 0) + inner.get(removed, 0)
         inner["Plan Rows"] = max(round(self._planner.rows(plan)), 1)
@@ -142,8 +145,8 @@ class PlanDescriber:
         place = self._places.get(id(plan))
         return None if self._instruments is None or place is None else self._instruments[place]
 
-    def _add_figures(self, node: Node, plan: logical.Plan, loops: int = 0) -> None:
-        """Of each loop on average, as PostgreSQL has them."""
+    def _add_actuals(self, node: Node, plan: logical.Plan, loops: int = 0) -> None:
+        """Add the node's actual times and rows, averaged per loop as in PostgreSQL."""
         if self._instruments is None:
             return
         instrument = self._instrument(plan)
@@ -185,7 +188,7 @@ class PlanDescriber:
         self._work_tables.discard(cte.id)
         return {"Node Type": "Recursive Union", **self._together(sides), "Plans": sides}
 
-    # ── what they are ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── node types ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _describe(self, plan: logical.Plan) -> Node:
         if isinstance(plan, logical.Scan):
@@ -252,7 +255,7 @@ class PlanDescriber:
             "Plan Width": _width_of(plan.right.columns),
             "Plans": self._children(plan.right),
         }
-        self._add_figures(build, plan.right)
+        self._add_actuals(build, plan.right)
         self._add_memory(build, plan)
         condition = self._texts.condition
         keys = [
@@ -327,7 +330,7 @@ class PlanDescriber:
         return found
 
     def _add_memory(self, node: Node, plan: logical.Plan) -> None:
-        """Of a hash table."""
+        """Add the memory and disk usage of the node's hash table."""
         instrument = self._instrument(plan)
         if instrument is not None and instrument.memory is not None:
             node["Peak Memory Usage"] = instrument.memory.memory
@@ -346,7 +349,7 @@ class PlanDescriber:
         return {**_HASHED, "Group Key": keys, "Plans": [append]}
 
     def _together(self, sides: Sequence[Node]) -> Node:
-        """The figures of a node that hands on the rows of all others."""
+        """Return the combined estimates and actual statistics for a node that concatenates `sides`."""
         found: Node = {
             "Startup Cost": sides[0]["Startup Cost"],
             "Total Cost": round(sum([side["Total Cost"] for side in sides]), 2),
@@ -406,7 +409,7 @@ class PlanDescriber:
         return texts[0] if len(texts) == 1 else f"({' AND '.join(texts)})"
 
     def _bitmap(self, plan: logical.Scan, path: AccessPath) -> Node:
-        """Where the rows' keys come from."""
+        """Describe the Bitmap Index Scan or BitmapOr node that supplies the row keys."""
         costs = {
             "Parent Relationship": "Outer",
             "Startup Cost": 0.0,
@@ -448,13 +451,13 @@ class PlanDescriber:
 
 
 _NAMED = (logical.Scan, HashLookup, logical.VirtualScan, logical.CteScan, logical.FunctionScan, logical.Aggregate)
-"""What names its own columns shortly in its conditions."""
+"""Node types whose conditions show their own columns unqualified."""
 
 _HASHED: Node = {"Node Type": "Aggregate", "Strategy": "Hashed", "Partial Mode": "Simple"}
 
 
 def _as(node: Node, relationship: str) -> Node:
-    """A child, as what its parent has it."""
+    """Set a child node's "Parent Relationship" unless it has one, and return the node."""
     node.setdefault("Parent Relationship", relationship)
     return node
 

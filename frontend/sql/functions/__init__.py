@@ -1,23 +1,26 @@
-"""What PostgreSQL's functions compute: one module a chapter of the manual.
+"""Implementations of PostgreSQL's built-in functions, with one module per chapter of the manual.
 
-`frontend/builtin/procs.py` knows which functions exist, `frontend/builtin/registry.py` which of them run. The chapters register theirs
-when they are imported; `load()` imports them all, so a new chapter is a new file and nothing else.
+`frontend/builtin/procs.py` lists the functions that exist, and `frontend/builtin/registry.py` holds those that are
+implemented. Each module registers its functions on import. `load()` imports every module in this package, so adding a
+chapter only takes a new file.
 
-**To add a function of PostgreSQL 16** that is refused so far, write it into its chapter, with the signature that pg_proc has:
+**To add a PostgreSQL 16 function** that is not yet supported, write it in the module for its chapter, using its pg_proc
+signature:
 
     @scalar("initcap(text)")
     def initcap(text: str) -> str: ...
 
-`registry` tells about polymorphic functions, those that need the session, aggregates and sets. tests/frontend/sql/functions/test_every_function.py
-asks a PostgreSQL about it by itself, or says what it needs for that.
+See `registry` for polymorphic functions, functions that need the session, aggregates and set-returning functions.
+tests/frontend/sql/functions/test_every_function.py automatically compares the new function with a real PostgreSQL, or
+reports what it needs in order to do so.
 
-**To add a function of a later PostgreSQL:**
+**To add a function from a later PostgreSQL release:**
 
-1. `frontend/builtin/newer_functions.py`: a line with what pg_proc says of it in that release. The tests' environment has a PostgreSQL 18 (`INSTALLED_LATER` in
-   loadtest/postgresql.py); its `share/postgresql/postgres.bki` has the OID.
-2. Its chapter here: the function, as above.
-3. `tests/compat/later.txt`: some calls with that release's answers; `tests/compat/test_newer_functions.py` records them.
-4. `docs/compatibility.md`, "Functions of later releases": its name.
+1. Add its pg_proc entry from that release to `frontend/builtin/newer_functions.py`. The test environment includes
+   PostgreSQL 18 (`INSTALLED_LATER` in loadtest/postgresql.py), whose `share/postgresql/postgres.bki` has the OID.
+2. Implement it in this package, as above.
+3. Add some calls and that release's results to `tests/compat/later.txt`. `tests/compat/test_newer_functions.py` records them.
+4. List its name in `docs/compatibility.md` under "Functions of later releases".
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from pkgutil import iter_modules
 
 @cache
 def load() -> None:
-    """Import every chapter, so that the registry's tables are complete."""
+    """Import every module that implements SQL functions, so that the registry is complete."""
     for module in iter_modules(__path__):
         import_module(f"frontend.sql.functions.{module.name}")
     for name in ("functions", "policies", "publications"):

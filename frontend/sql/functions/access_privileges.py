@@ -1,7 +1,8 @@
-"""has_*_privilege and pg_has_role (PostgreSQL's manual, table 9.72): questions to `frontend.access.privileges.Principal`, as functions.
+"""The has_*_privilege functions and pg_has_role (PostgreSQL manual, table 9.72), built on `frontend.privileges.Principal`.
 
-Every family comes in six forms (role by name, by OID or the current one; object by name or OID), which are registered in a
-loop. An object that is asked for by an unknown OID gives NULL, by an unknown name an error.
+Each function has six overloads, which are registered in a loop: the role is given by name, by OID or omitted (the
+current role), and the object by name or by OID. An unknown object OID yields NULL, whereas an unknown object name is an
+error.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Database, Schema, Sequence, Table, View
 
-Rights = frozenset[str]
+PrivilegeCodes = frozenset[str]
 
 
 # ── roles ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -35,7 +36,7 @@ def _role_by_name(context: Context, name: str) -> int:
 
 
 def _principal(context: Context, role: str | int) -> Principal:
-    """A role as who asks; PUBLIC has what everybody has."""
+    """Return the principal for a role name or OID. The name "public" means the PUBLIC pseudo-role."""
     if isinstance(role, str):
         role = PUBLIC if role == "public" else _role_by_name(context, role)
     return Principal(context.authority, role)
@@ -44,28 +45,30 @@ def _principal(context: Context, role: str | int) -> Principal:
 # ── objects ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _relation(principal: Principal, oid: int) -> Rights | None:
+def _relation(principal: Principal, oid: int) -> PrivilegeCodes | None:
     if find_by_oid(oid) is not None:
-        return principal.builtin_relation_rights(oid)
+        return principal.builtin_relation_privileges(oid)
     item = principal.catalog.objects.get(oid)
-    return principal.relation_rights(item) if isinstance(item, Table | View | Sequence) else None
+    return principal.relation_privileges(item) if isinstance(item, Table | View | Sequence) else None
 
 
-def _any_column(principal: Principal, oid: int) -> Rights | None:
+def _any_column(principal: Principal, oid: int) -> PrivilegeCodes | None:
     found = _relation(principal, oid)
     item = principal.catalog.objects.get(oid)
     if found is None or not isinstance(item, Table | View):
         return found
-    return found.union(*[principal.column_rights(item, column.number) for column in item.columns if not column.dropped])
+    return found.union(
+        *[principal.column_privileges(item, column.number) for column in item.columns if not column.dropped]
+    )
 
 
 def _relation_by_name(context: Context, name: str) -> int:
     return int(type_by_oid(oids.REGCLASS).input(name, -1, context))
 
 
-def _schema(principal: Principal, oid: int) -> Rights | None:
+def _schema(principal: Principal, oid: int) -> PrivilegeCodes | None:
     known = oid in SYSTEM_SCHEMAS.values() or isinstance(principal.catalog.objects.get(oid), Schema)
-    return principal.schema_rights(oid) if known else None
+    return principal.schema_privileges(oid) if known else None
 
 
 def _schema_by_name(context: Context, name: str) -> int:
@@ -77,7 +80,7 @@ def _schema_by_name(context: Context, name: str) -> int:
     return schema.oid
 
 
-def _database(principal: Principal, oid: int) -> Rights | None:
+def _database(principal: Principal, oid: int) -> PrivilegeCodes | None:
     database = principal.catalog.objects.get(oid)
     return principal.held(access_of(database)) if isinstance(database, Database) else None
 
@@ -89,20 +92,22 @@ def _database_by_name(context: Context, name: str) -> int:
     return database.oid
 
 
-def _function(principal: Principal, oid: int) -> Rights | None:
+def _function(principal: Principal, oid: int) -> PrivilegeCodes | None:
     try:
         procs.proc_by_oid(oid)
     except KeyError:
         return None
-    return principal.builtin_rights("function", oid)
+    return principal.builtin_privileges("function", oid)
 
 
 def _function_by_name(context: Context, name: str) -> int:
     return int(type_by_oid(oids.REGPROCEDURE).input(name, -1, context))
 
 
-def _type(principal: Principal, oid: int) -> Rights | None:
-    return principal.type_rights(oid) if is_known_type(oid) or principal.catalog.user_type(oid) is not None else None
+def _type(principal: Principal, oid: int) -> PrivilegeCodes | None:
+    return (
+        principal.type_privileges(oid) if is_known_type(oid) or principal.catalog.user_type(oid) is not None else None
+    )
 
 
 def _type_by_name(context: Context, name: str) -> int:
@@ -110,15 +115,24 @@ def _type_by_name(context: Context, name: str) -> int:
 
 
 class Family(NamedTuple):
-    """One kind of object: its privileges' letters, how to find it by name, what a role may do with it."""
+    """How a has_*_privilege function handles one kind of object.
 
-    letters: dict[str, str]
+    Attributes:
+        codes: Maps each privilege name to its one-letter ACL code.
+        by_name: Resolves an object name to its OID.
+        privileges: Returns the codes that a principal holds on an OID, or None if there is no such object.
+    """
+
+    codes: dict[str, str]
     by_name: Callable[[Context, str], int]
-    rights: Callable[[Principal, int], Rights | None]
+    privileges: Callable[[Principal, int], PrivilegeCodes | None]
 
 
 def _fixed_family(relation: str, kind: str, privilege: str, *, public: bool) -> Family:
-    """Make the family for objects that cannot be created or granted: only those of the bootstrap superuser exist."""
+    """Build the `Family` for a kind of object that cannot be created or granted.
+
+    Only the built-in objects, which the bootstrap superuser owns, exist.
+    """
     letter = privilege[0]
 
     def by_name(context: Context, name: str) -> int:
@@ -127,24 +141,24 @@ def _fixed_family(relation: str, kind: str, privilege: str, *, public: bool) -> 
             raise SqlError("42704", f'{kind} "{name}" does not exist')
         return oid
 
-    def rights(principal: Principal, oid: int) -> Rights | None:
+    def privileges(principal: Principal, oid: int) -> PrivilegeCodes | None:
         if all(row[0] != oid for row in catalog_rows.builtin_rows(relation)):
             return None
-        if principal.has_rights_of(BOOTSTRAP_ROLE_OID) or principal.is_superuser:
+        if principal.has_privileges_of(BOOTSTRAP_ROLE_OID) or principal.is_superuser:
             return frozenset({letter, f"{letter}*"})
         return frozenset(letter if public else "")
 
-    return Family({privilege: letter}, by_name, rights)
+    return Family({privilege: letter}, by_name, privileges)
 
 
-_TABLE_LETTERS = {
+_TABLE_PRIVILEGE_CODES = {
     "SELECT": "r", "INSERT": "a", "UPDATE": "w", "DELETE": "d", "TRUNCATE": "D", "REFERENCES": "x", "TRIGGER": "t",
     "HISTORY": "H",
 }  # fmt: skip
-_COLUMN_LETTERS = {"SELECT": "r", "INSERT": "a", "UPDATE": "w", "REFERENCES": "x"}
+_COLUMN_PRIVILEGE_CODES = {"SELECT": "r", "INSERT": "a", "UPDATE": "w", "REFERENCES": "x"}
 FAMILIES: dict[str, Family] = {
-    "has_table_privilege": Family(_TABLE_LETTERS, _relation_by_name, _relation),
-    "has_any_column_privilege": Family(_COLUMN_LETTERS, _relation_by_name, _any_column),
+    "has_table_privilege": Family(_TABLE_PRIVILEGE_CODES, _relation_by_name, _relation),
+    "has_any_column_privilege": Family(_COLUMN_PRIVILEGE_CODES, _relation_by_name, _any_column),
     "has_sequence_privilege": Family({"USAGE": "U", "SELECT": "r", "UPDATE": "w"}, _relation_by_name, _relation),
     "has_schema_privilege": Family({"CREATE": "C", "USAGE": "U"}, _schema_by_name, _schema),
     "has_database_privilege": Family(
@@ -161,15 +175,18 @@ FAMILIES: dict[str, Family] = {
 }
 
 
-def parse_privileges(text: str, letters: dict[str, str]) -> list[str]:
-    """The letter of each privilege in a list separated by commas, with `*` for its grant option; 22023 for an unknown one."""
+def parse_privileges(text: str, codes: dict[str, str]) -> list[str]:
+    """Parse a comma-separated list of privilege names into their ACL codes.
+
+    A code is followed by `*` for WITH GRANT OPTION. Raises 22023 for a name that is not in `codes`.
+    """
     result = []
     for part in text.split(","):
         name = part.strip().upper()
         plain = name.removesuffix("WITH GRANT OPTION").rstrip() if name.endswith(" WITH GRANT OPTION") else name
-        if plain not in letters:
+        if plain not in codes:
             raise SqlError("22023", f'unrecognized privilege type: "{part.strip()}"')
-        result.append(letters[plain] + ("*" if plain != name else ""))
+        result.append(codes[plain] + ("*" if plain != name else ""))
     return result
 
 
@@ -184,13 +201,13 @@ def _register(name: str, family: Family) -> None:
         of_sequence = name == "has_sequence_privilege"
         if of_sequence:
             parse_privileges(
-                privileges, family.letters
-            )  # which errors come first; the others look for the object before
+                privileges, family.codes
+            )  # Match PostgreSQL's error order: only this function validates privileges before the object.
         oid = family.by_name(context, target) if isinstance(target, str) else target
-        wanted = parse_privileges(privileges, family.letters)
+        wanted = parse_privileges(privileges, family.codes)
         if of_sequence:
             _check_sequence(context, oid)
-        held = family.rights(principal, oid)
+        held = family.privileges(principal, oid)
         return None if held is None else not held.isdisjoint(wanted)
 
     def for_current(context: Context, target: str | int, privileges: str) -> bool | None:
@@ -210,7 +227,7 @@ for _name, _family in FAMILIES.items():
 
 @scalar("has_parameter_privilege(name,text,text)", "has_parameter_privilege(oid,text,text)", context=True)
 def has_parameter_privilege(context: Context, role: str | int, parameter: str, privileges: str) -> bool:
-    """Privileges on parameters cannot be granted, so only superusers have them."""
+    """Check whether `role` is a superuser, since privileges on parameters cannot be granted."""
     parse_privileges(privileges, {"SET": "s", "ALTER SYSTEM": "A"})
     return _principal(context, role).is_superuser
 
@@ -224,7 +241,10 @@ def has_own_parameter_privilege(context: Context, parameter: str, privileges: st
 
 
 def _column_number(context: Context, relation: int, column: str | int) -> int | None:
-    """The attribute number; None where there is no such relation or number, 42703 for an unknown name."""
+    """Return the attribute number of a column given by name or number.
+
+    Returns None if the relation or the number does not exist. Raises 42703 for an unknown column name.
+    """
     system = find_by_oid(relation)
     item = context.catalog.objects.get(relation)
     if system is not None:
@@ -246,13 +266,13 @@ def _column_privilege(
 ) -> bool | None:
     oid = _relation_by_name(context, relation) if isinstance(relation, str) else relation
     number = _column_number(context, oid, column)
-    wanted = parse_privileges(privileges, _COLUMN_LETTERS)
+    wanted = parse_privileges(privileges, _COLUMN_PRIVILEGE_CODES)
     held = _relation(principal, oid)
     if number is None or held is None:
         return None
     item = principal.catalog.objects.get(oid)
     if isinstance(item, Table | View):
-        held |= principal.column_rights(item, number)
+        held |= principal.column_privileges(item, number)
     return not held.isdisjoint(wanted)
 
 
@@ -281,14 +301,14 @@ _MEMBERSHIP = {"USAGE": has_privileges_of, "MEMBER": is_member_of, "SET": can_se
 
 
 def _has_role(context: Context, member: int, role: int, privileges: str) -> bool:
-    questions = []
+    checks = []
     for part in privileges.split(","):
         name = part.strip().upper()
         plain = name.removesuffix(" WITH GRANT OPTION").removesuffix(" WITH ADMIN OPTION").rstrip()
         if plain not in _MEMBERSHIP:
             raise SqlError("22023", f'unrecognized privilege type: "{part.strip()}"')
-        questions.append(_MEMBERSHIP[plain] if plain == name else is_admin_of)
-    return any(question(context.authority, member, role) for question in questions)
+        checks.append(_MEMBERSHIP[plain] if plain == name else is_admin_of)
+    return any(check(context.authority, member, role) for check in checks)
 
 
 def _role_argument(context: Context, role: Any) -> int:

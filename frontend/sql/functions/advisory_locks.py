@@ -1,6 +1,8 @@
-"""Advisory locks (PostgreSQL's manual, 9.27.10): the same few things for one bigint or two ints, shared or not, for the session or the transaction.
+"""Advisory lock functions (PostgreSQL manual, 9.27.10).
 
-Who has which is kept behind `Context.system`, which waits where others have to be heard of.
+Each operation takes one bigint or two ints as the key, and has shared and exclusive, session-level and
+transaction-level variants. The lock state is kept behind `Context.system`, whose calls wait when they depend on other
+sessions or nodes.
 """
 
 from __future__ import annotations
@@ -17,14 +19,17 @@ _HALF = 0xFFFFFFFF
 
 
 def _key(first: int, second: int | None) -> AdvisoryKey:
-    """What pg_locks calls it: a bigint in two halves, or two ints, all without signs."""
+    """Return the lock's identity as pg_locks shows it: (classid, objid, objsubid).
+
+    The first two are unsigned: the halves of a bigint key (objsubid 1), or the two int keys (objsubid 2).
+    """
     if second is None:
         return first >> 32 & _HALF, first & _HALF, 1
     return first & _HALF, second & _HALF, 2
 
 
-def _register_taking(name: str, *, is_shared: bool, in_transaction: bool) -> None:
-    """A function that waits, and its like that only tries."""
+def _register_lock_functions(name: str, *, is_shared: bool, in_transaction: bool) -> None:
+    """Register the blocking function `pg_<name>` and its non-blocking variant `pg_try_<name>`."""
 
     def lock(context: Context, first: int, second: int | None = None) -> Generator[float, None, str]:
         yield from context.system.take_lock(_key(first, second), is_shared, in_transaction, True)
@@ -37,10 +42,10 @@ def _register_taking(name: str, *, is_shared: bool, in_transaction: bool) -> Non
     scalar(f"pg_try_{name}(int8)", f"pg_try_{name}(int4,int4)", context=True, blocking=True)(try_lock)
 
 
-_register_taking("advisory_lock", is_shared=False, in_transaction=False)
-_register_taking("advisory_lock_shared", is_shared=True, in_transaction=False)
-_register_taking("advisory_xact_lock", is_shared=False, in_transaction=True)
-_register_taking("advisory_xact_lock_shared", is_shared=True, in_transaction=True)
+_register_lock_functions("advisory_lock", is_shared=False, in_transaction=False)
+_register_lock_functions("advisory_lock_shared", is_shared=True, in_transaction=False)
+_register_lock_functions("advisory_xact_lock", is_shared=False, in_transaction=True)
+_register_lock_functions("advisory_xact_lock_shared", is_shared=True, in_transaction=True)
 
 
 @scalar("pg_advisory_unlock(int8)", "pg_advisory_unlock(int4,int4)", context=True, blocking=True)
@@ -54,11 +59,11 @@ def pg_advisory_unlock_shared(context: Context, first: int, second: int | None =
 
 
 def _unlock(context: Context, key: AdvisoryKey, *, is_shared: bool) -> Waiting:
-    is_given_back = yield from context.system.give_lock_back(key, is_shared)
-    if not is_given_back:
+    is_released = yield from context.system.give_lock_back(key, is_shared)
+    if not is_released:
         mode = "ShareLock" if is_shared else "ExclusiveLock"
         context.notice("01000", f"you don't own a lock of type {mode}", severity="WARNING")
-    return is_given_back
+    return is_released
 
 
 @scalar("pg_advisory_unlock_all()", context=True, blocking=True)

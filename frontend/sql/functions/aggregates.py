@@ -1,4 +1,4 @@
-"""Aggregate functions (PostgreSQL's manual, 9.21): accumulators with PostgreSQL's result types, scales and NULL rules.
+"""Aggregate functions (PostgreSQL manual, 9.21): accumulators with PostgreSQL's result types, scales and NULL rules.
 
     family                       state                                        module
     count, sum, avg, min, max    one number, or sum and count                 here
@@ -8,10 +8,13 @@
     percentile_*, mode, rank …   the sorted input                             ordered_aggregates.py
     json(b)_agg, _object_agg     texts                                        json_aggregates.py
 
-The hot ones (count, sum and avg of integers, min and max of types that Python orders itself) also carry `inline`
-templates, so that a grouped scan runs `state += value` in generated code instead of a method call a row. Integer
-accumulators have `remove`, with which a sliding window frame takes a row out again; sums of numerics have none, because
-the scale of a sum is that of the rows in the frame, and floats have none because subtraction does not undo addition.
+The most used aggregates (count, sum and avg of integers, min and max of types that Python orders natively) also have
+`inline` templates, so that a grouped scan runs `state += value` in generated code instead of calling a method for each
+row.
+
+Integer accumulators implement `remove`, which a sliding window frame uses to drop a row. Numeric sums do not, because
+the scale of the sum depends on the rows in the frame. Float sums do not, because subtraction does not exactly undo
+addition.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from typing import Any
 from frontend.builtin.registry import SCALARS, Accumulator, aggregate
 from frontend.errors import SqlError
 from frontend.sql.functions.numeric_division import add_exactly, average, average_of_integers
-from frontend.sql.functions.size_limits import limited, many_elements
+from frontend.sql.functions.size_limits import check_element_count, check_result_size
 from frontend.types import oids
 from frontend.types.registry import sort_key
 
@@ -56,7 +59,7 @@ class CountRows:
 
 @aggregate("count(any)", inline=("0", "{s} += 1", "{s}"))
 class CountValues:
-    """count(expression): rows where it is not NULL."""
+    """count(expression): the number of rows in which the expression is not NULL."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -75,7 +78,7 @@ class CountValues:
 
 
 def checked_bigint(value: int | None) -> int | None:
-    """The sum itself, or 22003 where it does not fit int8."""
+    """Return `value` unchanged, or raise 22003 if it does not fit in int8."""
     if value is not None and not INT8_MIN <= value <= INT8_MAX:
         raise SqlError("22003", "bigint out of range")
     return value
@@ -109,7 +112,7 @@ class SumSmallIntegers(_IntegerSum):
 
 
 def exact_numeric(value: int | None) -> Decimal | None:
-    """An integer sum as numeric."""
+    """Convert an integer sum to numeric, passing None through."""
     return None if value is None else Decimal(value)
 
 
@@ -126,7 +129,7 @@ class SumBigint(_IntegerSum):
 
 
 def finish_average(state: list[int]) -> Decimal | None:
-    """[sum, count] → avg."""
+    """Return the average for the state `[sum, count]`, or None if the count is 0."""
     return average_of_integers(state[0], state[1]) if state[1] else None
 
 
@@ -167,7 +170,7 @@ class SumNumeric(_NumericSum):
 
 
 def finish_numeric_average(state: list[Any]) -> Decimal | None:
-    """[sum, count] → avg."""
+    """Return the average for the state `[sum, count]`, or None if the count is 0."""
     return average(state[0], state[1]) if state[1] else None
 
 
@@ -188,7 +191,7 @@ class AverageNumeric(_NumericSum):
 
 
 def add_floats(left: float, right: float) -> float:
-    """left + right; 22003 where finite numbers overflow."""
+    """Return `left + right`. Raises 22003 if the sum of two finite numbers overflows."""
     total = left + right
     if isinf(total) and not isinf(left) and not isinf(right):
         raise SqlError("22003", "value out of range: overflow")
@@ -243,7 +246,7 @@ def _interval_add(left: Any, right: Any) -> Any:
 
 @aggregate("sum(interval)")
 class SumInterval:
-    """sum(interval), by the interval's own addition with its overflow checks."""
+    """sum(interval), computed with the interval addition operator and its overflow checks."""
 
     def __init__(self) -> None:
         self.total: Any = None
@@ -334,7 +337,7 @@ class Maximum:
 
 
 class KeyedExtreme:
-    """min or max by a type's sort key; of equal values the latest wins, which shows in numeric's scale."""
+    """min or max by the type's sort key. Among equal values the last one wins, which affects a numeric's scale."""
 
     def __init__(self, key: Callable[[Any], Any], better: Callable[[Any, Any], bool]) -> None:
         self.key = key
@@ -369,7 +372,7 @@ for _type in (*_KEYED_ORDERS, "anyarray"):
 
 @aggregate("any_value(anyelement)", inline=("None", "{s} = {0} if {s} is None else {s}", "{s}"))
 class AnyValue:
-    """The first value that is not NULL."""
+    """any_value: the first value that is not NULL."""
 
     def __init__(self) -> None:
         self.value: Any = None
@@ -416,7 +419,7 @@ class AnyTrue(_Booleans):
 
 
 class Folded:
-    """What a function of two makes of all values, one after the other."""
+    """An aggregate that folds its input from left to right with the binary function `combine`."""
 
     def __init__(self, combine: Callable[[Any, Any], Any]) -> None:
         self.combine = combine
@@ -440,24 +443,27 @@ aggregate(*_signatures("bit_xor", _INTEGERS))(partial(Folded, operator.xor))
 
 @aggregate("string_agg(text,text)", skips_null=False)
 class JoinedText:
-    """string_agg: each row's delimiter stands before its value; NULL values are left out, a NULL delimiter is empty."""
+    """string_agg.
+
+    Each row's delimiter precedes its value. NULL values are skipped; a NULL delimiter counts as empty.
+    """
 
     empty: Any = ""
 
     def __init__(self) -> None:
-        self.pieces: list[Any] = []
+        self.parts: list[Any] = []
 
     def add(self, value: Any, delimiter: Any) -> None:
         if value is None:
             return
-        self.pieces.append(self.empty if delimiter is None or not self.pieces else delimiter)
-        self.pieces.append(value)
+        self.parts.append(self.empty if delimiter is None or not self.parts else delimiter)
+        self.parts.append(value)
 
     def result(self) -> Any:
-        if not self.pieces:
+        if not self.parts:
             return None
-        limited(sum(map(len, self.pieces)))
-        return self.empty.join(self.pieces)
+        check_result_size(sum(map(len, self.parts)))
+        return self.empty.join(self.parts)
 
 
 @aggregate("string_agg(bytea,bytea)", skips_null=False)
@@ -469,7 +475,7 @@ class JoinedBytes(JoinedText):
 
 @aggregate("array_agg(anynonarray)", skips_null=False)
 class ArrayOfValues:
-    """array_agg: all values, NULLs included; NULL where there was no row."""
+    """array_agg: an array of all values including NULLs, or NULL if there are no rows."""
 
     def __init__(self) -> None:
         self.values: list[Any] = []
@@ -478,7 +484,7 @@ class ArrayOfValues:
         self.values.append(value)
 
     def result(self) -> list[Any] | None:
-        many_elements(len(self.values))
+        check_element_count(len(self.values))
         return list(self.values) if self.values else None
 
 
@@ -492,7 +498,7 @@ def _dimensions(array: Any) -> list[int]:
 
 @aggregate("array_agg(anyarray)", skips_null=False)
 class ArrayOfArrays:
-    """array_agg over arrays of one shape: an array of one dimension more."""
+    """array_agg over arrays, which must have the same shape. The result has one more dimension."""
 
     def __init__(self) -> None:
         self.values: list[Any] = []
@@ -515,7 +521,10 @@ class ArrayOfArrays:
 
 
 def accumulated_arrays(arrays: list[Any]) -> list[Any]:
-    """Return ARRAY(SELECT array). Raises 22004 or 2202E unless all arrays have elements and the same shape."""
+    """Return the result of ARRAY(SELECT ...) for a subquery that produced `arrays`.
+
+    Raises 22004 for a NULL array, and 2202E for an empty array or for arrays of different shapes.
+    """
     accumulator = ArrayOfArrays()
     for array in arrays:
         accumulator.add(array)

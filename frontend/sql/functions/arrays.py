@@ -1,8 +1,8 @@
-"""Array functions and operators (PostgreSQL's manual, 9.19); comparison is in `comparison_operators`.
+"""Array functions and operators (PostgreSQL manual, 9.19). Comparisons are in `comparison_operators`.
 
-An array value is a list, nested for more dimensions, without lower bounds: arrays begin at 1, int2vector and oidvector at 0
-(that is what `lower_bound` reads off the argument's type). Elements are compared by their type's hash key, so membership
-tests are set look-ups.
+An array value is a list, nested for additional dimensions. Lower bounds are not stored: arrays start at 1, and
+int2vector and oidvector at 0, so `lower_bound` derives the bound from the argument's type. Elements are compared by
+their type's hash key, which makes membership tests set lookups.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
-from frontend.sql.functions.size_limits import many_elements
+from frontend.sql.functions.size_limits import check_element_count
 from frontend.sql.functions.text_output import element_type
 from frontend.types import oids
 from frontend.types.arrays import dimensions, flatten
@@ -28,7 +28,7 @@ Types = tuple[int, ...]
 
 
 def lower_bound(oid: int) -> int:
-    """The index of an array type's first element."""
+    """Return the subscript of the first element for the array type `oid`."""
     return 0 if oid in (oids.INT2VECTOR, oids.OIDVECTOR) else 1
 
 
@@ -107,13 +107,17 @@ def array_prepend(value: Any, array: Array | None) -> Array:
 
 @scalar("array_cat(anycompatiblearray,anycompatiblearray)")
 def array_cat(left: Array | None, right: Array | None) -> Array | None:
-    """Arrays of one shape side by side, or an array as one more row of another."""
+    """Concatenate two arrays along the first dimension.
+
+    An array with one dimension fewer than the other is added as a single row. Raises 2202E if the shapes are
+    incompatible.
+    """
     if left is None or right is None:
         return right if left is None else left
     left_shape, right_shape = dimensions(left), dimensions(right)
     if not left_shape or not right_shape:
         return right if not left_shape else left
-    many_elements(len(left) + len(right))
+    check_element_count(len(left) + len(right))
     difference = len(left_shape) - len(right_shape)
     if abs(difference) > 1:
         raise SqlError(
@@ -169,7 +173,7 @@ def array_fill(value: Any, shape: Array | None, *bounds: Array | None) -> Array:
             raise SqlError("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
     if size == 0:
         return []
-    many_elements(size)
+    check_element_count(size)
 
     def fill(level: int) -> Array:
         if level == len(shape) - 1:
@@ -193,7 +197,7 @@ def array_sort(
     argument_types: Types,
     result_type: int,
 ) -> Array:
-    """Sorts the first dimension. Where NULLs go is said like in ORDER BY: they are larger than everything."""
+    """Sort along the first dimension. As in ORDER BY, NULLs sort as the largest values by default."""
     if len(array) < 2:
         return array
     element = element_type(argument_types[0])
@@ -227,7 +231,7 @@ def _positions(array: Array, value: Any, array_type: int) -> Iterable[int]:
 
 
 def unsupported_search() -> SqlError:
-    """0A000 of PostgreSQL itself."""
+    """Build the 0A000 error that PostgreSQL also raises for a search in a multidimensional array."""
     return SqlError("0A000", "searching for elements in multidimensional arrays is not supported")
 
 
@@ -297,7 +301,7 @@ def _keys_of(array: Array, key: Callable[[Any], Any]) -> set[Any]:
 
 @scalar("arraycontains(anyarray,anyarray)", typed=True)
 def array_contains(array: Array, part: Array, *, argument_types: Types, result_type: int) -> bool:
-    """@>: every element of `part` is in the array; NULL is in nothing."""
+    """Implement `@>`: check whether every element of `part` is in `array`. A NULL element never matches."""
     key = _key(argument_types[0])
     wanted = list(flatten(part))
     return None not in wanted and _keys_of(array, key).issuperset(map(key, wanted))
@@ -339,7 +343,7 @@ def unnest(array: Array) -> Iterable[Any]:
 
 @set_returning("information_schema._pg_expandarray(anyarray)")
 def expand_array(array: Array) -> Iterable[tuple[Any, int]]:
-    """JDBC's metadata and other tools read the columns of keys by it."""
+    """Return (element, 1-based index) pairs. JDBC metadata queries and other tools use this to list key columns."""
     return [(value, number) for number, value in enumerate(array, 1)]
 
 

@@ -1,6 +1,6 @@
-"""Functions on bytea (PostgreSQL's manual, 9.5), digests, and conversions between text and bytes.
+"""Functions on bytea (PostgreSQL manual, 9.5), digests, and conversions between text and bytes.
 
-Where a function works on text and bytea alike, the slicing rules are those of `strings`.
+Functions that exist for both text and bytea share their slicing rules with `strings`.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import zlib
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.large_values import heavy
-from frontend.sql.functions.size_limits import limited
+from frontend.evaluation.large_values import check_value_size
+from frontend.sql.functions.size_limits import check_result_size
 from frontend.sql.functions.strings import overlay_at, substring_bounds
 from frontend.types import encodings
 from frontend.types.characters import decode_utf8, parse_bytea
@@ -26,7 +26,7 @@ from storage.encoding.ascii_case import lower_ascii
 
 @scalar("byteacat(bytea,bytea)")
 def byteacat(left: bytes, right: bytes) -> bytes:
-    limited(len(left) + len(right))
+    check_result_size(len(left) + len(right))
     return left + right
 
 
@@ -121,37 +121,37 @@ def crc32(data: bytes) -> int:
 
 @scalar("md5(text)")
 def md5_of_text(text: str) -> str:
-    heavy(len(text))
+    check_value_size(len(text))
     return hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
 
 
 @scalar("md5(bytea)")
 def md5(data: bytes) -> str:
-    heavy(len(data))
+    check_value_size(len(data))
     return hashlib.md5(data, usedforsecurity=False).hexdigest()
 
 
 @scalar("sha224(bytea)")
 def sha224(data: bytes) -> bytes:
-    heavy(len(data))
+    check_value_size(len(data))
     return hashlib.sha224(data).digest()
 
 
 @scalar("sha256(bytea)")
 def sha256(data: bytes) -> bytes:
-    heavy(len(data))
+    check_value_size(len(data))
     return hashlib.sha256(data).digest()
 
 
 @scalar("sha384(bytea)")
 def sha384(data: bytes) -> bytes:
-    heavy(len(data))
+    check_value_size(len(data))
     return hashlib.sha384(data).digest()
 
 
 @scalar("sha512(bytea)")
 def sha512(data: bytes) -> bytes:
-    heavy(len(data))
+    check_value_size(len(data))
     return hashlib.sha512(data).digest()
 
 
@@ -174,7 +174,7 @@ def _escape(data: bytes) -> str:
 
 @scalar("encode(bytea,text)")
 def encode(data: bytes, format_name: str) -> str:
-    """base64 (in lines of 76), hex or escape."""
+    """Encode `data` as base64 (in lines of 76 characters), hex or escape. Raises 22023 for any other format."""
     name = lower_ascii(format_name)
     if name == "hex":
         return data.hex()
@@ -233,7 +233,7 @@ def decode(text: str, format_name: str) -> bytes:
     if name == "base64":
         return _decode_base64(text)
     if name == "escape":
-        if text.startswith("\\x"):  # parse_bytea would take it for the hex form
+        if text.startswith("\\x"):  # parse_bytea would interpret this as the hex format.
             raise SqlError("22P02", "invalid input syntax for type bytea")
         return parse_bytea(text)
     raise SqlError("22023", f'unrecognized encoding: "{format_name}"')
@@ -243,7 +243,7 @@ def decode(text: str, format_name: str) -> bytes:
 
 
 def _encoding(name: str, role: str = "") -> Encoding:
-    """The character set of this name; `role` is for the error."""
+    """Look up a character set by name. `role` ("source" or "destination") is used in the error message."""
     encoding = find_encoding(name)
     if encoding is None:
         raise SqlError("22023", f'invalid {role}{" " if role else ""}encoding name "{name}"')
@@ -276,5 +276,5 @@ def convert(data: bytes, source: str, destination: str) -> bytes:
 
 @scalar("length(bytea,name)")
 def length_in_encoding(data: bytes, encoding: str) -> int:
-    _encoding(encoding)  # what is wrong with its name is told in other words here
+    _encoding(encoding)  # Validate the name first: this function's error message does not say "source".
     return len(convert_from(data, encoding))

@@ -1,4 +1,4 @@
-"""Bit string functions and operators (PostgreSQL's manual, 9.6); comparison is in `comparison_operators`."""
+"""Bit string functions and operators (PostgreSQL manual, 9.6). Comparisons are in `comparison_operators`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from functools import partial
 from frontend.builtin.registry import aggregate, scalar
 from frontend.errors import SqlError
 from frontend.sql.functions.aggregates import Folded
-from frontend.sql.functions.size_limits import limited
+from frontend.sql.functions.size_limits import check_result_size
 from frontend.types.bits import BITS_MAX, bits_of
 
 INT4_MAX = 2**31 - 1
@@ -29,7 +29,7 @@ def bit_count(bits: str) -> int:
     return bits.count("1")
 
 
-# ── operators ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── operators ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _combine(name: str, combine: Callable[[int, int], int]) -> Callable[[str, str], str]:
@@ -72,11 +72,11 @@ def concatenate(left: str, right: str) -> str:
     size = len(left) + len(right)
     if size > BITS_MAX:
         raise SqlError("54000", f"bit string length exceeds the maximum allowed ({BITS_MAX})")
-    limited(size)
+    check_result_size(size)
     return left + right
 
 
-# ── parts ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── parts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("substring(bit,int4)")
@@ -107,7 +107,7 @@ def overlay(bits: str, new: str, start: int, count: int) -> str:
 
 @scalar("position(bit,bit)")
 def position(bits: str, part: str) -> int:
-    """0 where it is not there."""
+    """Return the 1-based position of `part` in `bits`, or 0 if it does not occur."""
     return bits.find(part) + 1 if bits else 0
 
 
@@ -130,14 +130,14 @@ def set_bit(bits: str, index: int, value: int) -> str:
     return f"{bits[:index]}{value}{bits[index + 1 :]}"
 
 
-# ── integers ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── integers ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("bit(int4,int4)", "bit(int8,int4)")
 def from_integer(value: int, length: int) -> str:
-    """The last bits of an integer, its sign repeated before them."""
+    """Return the low `length` bits of an integer, sign-extended if necessary."""
     size = length if 0 < length <= BITS_MAX else 1
-    limited(size)
+    check_result_size(size)
     return bits_of(value, size)
 
 

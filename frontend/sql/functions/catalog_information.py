@@ -1,7 +1,7 @@
-"""Visibility and comments of catalogue objects (PostgreSQL's manual, tables 9.74 and 9.78).
+"""Visibility and comment functions for catalog objects (PostgreSQL manual, tables 9.74 and 9.78).
 
-Comments are read from pg_description and pg_shdescription, so they are what these relations show. An object is visible when
-its bare name, sought along the search path, means it and nothing else.
+Comments are read from pg_description and pg_shdescription, so the functions always agree with those relations. An
+object is visible if its unqualified name resolves to that object on the search path.
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ def _is_searched(context: Context) -> bool:
 
 
 _QUALIFIED_PROC_OIDS = frozenset(proc.oid for proc in QUALIFIED_PROCS)
-"""They are called by their qualified names only."""
+"""Functions that can only be called by their schema-qualified names."""
 
 
 def _built_in(relation: str) -> Callable[[Context, int], bool | None]:
-    """Visibility of objects that only pg_catalog holds."""
+    """Build the pg_*_is_visible function for a catalog `relation` that only holds built-in objects."""
 
     def is_visible(context: Context, oid: int) -> bool | None:
         if _lookup(relation, oid, context) is None:

@@ -1,7 +1,8 @@
-"""The extension citext (PostgreSQL's manual, F.9): texts whose letters' case does not matter where they are compared.
+"""The citext extension (PostgreSQL manual, F.9): text that compares case-insensitively.
 
-A value is the text as it was written. Rows, keys, sorting and hashing know the type by its OID (`storage/catalog/type_oids.py`); here are its operators and
-functions. Patterns ignore case as `~~*` and `~*` do.
+A value keeps the case in which it was written. Row and key encoding, sorting and hashing recognize the type by its OID
+(`storage/catalog/type_oids.py`); this module has its operators and functions. Pattern matching ignores case in the same way as
+`~~*` and `~*`.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ def citext_larger(left: str, right: str) -> str:
     return left if lower_ascii(left) > lower_ascii(right) else right
 
 
-# ── functions of text that ignore case, unless their flags say `c` ──────────────────────────────────────────────────
+# ── text functions that ignore case unless their flags include `c` ──────────────────────────────────────────────────
 
 
 def _flags(flags: str) -> str:
@@ -101,7 +102,7 @@ def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterable[
 
 
 def _literally(text: str) -> str:
-    """A pattern for the text itself."""
+    """Escape `text` so that it matches literally in a regular expression."""
     return re.sub(r"([^a-zA-Z_0-9])", r"\\\1", text)
 
 

@@ -1,8 +1,9 @@
-"""Comparison: =, <>, <, <=, >, >= of every type and pair of types, btree's three-way forms, larger and smaller.
+"""Comparison operators (=, <>, <, <=, >, >=), btree three-way comparisons, and the larger/smaller functions.
 
-PostgreSQL has about 300 functions for these, one for each operator and pair of types. They are registered in loops over the
-catalogue's own operators: `FAMILIES` says how a pair of types compares, the operator says which of the six forms it is. Most
-pairs compare as Python does and are inlined as such ("({0} < {1})"); floats take care of NaN in the expression itself.
+PostgreSQL has about 300 such functions, one for each operator and pair of types. They are registered by looping over
+the operators in the built-in catalog: the argument types determine how values are compared (`_PLAIN_GROUPS`, `_KEYS`),
+and the operator selects one of the six forms. Most pairs use Python's own comparison and are inlined, as in "({0} <
+{1})". The inline templates for floats also handle NaN.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
 _PYTHON = {"=": "==", "<>": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">="}
 _PATTERN_OPERATORS = {"~<~": "<", "~<=~": "<=", "~>~": ">", "~>=~": ">="}
 
-# Compared as Python compares them, within and across the types of a group.
+# Types in the same group are compared with Python's own operators.
 _PLAIN_GROUPS: tuple[frozenset[int], ...] = (
     frozenset({oids.INT2, oids.INT4, oids.INT8}),
     frozenset({oids.OID}),
@@ -90,7 +91,7 @@ def _vector_key(value: list[int]) -> tuple[int, list[int]]:
     return len(value), value
 
 
-# Types compared by a key of the value.
+# Types whose values are compared by a sort key.
 _KEYS: dict[int, Callable[[Any], Any]] = {
     oids.FLOAT4: float_key,
     oids.FLOAT8: float_key,
@@ -110,19 +111,22 @@ def _date_to_timestamp(value: int) -> int:
         return TIMESTAMP_INFINITY
     if value == DATE_NEGATIVE_INFINITY:
         return TIMESTAMP_NEGATIVE_INFINITY
-    return min(value * MICROSECONDS_PER_DAY, TIMESTAMP_INFINITY - 1)  # dates reach further than timestamps
+    return min(value * MICROSECONDS_PER_DAY, TIMESTAMP_INFINITY - 1)  # The date range exceeds the timestamp range.
 
 
 def _local_to_utc(context: Context, value: int) -> int:
-    """A local timestamp as UTC, without the range check: it is only compared."""
+    """Convert a local timestamp to UTC without a range check, since the result is only compared."""
     if is_infinite_timestamp(value):
         return value
     utc = value - context_zone(context).offset_of_local(value) * MICROSECONDS_PER_SECOND
     return min(utc, TIMESTAMP_INFINITY - 1)
 
 
-def comparable_moment(context: Context | None, value: int, oid: int, other: int) -> int:
-    """Return a date or timestamp of type `oid` in microseconds, as it is compared with a value of type `other`."""
+def comparable_timestamp(context: Context | None, value: int, oid: int, other: int) -> int:
+    """Convert a date or timestamp of type `oid` to microseconds for comparison with type `other`.
+
+    `context` supplies the session time zone. It is required only if `other` is timestamptz and `oid` is not.
+    """
     if oid == oids.DATE:
         value = _date_to_timestamp(value)
     if other == oids.TIMESTAMPTZ and oid != oids.TIMESTAMPTZ:
@@ -131,11 +135,14 @@ def comparable_moment(context: Context | None, value: int, oid: int, other: int)
     return value
 
 
-_MOMENTS = frozenset({oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ})
+_DATETIME_TYPES = frozenset({oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ})
 
 
 def numeric_compare(symbol: str) -> Callable[[Decimal, Decimal], bool]:
-    """An ordering of numerics: Python's where it can, by keys where a NaN makes it raise."""
+    """Build the numeric comparison for the ordering operator `symbol`.
+
+    It uses Decimal's comparison, and falls back to sort keys when a NaN makes that raise.
+    """
     compare = OPERATORS[symbol]
 
     def numeric_comparison(left: Decimal, right: Decimal) -> bool:
@@ -152,12 +159,12 @@ def _by_key(compare: Callable[[Any, Any], Any], key: Callable[[Any], Any]) -> Ca
 
 
 def three_way(left: Any, right: Any) -> int:
-    """-1, 0 or 1"""
+    """Return -1, 0 or 1 if `left` is less than, equal to or greater than `right`."""
     return int(left > right) - int(left < right)
 
 
 def _register(name: str, symbol: str, left: int, right: int) -> None:
-    """One function for one operator and one pair of types; nothing where Boreal lacks a type."""
+    """Register the function for one operator and pair of types. Unsupported types are skipped."""
     compare = OPERATORS[symbol]
     pair = {left, right}
     if any(pair <= group for group in _PLAIN_GROUPS):
@@ -176,8 +183,8 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
         scalar(name, inline=template)(_by_key(compare, _strip))
     elif left == right and left in _KEYS:
         scalar(name)(_by_key(compare, _KEYS[left]))
-    elif pair <= _MOMENTS:
-        _register_moments(name, compare, left, right)
+    elif pair <= _DATETIME_TYPES:
+        _register_datetime_comparison(name, compare, left, right)
     elif pair == {oids.RECORD}:
         scalar(name, context=True)(_of_records(compare))
     elif left == right and left in _POLYMORPHIC:
@@ -185,23 +192,25 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
         scalar(name, typed=True)(_polymorphic(compare, hash_key if is_of_ranges else sort_key))
 
 
-def _register_moments(name: str, compare: Callable[[Any, Any], Any], left: int, right: int) -> None:
+def _register_datetime_comparison(name: str, compare: Callable[[Any, Any], Any], left: int, right: int) -> None:
     if oids.TIMESTAMPTZ in (left, right):
 
         def with_zone(context: Context, one: int, two: int) -> Any:
-            return compare(comparable_moment(context, one, left, right), comparable_moment(context, two, right, left))
+            return compare(
+                comparable_timestamp(context, one, left, right), comparable_timestamp(context, two, right, left)
+            )
 
         scalar(name, context=True)(with_zone)
         return
 
     def without_zone(one: int, two: int) -> Any:
-        return compare(comparable_moment(None, one, left, right), comparable_moment(None, two, right, left))
+        return compare(comparable_timestamp(None, one, left, right), comparable_timestamp(None, two, right, left))
 
     scalar(name)(without_zone)
 
 
 def _require_alike(left: Record, right: Record, context: Context) -> None:
-    """42804 where two records that are equal so far go on with fields of different types, or one of them ends."""
+    """Raise 42804 if two records differ in a field type or in length before they differ in a value."""
     for place, (one, other) in enumerate(zip(left.types, right.types, strict=False)):
         if one != other and oids.UNKNOWN not in (one, other):
             types = Types(context.catalog)
@@ -246,12 +255,12 @@ def _register_operators() -> None:
             _register(signature, symbol, *proc.argument_types)
 
 
-# btree's three-way comparisons and the larger/smaller functions behind max and min, by the pair of types they take.
+# btree three-way comparisons, and the larger/smaller functions that underlie max and min.
 _THREE_WAY_SUFFIX = "cmp"
 
 
 def _pair_key(left: int, right: int) -> Callable[[Any], Any] | None | bool:
-    """The key that both types share, None for Python's own order, False where there is no such thing."""
+    """Return the sort key shared by two types, None for Python's native order, or False if there is none."""
     if any({left, right} <= group for group in _PLAIN_GROUPS):
         return None
     if {left, right} <= _FLOATS:
@@ -278,8 +287,8 @@ def _register_others() -> None:
             else:
                 scalar(signature, typed=True)(_polymorphic_choice(proc.name.endswith("larger")))
             continue
-        if {left, right} <= _MOMENTS and left != right:
-            _register_moments(signature, three_way, left, right)
+        if {left, right} <= _DATETIME_TYPES and left != right:
+            _register_datetime_comparison(signature, three_way, left, right)
             continue
         key = _pair_key(left, right)
         if isinstance(key, bool):
@@ -308,7 +317,7 @@ def _polymorphic_choice(larger: bool) -> Callable[..., Any]:
 
 @scalar("btint2cmp(int2,int2)")
 def int2_difference(left: int, right: int) -> int:
-    """PostgreSQL subtracts here, and shows it."""
+    """Return the difference rather than -1, 0 or 1, as PostgreSQL's btint2cmp does."""
     return left - right
 
 

@@ -1,4 +1,4 @@
-"""Casts among character types, from booleans and from jsonb; length coercion; arithmetic of WAL positions (pg_lsn)."""
+"""Casts between character types and from boolean and jsonb, length coercions, and pg_lsn arithmetic."""
 
 from __future__ import annotations
 

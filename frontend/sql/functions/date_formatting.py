@@ -1,10 +1,10 @@
-"""to_char for dates and times (PostgreSQL's manual, 9.8, tables 9.26 and 9.27); reading is in `date_parsing`.
+"""to_char for dates and times (PostgreSQL manual, 9.8, tables 9.26 and 9.27). Parsing is in `date_parsing`.
 
     template ─▶ parse (cached) ─▶ nodes: a pattern with its modifiers, or one literal character
-    timestamp ─▶ Fields (broken-down local time) ─▶ one writer a pattern (`_WRITERS`)
+    timestamp ─▶ Fields (broken-down local time) ─▶ one writer per pattern (`_WRITERS`)
 
-Names are English and unaffected by TM: the locale is C. Intervals go through the same writers, except those that need a
-calendar date.
+The locale is always C, so month and day names are English even with the TM modifier. Intervals use the same writers,
+except for the patterns that need a calendar date.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ MONTHS = (
 )  # fmt: skip
 DAYS = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday")
 ROMAN_MONTHS = ("I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII")
-_NAME_WIDTH = 9  # September, Wednesday
+_NAME_WIDTH = 9  # Length of the longest names: September, Wednesday.
 
-# Longer patterns before those that they begin with; names in capitals match in lower case too.
+# Each pattern precedes the patterns that are its prefixes. All of them also match in lower case.
 _PATTERNS = (
     "A.D.", "A.M.", "AD", "AM", "B.C.", "BC", "CC", "DAY", "DDD", "DD", "DY", "D", "FF1", "FF2", "FF3", "FF4", "FF5",
     "FF6", "FX", "HH24", "HH12", "HH", "IDDD", "ID", "IW", "IYYY", "IYY", "IY", "I", "J", "MI", "MM", "MONTH", "MON",
@@ -58,12 +58,15 @@ _TOKEN = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A pattern (`key` as spelled, `pattern` in capitals) or, with an empty key, one literal character."""
+    """One element of a template: a pattern, or a literal character if `key` is empty.
+
+    `key` is the pattern as spelled in the template, and `pattern` is its upper-case form.
+    """
 
     key: str
     pattern: str
     fill_mode: bool
-    fill_name: bool  # names come without padding: FM or TM
+    fill_name: bool  # FM or TM was given, so names are not padded.
     suffix: str
     literal: str
     quoted: bool
@@ -71,7 +74,7 @@ class Node:
 
 @lru_cache(maxsize=512)
 def parse_template(text: str) -> tuple[Node, ...]:
-    """The template's nodes."""
+    """Split a date/time template into pattern nodes and literal characters."""
     nodes: list[Node] = []
     for token in _TOKEN.finditer(text):
         if token["key"] is not None:
@@ -89,7 +92,7 @@ def parse_template(text: str) -> tuple[Node, ...]:
 
 @dataclass(slots=True)
 class Fields:
-    """A broken-down time. For timestamps `days` counts from 2000-01-01; an interval has no date (`is_interval`)."""
+    """A broken-down timestamp or interval. `days` counts from 2000-01-01 and is unused if `is_interval` is set."""
 
     year: int
     month: int
@@ -100,7 +103,7 @@ class Fields:
     microsecond: int
     days: int
     is_interval: bool = False
-    zone_offset: int | None = None  # seconds east of UTC, None without a zone
+    zone_offset: int | None = None  # Seconds east of UTC, or None without a time zone.
     zone_name: str = ""
 
 
@@ -108,13 +111,13 @@ class Fields:
 
 
 def first_iso_day(year: int) -> int:
-    """The Monday on which an ISO year begins, as days since 2000-01-01."""
+    """Return the Monday on which an ISO year begins, as days since 2000-01-01."""
     fourth = days_from_civil(year, 1, 4)
     return fourth - (day_of_week(fourth) + 6) % 7
 
 
 def iso_year_and_week(days: int) -> tuple[int, int]:
-    """The ISO year and week of a date."""
+    """Return (ISO year, ISO week number) for a date given as days since 2000-01-01."""
     year = civil_from_days(days)[0] + 1
     while days < first_iso_day(year):
         year -= 1
@@ -125,14 +128,14 @@ def iso_year_and_week(days: int) -> tuple[int, int]:
 
 
 def _padded(value: int, width: int, node: Node) -> str:
-    """The number with leading zeros up to `width` digits, one more place for a sign; bare with FM."""
+    """Format `value` zero-padded to `width` digits, not counting the sign. FM disables the padding."""
     if node.fill_mode:
         return str(value)
     return f"{value:0{width + (value < 0)}d}"
 
 
 def _cased(text: str, node: Node) -> str:
-    """A name in the case in which its pattern is written."""
+    """Convert a month or day name to the letter case in which its pattern is written."""
     if node.key.isupper():
         return text.upper()
     return text.lower() if node.key.islower() else text
@@ -147,7 +150,7 @@ def _shown_year(fields: Fields, year: int) -> int:
 
 
 def _days(fields: Fields) -> int:
-    """Days since 2000-01-01; an interval's parts are read as if they were a date's."""
+    """Return the days since 2000-01-01. An interval's fields are interpreted as if they were a date."""
     if not fields.is_interval:
         return fields.days
     year, month = divmod(fields.year * 12 + fields.month - 1, 12)
@@ -368,7 +371,7 @@ _WITHOUT_ORDINAL = frozenset(
 
 
 def write_fields(fields: Fields, template: str) -> str:
-    """The fields in the template's form."""
+    """Format `fields` according to a to_char template."""
     result = []
     for node in parse_template(template):
         if not node.key:
@@ -383,7 +386,7 @@ def write_fields(fields: Fields, template: str) -> str:
 
 
 def fields_of(local: int) -> Fields:
-    """A finite local timestamp, broken down."""
+    """Break a finite local timestamp (microseconds since 2000-01-01) into its fields."""
     days, rest = divmod(local, MICROSECONDS_PER_DAY)
     seconds, microsecond = divmod(rest, MICROSECONDS_PER_SECOND)
     year, month, day = civil_from_days(days)
@@ -409,7 +412,7 @@ def timestamptz_to_char(context: Context, value: int, template: str) -> str | No
 
 
 def _split(value: int, unit: int) -> tuple[int, int]:
-    """Quotient and remainder towards zero."""
+    """Return (quotient, remainder) of a division that truncates toward zero."""
     quotient = abs(value) // unit
     return (quotient, value - quotient * unit) if value >= 0 else (-quotient, value + quotient * unit)
 

@@ -1,9 +1,11 @@
-"""to_date and to_timestamp: dates and times read along a template (PostgreSQL's manual, 9.8).
+"""to_date and to_timestamp: parsing of dates and times with a template (PostgreSQL manual, 9.8).
 
-The template's nodes are `date_formatting`'s. Reading is lenient as PostgreSQL's is: spaces before a field are skipped, a
-separator in the template matches one separator or nothing, other literal characters each stand for any character; with FX
-everything has to be where the template says. Fields are collected first (a field given twice must agree) and put together
-at the end: century and short year, ISO week or Gregorian date, day of the year, Julian day.
+Templates are parsed by `date_formatting`. Input is read as leniently as in PostgreSQL: spaces before a field are
+skipped, a separator in the template matches one separator or nothing, and any other literal character matches any one
+character. With FX, the input must line up exactly with the template.
+
+All fields are collected first, and a field that is given twice must have the same value. They are then combined:
+century and short year, ISO week or Gregorian date, day of the year, Julian day.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ _NOT_DIGITS = frozenset(
 
 @dataclass(slots=True)
 class Collected:
-    """What the template's fields said; 0 where they said nothing."""
+    """The field values read from the input. A field that was not given is 0."""
 
     numbers: dict[str, int] = field(default_factory=dict)
     iso: bool | None = None
@@ -59,8 +61,8 @@ class Collected:
     afternoon: bool = False
     before_christ: bool = False
     year_digits: int = 0
-    fraction: int = 0  # microseconds
-    fraction_digits: int = 6  # to which it is rounded
+    fraction: int = 0  # In microseconds.
+    fraction_digits: int = 6  # The precision to which `fraction` is rounded.
     zone_sign: int = 0
 
     def get(self, name: str) -> int:
@@ -76,7 +78,7 @@ def _is_separator(character: str) -> bool:
 
 
 def _adjusted_year(year: int) -> int:
-    """A year of fewer than four digits, moved next to 2020."""
+    """Expand a year of fewer than four digits to the matching year nearest to 2020."""
     if year < 70:
         return year + 2000
     if year < 100:
@@ -91,7 +93,7 @@ class _Reader:
         self.text = text
         self.nodes = parse_template(template)
         self.at = 0
-        self.skipped = 0  # characters skipped that the template did not name
+        self.skipped = 0  # Skipped input characters that the template does not account for.
         self.fixed = False
         self.found = Collected()
 
@@ -150,7 +152,7 @@ class _Reader:
         self.found.numbers[name] = value
 
     def _is_open_ended(self, place: int) -> bool:
-        """Whether a number may take all digits there are: nothing after it can begin with a digit."""
+        """Check whether the field may consume all following digits because the next node cannot start with one."""
         node = self.nodes[place]
         if node.suffix in ("TH", "th") or place + 1 == len(self.nodes):
             return True
@@ -158,7 +160,7 @@ class _Reader:
         return following.pattern in _NOT_DIGITS if following.key else not following.literal.isdigit()
 
     def integer(self, place: int, width: int) -> tuple[int, int]:
-        """A number, and how many characters it took."""
+        """Read an integer field and return (value, number of characters consumed)."""
         node = self.nodes[place]
         start = self.at
         self.skip_space()
@@ -194,7 +196,7 @@ class _Reader:
         return value, self.at - start
 
     def word(self, node: Node, words: tuple[str, ...]) -> int:
-        """The index of the word that the text goes on with, whatever its case."""
+        """Consume the first of `words` that matches the input, ignoring case, and return its index."""
         rest = self.text[self.at :].lower()
         for index, candidate in enumerate(words):
             if rest.startswith(candidate.lower()):
@@ -255,7 +257,7 @@ class _Reader:
             case "D":
                 self.set("weekday", self.integer(place, 1)[0], node)
             case "ID":
-                day = self.integer(place, 1)[0] + 1  # Monday is 1 here, Sunday is 1 in "weekday"
+                day = self.integer(place, 1)[0] + 1  # ID counts from Monday = 1, "weekday" from Sunday = 1.
                 self.set("weekday", 1 if day > 7 else day, node)
             case "W":
                 self.set("W", self.integer(place, 1)[0], node)
@@ -280,7 +282,7 @@ class _Reader:
         if self.peek() and self.peek() in "+- ":
             self.found.zone_sign = -1 if self.peek() == "-" else 1
             self.at += 1
-        else:  # the sign may have been taken for a separator
+        else:  # The sign may already have been consumed as a separator.
             self.found.zone_sign = -1 if self.skipped > 0 and self.text[self.at - 1] == "-" else 1
         self.set("TZH", self.integer(place, 2)[0], node)
 
@@ -301,7 +303,7 @@ class _Reader:
         self.found.year_digits = width
 
 
-# ── putting together ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── combining the fields ────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _overflow(text: str) -> SqlError:
@@ -309,7 +311,7 @@ def _overflow(text: str) -> SqlError:
 
 
 def _year_of(found: Collected) -> int | None:
-    """The astronomical year, None where the fields do not tell."""
+    """Return the astronomical year (0 is 1 BC), or None if neither year nor century was given."""
     year, century = found.get("year"), found.get("CC")
     if year:
         if century and found.year_digits <= 2:
@@ -342,7 +344,7 @@ def _hour_of(found: Collected) -> int:
 
 
 def _date_of(found: Collected, text: str) -> int:
-    """Days since 2000-01-01."""
+    """Return the date that the fields describe, as days since 2000-01-01."""
     year, month, day = _year_of(found), found.get("month") or 1, found.get("day") or 1
     year_day = found.get("yearday")
     if found.get("J"):
@@ -374,7 +376,7 @@ def _date_of(found: Collected, text: str) -> int:
 
 
 def _parse(text: str, template: str) -> tuple[int, int, int | None]:
-    """Days since 2000-01-01, microseconds of the day, and the zone's seconds east of UTC where it was given."""
+    """Return (days since 2000-01-01, microseconds since midnight, seconds east of UTC or None)."""
     found = _Reader(text, template).read()
     hour, minute, second = found.get("hour"), found.get("minute"), found.get("second")
     if found.get("SSSS"):
@@ -388,7 +390,7 @@ def _parse(text: str, template: str) -> tuple[int, int, int | None]:
     unit = 10 ** (6 - found.fraction_digits)
     fraction = (found.fraction + unit // 2) // unit * unit
     offset = None
-    if found.zone_sign or "TZM" in found.numbers:  # minutes alone are east
+    if found.zone_sign or "TZM" in found.numbers:  # TZM without TZH counts as east of UTC.
         if found.get("TZH") > 15 or found.get("TZM") >= 60 or found.get("TZH") < 0 or found.get("TZM") < 0:
             raise SqlError("22009", f'time zone displacement out of range: "{text}"')
         offset = (found.zone_sign or 1) * (found.get("TZH") * 3600 + found.get("TZM") * 60)

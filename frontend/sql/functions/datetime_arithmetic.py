@@ -1,8 +1,9 @@
-"""Dates, times and intervals: the clock, casts among them, and their arithmetic.
+"""Current date/time functions, casts between date/time types, and date/time arithmetic.
 
-An interval is added in three steps: months on the calendar (the day is cut to the month's length), days on the calendar, then
-microseconds. For timestamptz the first two happen in the session's (or the given) time zone, so that "+ 1 day" is the same
-hour tomorrow also across a change of the clocks. Infinity absorbs what is added to it.
+An interval is added in three steps: first calendar months (clamping the day to the length of the month), then calendar
+days, then microseconds. For timestamptz, the first two steps use the session's time zone or the one given, so "+ 1 day"
+gives the same local time on the next day even across a daylight saving change. Adding to an infinite value returns that
+value.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _DAYS_PER_MONTH = 30
 _SECONDS_PER_DAY = 86400
 
 
-# the clock
+# current date and time
 
 
 @scalar("now()", "transaction_timestamp()", context=True)
@@ -63,19 +64,19 @@ def statement_timestamp(context: Context) -> int:
 
 @scalar("clock_timestamp()", context=True)
 def clock_timestamp(context: Context) -> int:
-    """Not before `statement_timestamp`, which a session takes when it is first asked for."""
+    """Return the current time, but never less than `statement_timestamp`, which is set lazily on first use."""
     return max(context.statement_timestamp, context.clock_timestamp())
 
 
 @scalar("timeofday()", context=True)
 def time_of_day(context: Context) -> str:
-    zone, moment = context_zone(context), context.clock_timestamp()
-    days, time = divmod(utc_to_local(moment, zone), MICROSECONDS_PER_DAY)
+    zone, current = context_zone(context), context.clock_timestamp()
+    days, time = divmod(utc_to_local(current, zone), MICROSECONDS_PER_DAY)
     year, month, day = civil_from_days(days)
     fraction = time % MICROSECONDS_PER_SECOND
     clock = f"{format_time(time - fraction)}.{fraction:06d}"
     weekday = DAY_NAMES[day_of_week(days)]
-    return f"{weekday} {MONTH_NAMES[month - 1]} {day:02d} {clock} {year:04d} {zone.abbreviation_at(moment)}"
+    return f"{weekday} {MONTH_NAMES[month - 1]} {day:02d} {clock} {year:04d} {zone.abbreviation_at(current)}"
 
 
 # casts
@@ -106,7 +107,7 @@ def timestamp_to_timestamptz(context: Context, value: int) -> int:
 
 @scalar("timestamp(timestamptz)", context=True)
 def timestamptz_to_timestamp(context: Context, value: int) -> int:
-    # HOT, since columns of type timestamp are often filled with now(): `utc_to_local` without calls.
+    # Hot path: timestamp columns are often filled with now(), so `utc_to_local` is inlined here.
     if value in (TIMESTAMP_INFINITY, TIMESTAMP_NEGATIVE_INFINITY):
         return value
     return value + session_zone(context.time_zone).offset_at(value) * MICROSECONDS_PER_SECOND
@@ -170,7 +171,7 @@ def _fit(apply: Callable[[Any, int, bool], Any]) -> Callable[[Any, int], Any]:
 
 @scalar("timestamp(timestamp,int4)", "timestamptz(timestamptz,int4)")
 def fit_timestamp(value: int, precision: int) -> int:
-    """The casts of timestamp(n), called by name."""
+    """Round to `precision` fractional digits. This is the timestamp(n) cast in its function form."""
     if precision != -1 and not 0 <= precision <= 6:
         raise SqlError("22023", f"timestamp({precision}) precision must be between 0 and 6")
     return timestamp_typmod(value, precision, True)
@@ -194,7 +195,7 @@ def float_to_timestamptz(value: float) -> int:
         raise SqlError("22008", f'timestamp out of range: "{value:g}"') from None
 
 
-# combining
+# combining a date and a time
 
 
 @scalar("datetime_pl(date,time)", "timestamp(date,time)")
@@ -280,14 +281,14 @@ def interval_plus_date(span: Interval, date: int) -> int:
 
 
 def add_months(days: int, months: int) -> int:
-    """A date some months away, its day cut to the month's length."""
+    """Add months to a date (days since 2000-01-01), clamping the day to the length of the month."""
     year, month, day = civil_from_days(days)
     year, month = divmod(year * 12 + month - 1 + months, 12)
     return days_from_civil(year, month + 1, min(day, days_in_month(year, month + 1)))
 
 
 def _add_calendar(local: int, span: Interval) -> int:
-    """The months and days of an interval added to a local timestamp."""
+    """Add the months and days of an interval to a local timestamp."""
     days, time = divmod(local, MICROSECONDS_PER_DAY)
     if span[0]:
         days = add_months(days, span[0])
@@ -315,7 +316,7 @@ def interval_plus_timestamp(span: Interval, value: int) -> int:
 
 
 def timestamptz_plus_interval_in(zone: Zone, value: int, span: Interval) -> int:
-    """A UTC timestamp plus an interval whose months and days count in a zone."""
+    """Add an interval to a UTC timestamp, counting its months and days in local time in `zone`."""
     if is_infinite_timestamp(value):
         return value
     if span[0]:
@@ -404,7 +405,7 @@ def interval_plus_timetz(span: Interval, time: tuple[int, int]) -> tuple[int, in
 
 
 def checked_interval(months: int, days: int, microseconds: int) -> Interval:
-    """The interval, or 22008 where a part does not fit."""
+    """Build an interval, or raise 22008 if a field is out of range."""
     if (
         _INT32_MIN <= months <= _INT32_MAX
         and _INT32_MIN <= days <= _INT32_MAX
@@ -444,7 +445,7 @@ def _to_microsecond(value: float) -> float:
 
 
 def _scaled(months: float, days: float, microseconds: float) -> Interval:
-    """Parts after multiplication: fractions of months become days, fractions of days seconds."""
+    """Build an interval from scaled fields. Fractional months spill into days, and fractional days into seconds."""
     whole_months, month_rest = _whole_and_rest(months)
     whole_days, day_rest = _whole_and_rest(days)
     rest_days = _to_microsecond(month_rest * _DAYS_PER_MONTH)
@@ -476,7 +477,7 @@ def interval_divide(span: Interval, divisor: float) -> Interval:
 
 
 def _carry(larger: int, smaller: int, unit: int) -> tuple[int, int]:
-    """Whole units of the smaller part moved to the larger, towards zero."""
+    """Move whole units from `smaller` into `larger`, truncating toward zero, and return both."""
     whole = abs(smaller) // unit
     whole = -whole if smaller < 0 else whole
     return larger + whole, smaller - whole * unit

@@ -1,4 +1,4 @@
-"""make_date and its kin, AT TIME ZONE, age, date_bin, OVERLAPS."""
+"""Date/time constructors (make_date and similar), AT TIME ZONE, age, date_bin and OVERLAPS."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ from frontend.types.zones import (
 
 
 def _days(year: int, month: int, day: int) -> int | None:
-    """Days of a date whose year is negative for BC; None where there is none."""
+    """Return the days since 2000-01-01, or None for an invalid date. A negative `year` means BC."""
     if year == 0:
         return None
     astronomical = year if year > 0 else year + 1
@@ -64,7 +64,7 @@ def make_date(year: int, month: int, day: int) -> int:
     if days is None:
         raise SqlError("22008", f"date field value out of range: {year}-{month:02d}-{day:02d}")
     if not DATE_MIN <= days < DATE_END:
-        shown = year if year > 0 else year + 1  # PostgreSQL prints the year as it counts inside
+        shown = year if year > 0 else year + 1  # PostgreSQL reports the astronomical year here.
         raise SqlError("22008", f"date out of range: {shown}-{month:02d}-{day:02d}")
     return days
 
@@ -115,7 +115,7 @@ def make_timestamptz_at_zone(year: int, month: int, day: int, hour: int, minute:
 
 
 def _explicit_zone(text: str) -> Zone:
-    """A zone that is not left to interpretation: bare digits are refused."""
+    """Parse the time zone argument of make_timestamptz. An unsigned numeric offset is rejected as ambiguous."""
     if text[:1].isdigit():
         raise SqlError(
             "22023",
@@ -132,7 +132,7 @@ def _explicit_zone(text: str) -> Zone:
     return zone_by_name(text)
 
 
-# PostgreSQL 16 lets an overflow of years and months wrap around; we report it, as its successors do.
+# PostgreSQL 16 lets years and months wrap around on overflow. Boreal raises an error, as later releases do.
 @scalar("make_interval(int4,int4,int4,int4,int4,int4,float8)")
 def make_interval(years: int, months: int, weeks: int, days: int, hours: int, minutes: int, seconds: float) -> Interval:
     microseconds = seconds * MICROSECONDS_PER_SECOND
@@ -199,9 +199,9 @@ def timetz_at_offset(span: Interval, value: tuple[int, int]) -> tuple[int, int]:
 
 @scalar("age(timestamp,timestamp)")
 def timestamp_age(left: int, right: int) -> Interval:
-    """Years, months, days and time between two moments, as one would count them on a calendar.
+    """Return `left - right` as an interval of calendar years, months, days and time.
 
-    PostgreSQL 16 takes infinity for the last moment that its timestamps can hold, and refuses only -infinity.
+    As in PostgreSQL 16, infinity is treated as the largest representable timestamp, and only -infinity raises 22008.
     """
     if TIMESTAMP_NEGATIVE_INFINITY in (left, right):
         raise timestamp_out_of_range()
@@ -266,7 +266,10 @@ def date_bin(stride: Interval, value: int, origin: int) -> int:
 
 
 def overlaps(start: Any, end: Any, other_start: Any, other_end: Any, key: Callable[[Any], Any]) -> bool | None:
-    """SQL's OVERLAPS of two periods whose ends may be NULL or in the wrong order."""
+    """Evaluate SQL's OVERLAPS for two periods whose endpoints may be NULL or in reverse order.
+
+    Endpoints are compared by `key`. Returns None if NULL endpoints leave the result unknown.
+    """
     first, second = _period(start, end, key), _period(other_start, other_end, key)
     if first is None or second is None:
         return None
@@ -275,7 +278,7 @@ def overlaps(start: Any, end: Any, other_start: Any, other_end: Any, key: Callab
         return None if one_end is None or two_end is None else True
     if key(one) < key(two):
         (one, one_end), (two, two_end) = second, first
-    # the second period starts earlier: do they meet before it ends?
+    # The period `two` starts earlier, so they overlap if `one` starts before it ends.
     if two_end is None:
         return None
     if key(one) < key(two_end):

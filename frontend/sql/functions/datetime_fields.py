@@ -1,8 +1,8 @@
-"""EXTRACT, date_part and date_trunc: the fields of dates, times and intervals.
+"""EXTRACT, date_part and date_trunc for dates, times and intervals.
 
-EXTRACT gives numeric (with 6 digits after the point for seconds and epochs, 3 for milliseconds), date_part the same as double
-precision. A field is computed as an exact fraction (integer, scale) once, for both. Fields of infinite timestamps are NULL
-where they go round (hour, month …) and infinite where they grow (year, epoch …).
+EXTRACT returns numeric, with 6 decimal places for seconds and epochs and 3 for milliseconds. date_part returns the same
+value as double precision. Both start from one exact fixed-point value, (integer, scale). For an infinite timestamp,
+cyclic fields (hour, month, …) are NULL and monotonic fields (year, epoch, …) are infinite.
 """
 
 from __future__ import annotations
@@ -65,12 +65,12 @@ _FIELD_WORDS: dict[str, str] = {
 _TOKEN_LENGTH_MAX = 10
 _UNITS = {word: unit for unit, words in _UNIT_WORDS.items() for word in words.split()}
 _FIELDS = _UNITS | {word: unit for unit, words in _FIELD_WORDS.items() for word in words.split()}
-_GROWING = frozenset({"year", "decade", "century", "millennium", "julian", "isoyear", "epoch"})
-_DATE_FIELDS = _GROWING | {"day", "month", "quarter", "week", "dow", "isodow", "doy"}
+_MONOTONIC_FIELDS = frozenset({"year", "decade", "century", "millennium", "julian", "isoyear", "epoch"})
+_DATE_FIELDS = _MONOTONIC_FIELDS | {"day", "month", "quarter", "week", "dow", "isodow", "doy"}
 _CLOCK_FIELDS = frozenset({"microseconds", "milliseconds", "second", "minute", "hour"})
 _ZONE_FIELDS = frozenset({"timezone", "timezone_hour", "timezone_minute"})
 
-# A field's value: an integer and the number of its digits that stand behind the point.
+# A field's value in fixed point: (unscaled integer, number of decimal places).
 Fraction = tuple[int, int]
 
 TIMESTAMP, TIMESTAMPTZ = "timestamp without time zone", "timestamp with time zone"
@@ -89,14 +89,14 @@ def _not_supported(text: str, type_name: str, detail: str | None = None) -> SqlE
 
 
 def iso_week(days: int) -> tuple[int, int]:
-    """ISO 8601's (astronomical year, week) of a date: the ones of its week's Thursday."""
+    """Return the ISO 8601 (astronomical year, week) of a date, which the Thursday of its week determines."""
     thursday = days - (days + 5) % 7 + 3
     year = civil_from_days(thursday)[0]
     return year, (thursday - days_from_civil(year, 1, 1)) // 7 + 1
 
 
 def _shown_year(year: int) -> int:
-    """Years before 1 AD are negative, and there is no year 0."""
+    """Convert an astronomical year to SQL's numbering, where BC years are negative and there is no year 0."""
     return year if year > 0 else year - 1
 
 
@@ -113,7 +113,7 @@ def _millennium(year: int) -> int:
 
 
 def _date_field(unit: str, days: int) -> int:
-    """Fields that only need the date."""
+    """Return a field that depends only on the date."""
     if unit == "dow":
         return day_of_week(days)
     if unit == "isodow":
@@ -141,7 +141,7 @@ def _date_field(unit: str, days: int) -> int:
 
 
 def _clock_field(unit: str, time: int) -> Fraction:
-    """Fields of the time of day in microseconds."""
+    """Return a time-of-day field, given the microseconds since midnight."""
     if unit == "hour":
         return time // (3600 * MICROSECONDS_PER_SECOND), 0
     if unit == "minute":
@@ -151,7 +151,7 @@ def _clock_field(unit: str, time: int) -> Fraction:
 
 
 def _zone_field(unit: str, offset: int) -> int:
-    """Fields of an offset in seconds east, truncated towards zero."""
+    """Return a time zone field, truncated toward zero, for an offset in seconds east of UTC."""
     if unit == "timezone":
         return offset
     sign, magnitude = (-1, -offset) if offset < 0 else (1, offset)
@@ -167,7 +167,7 @@ def _rough(value: Fraction) -> float:
 
 
 def _infinite(unit: str, positive: bool, numeric: bool) -> Decimal | float | None:
-    if unit not in _GROWING:
+    if unit not in _MONOTONIC_FIELDS:
         return None
     if numeric:
         return INFINITY if positive else NEGATIVE_INFINITY
@@ -175,7 +175,7 @@ def _infinite(unit: str, positive: bool, numeric: bool) -> Decimal | float | Non
 
 
 def _timestamp_part(text: str, utc: int, zone: Zone | None, numeric: bool) -> Decimal | float | None:
-    """A field of a timestamp; with a zone, `utc` is UTC and the fields are local."""
+    """Return a field of a timestamp. If `zone` is given, `utc` is converted to its local time first."""
     type_name = TIMESTAMP if zone is None else TIMESTAMPTZ
     unit = _field(text, type_name)
     if is_infinite_timestamp(utc):
@@ -331,7 +331,7 @@ _CLOCK_UNITS = {
 
 
 def _truncate_days(text: str, unit: str, days: int, type_name: str) -> int:
-    """A date cut to the start of its week, month, year …"""
+    """Truncate a date to the start of its day, week, month, year or larger unit."""
     if unit == "day":
         return days
     if unit == "week":

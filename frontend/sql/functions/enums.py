@@ -1,4 +1,4 @@
-"""Enums: enum_first, enum_last and enum_range, whose arguments tell the type, also where they are NULL."""
+"""enum_first, enum_last and enum_range. They find the enum from the argument's type, so the value may be NULL."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from storage.catalog.objects import EnumType
 
 
 def _keys(context: Context, oid: int) -> list[str]:
-    """The values of an enum, in order."""
+    """Return the internal values (keys) of an enum type in sort order."""
     record = context.catalog.user_type(oid)
-    assert isinstance(record, EnumType)  # anyenum takes no other
+    assert isinstance(record, EnumType)  # An anyenum parameter only accepts enums.
     return [label.key for label in record.labels]
 
 

@@ -1,7 +1,7 @@
-"""PostgreSQL's hash functions, for those who call hashtext and its like in SQL.
+"""PostgreSQL's SQL-callable hash functions, such as hashtext.
 
-The hash is Bob Jenkins's lookup3 (2006, public domain) over little-endian words, seeded as PostgreSQL seeds it. Boreal itself
-never uses these: they are slow in Python (2 µs and more).
+The hash is Bob Jenkins's lookup3 (2006, public domain) over little-endian words, with the same seed as in PostgreSQL.
+Boreal does not use these functions internally, because they are slow in Python (2 µs or more per call).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def _hash(data: bytes, seed: int = 0) -> tuple[int, int]:
     rest = data[whole:]
     a = (a + int.from_bytes(rest[:4], "little")) & _MASK
     b = (b + int.from_bytes(rest[4:8], "little")) & _MASK
-    c = (c + (int.from_bytes(rest[8:11], "little") << 8)) & _MASK  # the lowest byte is the length's
+    c = (c + (int.from_bytes(rest[8:11], "little") << 8)) & _MASK  # The lowest byte is reserved for the length.
     return _final(a, b, c)
 
 
@@ -84,7 +84,7 @@ def _int8(high: int, low: int) -> int:
 
 
 def _fold_bigint(value: int) -> int:
-    """An int8 as the word that an equal int4 would be."""
+    """Fold an int8 into 32 bits so that it hashes like an int4 of the same value."""
     high = value >> 32 & _MASK
     return (value & _MASK) ^ (high if value >= 0 else ~high & _MASK)
 

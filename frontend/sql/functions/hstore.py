@@ -1,4 +1,4 @@
-"""The extension hstore (PostgreSQL's manual, F.18): texts by name in one value."""
+"""The hstore extension (PostgreSQL manual, F.18): a set of text key/value pairs stored in a single value."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _names(texts: Texts) -> list[str]:
     return [text for text in flatten(texts) if text is not None]
 
 
-# ── asking ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── lookup ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("hstore.fetchval(hstore,text)")
@@ -107,7 +107,7 @@ def hstore_to_matrix(value: str) -> Texts:
     return [list(pair) for pair in members(value).items()]
 
 
-# ── changing ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── modification ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("hstore.hs_concat(hstore,hstore)")
@@ -132,7 +132,7 @@ def delete_equal(value: str, other: str) -> str:
     return hstore_of([pair for pair in members(value).items() if pair not in gone])
 
 
-# ── making ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── construction ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _named(name: str | None, text: str | None) -> tuple[str, str | None]:
@@ -220,7 +220,7 @@ def populate_record(
 
 
 def _loose(text: str | None) -> Any:
-    """`t` and `f` are booleans, and what is written as a number is one."""
+    """Convert a value for loose JSON output: `t` and `f` become booleans, and numeric text a number."""
     if text in ("t", "f"):
         return text == "t"
     try:
@@ -230,7 +230,7 @@ def _loose(text: str | None) -> Any:
 
 
 class _Number(str):
-    """Text that stands for itself in JSON."""
+    """Numeric text that is written to JSON verbatim, without quotes."""
 
     __slots__ = ()
 

@@ -1,8 +1,8 @@
-"""System information, settings, sequences and housekeeping (PostgreSQL's manual, 9.17, 9.26, 9.27).
+"""System information, settings, sequence and administration functions (PostgreSQL manual, 9.17, 9.26, 9.27).
 
-What is answered here needs only the session (`Context`); what needs names of catalogue objects (privileges, visibility,
-definitions, comments, sizes of relations) is registered by `frontend.sql.system_catalog`. Functions about replication,
-files, snapshots for export and advisory locks have modules of their own, or no implementation, and are then refused with 0A000.
+The functions here only need the session (`Context`). Those that need the names of catalog objects (privileges,
+visibility, definitions, comments, relation sizes) are registered by `frontend.sql.system_catalog`. Functions for replication,
+files, snapshot export and advisory locks either have their own modules or are not implemented and raise 0A000.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def current_database(context: Context) -> str:
 
 
 def _implicit_schemas(context: Context) -> frozenset[str]:
-    """Schemas searched although search_path does not name them."""
+    """Return the schemas that are searched even though search_path does not list them."""
     named = set(split_identifiers(context.get_setting("search_path") or "") or ())
     implicit = {"pg_catalog"} - named
     own = context.catalog.temporary_schema
@@ -91,7 +91,7 @@ def current_query(context: Context) -> str:
 
 @scalar("inet_server_addr()", "inet_server_port()")
 def no_address() -> None:
-    """NULL, as on a Unix socket: a session does not know which of the node's addresses it came to."""
+    """Return NULL, as for a Unix socket: the session does not know which address the client connected to."""
     return
 
 
@@ -113,7 +113,7 @@ def pg_is_wal_replay_paused() -> bool:
 
 @scalar("pg_my_temp_schema()", context=True)
 def pg_my_temp_schema(context: Context) -> int:
-    """0 before the session has made something temporary."""
+    """Return the OID of the session's temporary schema, or 0 if it has created no temporary object yet."""
     own = context.catalog.temporary_schema
     return own.oid if own is not None else 0
 
@@ -125,7 +125,7 @@ def pg_blocking_pids(context: Context, process: int) -> list[int]:
 
 @scalar("pg_safe_snapshot_blocking_pids(int4)")
 def pg_safe_snapshot_blocking_pids(process: int) -> list[int]:
-    """Nobody ever waits for a snapshot."""
+    """Return an empty array, because sessions never wait for a safe snapshot."""
     return []
 
 
@@ -206,7 +206,7 @@ def format_type_of(context: Context, oid: int | None, typmod: int | None) -> str
 
 _NO_SUCH_OBJECT = frozenset(
     {"42704", "42883", "42P01", "42725", "3F000", "42602", "42P02", "22P02"}
-)  # or no name at all
+)  # Includes the errors for a malformed name.
 
 
 def _name_resolver(oid: int) -> Any:
@@ -241,7 +241,7 @@ def _input_error(context: Context, text: str, type_text: str) -> SqlError | None
     try:
         type_by_oid(oid).input(text, typmod, context)
     except SqlError as error:
-        if error.sqlstate == "0A000":  # the input may well be valid
+        if error.sqlstate == "0A000":  # Unsupported input is not necessarily invalid.
             raise
         return error
     return None
@@ -254,7 +254,7 @@ def pg_input_is_valid(context: Context, text: str, type_text: str) -> bool:
 
 @scalar("pg_input_error_info(text,text)", context=True)
 def pg_input_error_info(context: Context, text: str, type_text: str) -> tuple[str | None, ...]:
-    """(message, detail, hint, sql_error_code), all NULL for valid input."""
+    """Return (message, detail, hint, sql_error_code), all NULL for valid input."""
     error = _input_error(context, text, type_text)
     if error is None:
         return (None, None, None, None)
@@ -263,7 +263,7 @@ def pg_input_error_info(context: Context, text: str, type_text: str) -> tuple[st
 
 @set_returning("pg_input_error_info(text,text)", context=True)
 def pg_input_error_row(context: Context, text: str, type_text: str) -> Iterable[tuple[str | None, ...]]:
-    """The same in FROM."""
+    """Return the result of `pg_input_error_info` as a single row, for calls in FROM."""
     return (pg_input_error_info(context, text, type_text),)
 
 
@@ -285,7 +285,7 @@ _NUMERIC_HEADER = 2
 
 
 def _numeric_size(value: Decimal) -> int:
-    """Header and base-10,000 digits, as PostgreSQL packs them."""
+    """Return the size in bytes of a numeric in PostgreSQL's format: header and base-10,000 digits."""
     if not value.is_finite() or not value:
         return _VARLENA_HEADER + _NUMERIC_HEADER
     exponent = value.as_tuple().exponent
@@ -298,7 +298,7 @@ def _numeric_size(value: Decimal) -> int:
 
 
 def datum_size(value: Any, oid: int, context: Context) -> int:
-    """Bytes of a value as PostgreSQL holds it in memory, uncompressed."""
+    """Return the uncompressed size in bytes that a value has in PostgreSQL's memory."""
     entry = type_by_oid(oid)
     if entry.length > 0:
         return entry.length
@@ -325,7 +325,7 @@ def pg_column_size(context: Context, value: Any, *, argument_types: tuple[int, .
     return datum_size(value, argument_types[0], context)
 
 
-# unit, the size from which the next unit is used, whether it is rounded from half units, bits
+# (unit, size at which the next unit takes over, whether to round from half units, log2 of the unit in bytes)
 _SIZE_UNITS: tuple[tuple[str, int, bool, int], ...] = (
     ("bytes", 10 * 1024, False, 0),
     ("kB", 20 * 1024 - 1, True, 10),
@@ -364,7 +364,8 @@ def pg_size_pretty_numeric(size: Decimal) -> str:
     if abs(size) < _SIZE_UNITS[0][1]:
         return f"{format_numeric(size)} bytes"
     amount, unit = _in_units(int(size))
-    return f"{format_numeric(Decimal(amount))} {unit}"  # which may have more digits than Python writes of an `int`
+    # The amount may exceed Python's digit limit for converting an int to str.
+    return f"{format_numeric(Decimal(amount))} {unit}"
 
 
 _SIZE = re.compile(r"\s*([+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)", re.ASCII)
@@ -429,8 +430,8 @@ def setval(context: Context, sequence: int, value: int, is_called: bool = True) 
 
 @scalar("pg_sleep(float8)", blocking=True)
 def pg_sleep(seconds: float) -> Generator[float, None, str]:
-    """Seconds to wait; the executor waits (see `ScalarImplementation.blocking`)."""
-    if seconds > 0:  # not NaN
+    """Yield the number of seconds for the executor to wait (see `ScalarImplementation.blocking`)."""
+    if seconds > 0:  # Also false for NaN.
         yield seconds
     return ""
 
@@ -441,5 +442,5 @@ def pg_sleep_for(duration: Interval) -> Generator[float, None, str]:
 
 
 @scalar("pg_sleep_until(timestamptz)", blocking=True, context=True)
-def pg_sleep_until(context: Context, moment: int) -> Generator[float, None, str]:
-    return pg_sleep((moment - context.clock_timestamp()) / 1_000_000)
+def pg_sleep_until(context: Context, timestamp: int) -> Generator[float, None, str]:
+    return pg_sleep((timestamp - context.clock_timestamp()) / 1_000_000)

@@ -1,7 +1,8 @@
-"""Positions in the journal, and messages for those who follow it (PostgreSQL's manual, 9.27.3, 9.27.4 and 9.27.6).
+"""WAL position (LSN) functions and logical decoding messages (PostgreSQL manual, 9.27.3, 9.27.4 and 9.27.6).
 
-What PostgreSQL calls the write-ahead log is the event log here (`journal.log.event_log`): an LSN means the same at every node. No file of it has the
-name that pg_walfile_name gives; tools that count in segments of 16 MB get along with it.
+The event log (`journal.log.event_log`) takes the place of PostgreSQL's write-ahead log, so an LSN means the same on
+every node. The names that pg_walfile_name returns do not correspond to real files, but they work for tools that count
+in 16 MB segments.
 """
 
 from __future__ import annotations
@@ -21,24 +22,27 @@ _SEGMENT_BITS = 24
     "pg_current_wal_lsn()", "pg_current_wal_insert_lsn()", "pg_current_wal_flush_lsn()", context=True, blocking=True
 )
 def pg_current_wal_lsn(context: Context) -> Generator[float, None, int]:
-    """Everything that this session has seen lies before; what is in the event log is durable."""
+    """Return an LSN that follows everything the session has seen.
+
+    The write, insert and flush positions are the same, because the event log only contains durable events.
+    """
     return context.system.end_lsn()
 
 
 @scalar("pg_last_wal_receive_lsn()", "pg_last_wal_replay_lsn()", "pg_last_xact_replay_timestamp()")
 def not_in_recovery() -> None:
-    """NULL, as at a server that is no standby: every node commits."""
+    """Return NULL, as on a server that is not a standby: every node accepts commits."""
     return
 
 
 @scalar("sys.oldest_position()", context=True)
 def oldest_position(context: Context) -> int:
-    """The first transaction that this node's journal still has: `sys.journal` is complete from there on."""
+    """Return the oldest position that this node's journal retains. `sys.journal` is complete from there on."""
     return context.system.oldest_position()
 
 
 def _segment(lsn: int) -> int:
-    """A position between two segments belongs to the first one."""
+    """Return the 16 MB segment number of an LSN. An LSN on a boundary belongs to the earlier segment."""
     return max(lsn - 1, 0) >> _SEGMENT_BITS
 
 
@@ -55,20 +59,26 @@ def pg_walfile_name_offset(context: Context, lsn: int) -> tuple[str, int]:
 
 @set_returning("pg_walfile_name_offset(pg_lsn)", context=True)
 def pg_walfile_name_offset_row(context: Context, lsn: int) -> Iterable[tuple[str, int]]:
-    """The same in FROM."""
+    """Return the result of `pg_walfile_name_offset` as a single row, for calls in FROM."""
     return (pg_walfile_name_offset(context, lsn),)
 
 
 @set_returning("pg_control_system()", context=True)
 def pg_control_system(context: Context) -> Iterator[tuple[int, int, int, int]]:
-    """PostgreSQL's versions of its own files, and the number that all nodes of this cluster have, and no other's."""
+    """Yield PostgreSQL's control file and catalog versions, the system identifier and the commit time.
+
+    The system identifier is the same on all nodes and unique to this cluster.
+    """
     control = context.system.control()
     yield _CONTROL_VERSION, _CATALOG_VERSION, control.system_identifier, control.committed_at
 
 
 @set_returning("pg_control_checkpoint()", context=True)
 def pg_control_checkpoint(context: Context) -> Iterator[tuple[Any, ...]]:
-    """Everything in the journal is as durable as behind a checkpoint. There are no counters that could run out: what tells of them is NULL."""
+    """Yield the end of the journal as the checkpoint, since everything in the journal is durable.
+
+    Boreal has no counters that can wrap around, so the columns for them are NULL.
+    """
     control = context.system.control()
     lsn = control.end_lsn
     yield (
@@ -104,5 +114,9 @@ def emit_text(
 def emit_bytes(
     context: Context, is_transactional: bool, prefix: str, content: bytes, flush: bool = False
 ) -> Generator[float, None, int]:
-    """Every message is durable when the function returns or the transaction has committed, whatever `flush` says."""
+    """Emit a logical decoding message and return its LSN.
+
+    `flush` is ignored: a message is always durable once the function returns or, if it is transactional, once the
+    transaction commits.
+    """
     return context.system.emit_message(is_transactional, prefix, content)

@@ -1,7 +1,8 @@
-"""UPDATE … SET document['a'][2]['b'] = value: PostgreSQL's rules of jsonb subscripting (manual, 8.14.5).
+"""Assignment to jsonb subscripts, as in `SET document['a'][2]['b'] = value` (PostgreSQL manual, 8.14.5).
 
-Unlike `jsonb_set`, an assignment makes whatever is missing on its way: objects for words, arrays (filled up with null) for numbers.
-NULL becomes JSON's null. What stands on the way and has no members is an error, not a reason to do nothing.
+Unlike `jsonb_set`, an assignment creates any missing containers along the path: objects for text subscripts, and arrays
+padded with nulls for integer subscripts. SQL NULL is stored as JSON null. A path that runs into a scalar is an error
+rather than a no-op.
 """
 
 from __future__ import annotations
@@ -15,11 +16,16 @@ from frontend.types.json_types import dump_json, parse_json
 Step = str | int | None
 
 ELEMENTS_MAX = 10_000_000
-"""How far an array may be filled up; PostgreSQL ends at 256 MB (54000)."""
+"""The most nulls that an array is padded with (54000 beyond that). PostgreSQL's limit is 256 MB."""
 
 
 def assign_member(document: str | None, path: tuple[Step, ...], new: str | None) -> str:
-    """The document with the member at `path` replaced or made. A document that is NULL begins as the first subscript wants it."""
+    """Return `document` with the member at `path` replaced or created.
+
+    A NULL document starts as an empty array if the first subscript is an integer, and otherwise as an empty object.
+    Raises 22004 for a NULL subscript, 22P02 for a non-integer array subscript, and 22023 if the path runs into a scalar
+    or a negative subscript is out of range.
+    """
     if None in path:
         raise SqlError("22004", "jsonb subscript in assignment must not be null")
     steps = [str(step) for step in path]
@@ -52,7 +58,7 @@ def _assigned(value: Any, steps: list[str], level: int, new: Any) -> Any:
 
 
 def _made(steps: list[str], level: int, new: Any) -> Any:
-    """The objects and arrays that lead to the new value where there was nothing."""
+    """Wrap `new` in the objects and arrays for the missing part of the path, `steps[level:]`."""
     for step in reversed(steps[level:]):
         index = path_index(step)
         new = {step: new} if index is None else [*_nulls(index), new]

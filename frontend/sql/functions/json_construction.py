@@ -1,9 +1,9 @@
-"""JSON from SQL values (PostgreSQL's manual, 9.16, table 9.47) and the JSON aggregates.
+"""JSON construction from SQL values (PostgreSQL manual, 9.16, table 9.47), and the JSON aggregates.
 
-`to_json_text` decides by the value's type: numbers and booleans are bare, dates and times take ISO 8601's form whatever
-DateStyle says, json is taken over, arrays and rows become arrays and objects, anything else is its text as a string.
-jsonb is the canonical form of the same text. Field names of rows come from `records.Record.names`; a row without
-names has f1, f2, …
+`to_json_text` dispatches on the value's type. Numbers and booleans are unquoted, dates and times use ISO 8601
+regardless of DateStyle, json is embedded unchanged, arrays and rows become arrays and objects, and any other value
+becomes a string of its text output. The jsonb result is the canonical form of the same text. Field names of rows come
+from `records.Record.names` and default to f1, f2, …
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from frontend.builtin.registry import Accumulator, aggregate, scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
-from frontend.sql.functions.size_limits import limited
+from frontend.sql.functions.size_limits import check_result_size
 from frontend.sql.functions.text_output import element_type, output_text, types_for
 from frontend.types import oids
 from frontend.types.arrays import VECTOR_ELEMENTS, dimensions, flatten
@@ -34,11 +34,11 @@ _INFINITE = frozenset({2**63 - 1, -(2**63), 2147483647, -2147483648})
 
 
 def json_string(text: str) -> str:
-    """A JSON string literal."""
+    """Return `text` as a quoted JSON string."""
     return dump_json(str(text))
 
 
-def _moment(value: int, oid: int, context: Context) -> str:
+def _iso_datetime_text(value: int, oid: int, context: Context) -> str:
     if oid == oids.DATE:
         return format_date(value, _ISO)
     text = format_timestamp(value, _ISO, context_zone(context) if oid == oids.TIMESTAMPTZ else None)
@@ -52,7 +52,7 @@ def _moment(value: int, oid: int, context: Context) -> str:
 
 
 def to_json_text(value: Any, oid: int, context: Context) -> str:
-    """The value as json text."""
+    """Convert a value of type `oid` to json text."""
     if value is None:
         return "null"
     if oid >= oids.FIRST_USER_OID:
@@ -69,9 +69,9 @@ def to_json_text(value: Any, oid: int, context: Context) -> str:
     if oid == HSTORE_OID:
         return json_text(value)
     if oid in (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ):
-        return f'"{_moment(value, oid, context)}"'
+        return f'"{_iso_datetime_text(value, oid, context)}"'
     if isinstance(value, list) and oid >= oids.FIRST_USER_OID and not is_array(oid):
-        return _array_text(value, oids.RECORD, context, ",")  # rows of a table
+        return _array_text(value, oids.RECORD, context, ",")  # An array of a table's row type.
     if isinstance(value, list) and is_array(oid):
         return _array_text(value, type_by_oid(oid).element, context, ",")
     if oid in VECTOR_ELEMENTS:
@@ -93,7 +93,7 @@ def _array_text(array: list[Any], element: int, context: Context, separator: str
 
 
 def field_names(record: tuple[Any, ...]) -> tuple[str, ...]:
-    """The names of a row's fields, f1, f2, … where it has none."""
+    """Return the field names of a row, or f1, f2, … if it has none."""
     if isinstance(record, Record) and record.names:
         return record.names
     return tuple(f"f{place}" for place in range(1, len(record) + 1))
@@ -136,11 +136,11 @@ def row_to_json(context: Context, record: tuple[Any, ...], pretty: bool = False)
 
 
 def key_text(key: Any, oid: int, context: Context) -> str:
-    """An object's key, which must be a scalar."""
+    """Convert a value to the text of an object key. Raises 22023 if it is not a scalar."""
     if oid in (oids.JSON, oids.JSONB) or isinstance(key, (list, Record)) or is_array(oid) or oid == oids.RECORD:
         raise SqlError("22023", "key value must be scalar, not array, composite, or json")
     if oid in (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ):
-        return _moment(key, oid, context)
+        return _iso_datetime_text(key, oid, context)
     return ("true" if key else "false") if oid == oids.BOOL else output_text(key, oid, context)
 
 
@@ -191,7 +191,13 @@ def jsonb_build_array(context: Context, *arguments: Any, argument_types: tuple[i
 def build_object(
     types: tuple[int, ...], binary: bool, absent: bool, unique: bool, context: Context, *arguments: Any
 ) -> str:
-    """JSON_OBJECT(key: value, …) as json or, if `binary`, jsonb; `absent`: without members that are NULL; `unique`: 22030 for a key given twice."""
+    """Implement JSON_OBJECT(key: value, …).
+
+    Args:
+        binary: Return jsonb instead of json.
+        absent: Omit members whose value is NULL (ABSENT ON NULL).
+        unique: Raise 22030 for a duplicate key (WITH UNIQUE KEYS).
+    """
     name = "jsonb_build_object" if binary else "json_build_object"
     seen: set[str] = set()
     members = []
@@ -212,7 +218,7 @@ def _repeated_key(key: str, binary: bool) -> SqlError:
 def build_array(
     types: tuple[int, ...], binary: bool, absent: bool, unique: bool, context: Context, *arguments: Any
 ) -> str:
-    """JSON_ARRAY(value, …)."""
+    """Implement JSON_ARRAY(value, …). `binary` and `absent` are as for `build_object`."""
     values = zip(arguments, types, strict=True)
     items = [to_json_text(value, oid, context) for value, oid in values if value is not None or not absent]
     result = "[" + ", ".join(items) + "]"
@@ -222,7 +228,7 @@ def build_array(
 def build_elements(
     types: tuple[int, ...], binary: bool, absent: bool, unique: bool, context: Context, array: list[Any]
 ) -> str | None:
-    """JSON_ARRAY(query), of the array with what it gives; NULL where that is nothing."""
+    """Implement JSON_ARRAY(query), given the query's results in `array`. Return NULL if there are none."""
     if not array:
         return None
     return build_array((type_by_oid(types[0]).element,) * len(array), binary, absent, unique, context, *array)
@@ -233,11 +239,11 @@ BUILDERS: dict[str, Callable[..., str | None]] = {
     "array": build_array,
     "elements": build_elements,
 }
-"""What `logical.JsonBuild` does, by its kind."""
+"""The implementation of each kind of `logical.JsonBuild`."""
 
 
 def _text_pairs(keys: list[Any], values: list[Any] | None) -> list[tuple[str, str | None]]:
-    """Keys and values of json_object's one- and two-array forms."""
+    """Return the (key, value) pairs for the one-array and two-array forms of json_object."""
     shape = dimensions(keys)
     if values is not None:
         other = dimensions(values)
@@ -277,7 +283,7 @@ def jsonb_object(keys: list[Any], values: list[Any] | None = None) -> str:
 
 
 class JsonArray:
-    """json_agg and jsonb_agg; elements that are arrays or rows start on lines of their own in json."""
+    """json_agg and jsonb_agg. In json output, elements that are arrays or rows start on a new line."""
 
     def __init__(self, context: Context, oid: int, binary: bool, strict: bool) -> None:
         self.context = context
@@ -286,7 +292,7 @@ class JsonArray:
         self.strict = strict
         self.any = False
         self.texts: list[str] = []
-        of_rows = form_of(oid) == oids.RECORD or form_of(oid) >= oids.FIRST_USER_OID  # a row type, or an array of it
+        of_rows = form_of(oid) == oids.RECORD or form_of(oid) >= oids.FIRST_USER_OID  # A row type, or an array of one.
         self.separator = ", \n " if of_rows or is_array(oid) else ", "
 
     def add(self, value: Any) -> None:
@@ -300,7 +306,7 @@ class JsonArray:
     def result(self) -> str | None:
         if not self.any:
             return None
-        limited(sum(map(len, self.texts)))
+        check_result_size(sum(map(len, self.texts)))
         text = "[" + "".join(self.texts) + "]"
         return canonical_jsonb(text) if self.binary else text
 
@@ -339,7 +345,7 @@ class JsonObject:
     def result(self) -> str | None:
         if not self.any:
             return None
-        limited(sum(map(len, self.texts)))
+        check_result_size(sum(map(len, self.texts)))
         text = "{ " + ", ".join(self.texts) + " }"
         return canonical_jsonb(text) if self.binary else text
 

@@ -1,8 +1,8 @@
-"""Operators and functions that read and change json and jsonb (PostgreSQL's manual, 9.16, tables 9.45 to 9.48).
+"""Operators and functions that read and modify json and jsonb (PostgreSQL manual, 9.16, tables 9.45 to 9.48).
 
-json is the text as written, jsonb the canonical text (`frontend.types.json_types`). Reading cuts pieces out of the text
-(`json_scanning`: about 1 µs for a small document); changing parses to Python values and writes canonical text again.
-Construction from SQL values is in `json_construction`.
+A json value is the text as written, and a jsonb value is canonical text (`frontend.types.json_types`). Reads return
+slices of that text (`json_scanning`, about 1 µs for a small document). Modifications parse it into Python values and
+serialize the result as canonical text. Construction from SQL values is in `json_construction`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import heavy
+from frontend.evaluation.large_values import check_value_size
 from frontend.sql.functions.json_scanning import (
     as_text,
     descend,
@@ -27,12 +27,12 @@ from frontend.sql.functions.json_scanning import (
     same_value,
     values_of,
 )
-from frontend.sql.functions.size_limits import limited
+from frontend.sql.functions.size_limits import check_result_size
 from frontend.types.arrays import flatten
 from frontend.types.json_types import JsonNumber, dump_json, key_order, parse_json
 
 
-def _refused(message: str) -> SqlError:
+def _invalid_parameter(message: str) -> SqlError:
     return SqlError("22023", message)
 
 
@@ -71,7 +71,7 @@ def json_array_element_text(document: str, index: int) -> str | None:
 
 @scalar("jsonb_array_element(jsonb,int4)")
 def jsonb_array_element(document: str, index: int) -> str | None:
-    """A scalar document counts as an array of one element, as PostgreSQL stores it."""
+    """Return an array element. As in PostgreSQL, a scalar document counts as an array of one element."""
     if document[0] not in "{[":
         return document if index in (0, -1) else None
     return element(document, index)
@@ -108,9 +108,9 @@ scalar("json_typeof(json)", "jsonb_typeof(jsonb)")(kind_of)
 def _array_length(document: str) -> int:
     kind = kind_of(document)
     if kind == "object":
-        raise _refused("cannot get array length of a non-array")
+        raise _invalid_parameter("cannot get array length of a non-array")
     if kind != "array":
-        raise _refused("cannot get array length of a scalar")
+        raise _invalid_parameter("cannot get array length of a scalar")
     return sum(1 for _ in elements(document))
 
 
@@ -120,14 +120,14 @@ scalar("json_array_length(json)", "jsonb_array_length(jsonb)")(_array_length)
 def _check_json_object(document: str) -> None:
     kind = kind_of(document)
     if kind == "array":
-        raise _refused("cannot deconstruct an array as an object")
+        raise _invalid_parameter("cannot deconstruct an array as an object")
     if kind != "object":
-        raise _refused("cannot deconstruct a scalar")
+        raise _invalid_parameter("cannot deconstruct a scalar")
 
 
 def _check_jsonb_object(document: str, function: str) -> None:
     if kind_of(document) != "object":
-        raise _refused(f"cannot call {function} on a non-object")
+        raise _invalid_parameter(f"cannot call {function} on a non-object")
 
 
 @set_returning("json_each(json)")
@@ -157,7 +157,7 @@ def jsonb_each_text(document: str) -> Iterable[tuple[str, str | None]]:
 def _keys(document: str, function: str) -> list[str]:
     kind = kind_of(document)
     if kind != "object":
-        raise _refused(f"cannot call {function} on {'an array' if kind == 'array' else 'a scalar'}")
+        raise _invalid_parameter(f"cannot call {function} on {'an array' if kind == 'array' else 'a scalar'}")
     return [key for key, _ in members(readable(document))]
 
 
@@ -174,14 +174,14 @@ def jsonb_object_keys(document: str) -> Iterable[str]:
 def _json_elements(document: str, function: str) -> list[str]:
     kind = kind_of(document)
     if kind != "array":
-        raise _refused(f"cannot call {function} on a {'non-array' if kind == 'object' else 'scalar'}")
+        raise _invalid_parameter(f"cannot call {function} on a {'non-array' if kind == 'object' else 'scalar'}")
     return [document[start:end] for start, end in elements(document)]
 
 
 def _jsonb_elements(document: str) -> list[str]:
     kind = kind_of(document)
     if kind != "array":
-        raise _refused(f"cannot extract elements from {'an object' if kind == 'object' else 'a scalar'}")
+        raise _invalid_parameter(f"cannot extract elements from {'an object' if kind == 'object' else 'a scalar'}")
     return [document[start:end] for start, end in elements(document)]
 
 
@@ -205,7 +205,7 @@ def jsonb_array_elements_text(document: str) -> Iterable[str | None]:
     return map(as_text, _jsonb_elements(document))
 
 
-# ── tests ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── predicates ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _contains(whole: Any, part: Any) -> bool:
@@ -228,7 +228,10 @@ def _contains_value(whole: Any, part: Any) -> bool:
 
 @scalar("jsonb_contains(jsonb,jsonb)")
 def jsonb_contains(document: str, part: str) -> bool:
-    """@>: every member and element of `part` is somewhere in the document; an array also contains a single scalar."""
+    """Implement `@>`: check whether `document` contains every member and element of `part`.
+
+    As a special case, a top-level array contains a scalar that is one of its elements.
+    """
     whole, wanted = values_of(document), values_of(part)
     if isinstance(whole, list) and not isinstance(wanted, (dict, list)):
         return any(same_value(candidate, wanted) for candidate in whole)
@@ -241,7 +244,7 @@ def jsonb_contained(part: str, document: str) -> bool:
 
 
 def _top_strings(document: str) -> set[str]:
-    """The keys of an object, the strings of an array, or the string itself."""
+    """Return the strings that `?` tests: an object's keys, an array's string elements, or the string itself."""
     kind = kind_of(document)
     if kind == "object":
         return {key for key, _ in members(document)}
@@ -272,8 +275,8 @@ def jsonb_exists_all(document: str, keys: list[str | None]) -> bool:
 
 @scalar("jsonb_concat(jsonb,jsonb)")
 def jsonb_concat(left: str, right: str) -> str:
-    """|| merges two objects; anything else becomes one array."""
-    limited(len(left) + len(right))
+    """Implement `||`: merge two objects, or concatenate any other operands into one array."""
+    check_result_size(len(left) + len(right))
     first, second = parse_json(left), parse_json(right)
     if isinstance(first, dict) and isinstance(second, dict):
         return dump_json(first | second)
@@ -299,16 +302,16 @@ def jsonb_delete_all(document: str, keys: list[str | None]) -> str:
         return dump_json({name: item for name, item in value.items() if name not in keys})
     if isinstance(value, list):
         return dump_json([item for item in value if not any(key is not None and _is_string(item, key) for key in keys)])
-    raise _refused("cannot delete from scalar")
+    raise _invalid_parameter("cannot delete from scalar")
 
 
 @scalar("jsonb_delete(jsonb,int4)")
 def jsonb_delete_index(document: str, index: int) -> str:
     value = parse_json(document)
     if isinstance(value, dict):
-        raise _refused("cannot delete from object using integer index")
+        raise _invalid_parameter("cannot delete from object using integer index")
     if not isinstance(value, list):
-        raise _refused("cannot delete from scalar")
+        raise _invalid_parameter("cannot delete from scalar")
     if -len(value) <= index < len(value):
         del value[index]
     return dump_json(value)
@@ -316,11 +319,11 @@ def jsonb_delete_index(document: str, index: int) -> str:
 
 _DELETE, _SET, _SET_EXISTING, _INSERT_BEFORE, _INSERT_AFTER = range(5)
 _MISSING = object()
-_PRETTY_GROWTH = 4  # of a flat document; a deep one is asked about again
+_PRETTY_GROWTH = 4  # Size estimate for a flat document. The actual size is checked again after formatting.
 
 
 def _change(value: Any, path: list[str | None], level: int, operation: int, new: Any) -> Any:
-    """The value with the change made at path[level:]."""
+    """Return `value` with `operation` applied at `path[level:]`."""
     step = path[level]
     if step is None:
         raise SqlError("22004", f"path element at position {level + 1} is null")
@@ -376,7 +379,9 @@ def _changed(document: str, path: list[str | None], operation: int, new: str | N
     _require_one_dimension(path)
     value = parse_json(document)
     if not isinstance(value, (dict, list)):
-        raise _refused("cannot delete path in scalar" if operation == _DELETE else "cannot set path in scalar")
+        raise _invalid_parameter(
+            "cannot delete path in scalar" if operation == _DELETE else "cannot set path in scalar"
+        )
     if not path or (not value and operation in (_DELETE, _SET_EXISTING)):
         return document
     return dump_json(_change(value, path, 0, operation, None if new is None else parse_json(new)))
@@ -410,7 +415,7 @@ def jsonb_set_lax(
     if new is not None and null_treatment is not None:
         return jsonb_set(document, path, new, create_missing)
     if null_treatment not in ("raise_exception", "use_json_null", "delete_key", "return_target"):
-        raise _refused(
+        raise _invalid_parameter(
             'null_value_treatment must be "delete_key", "return_target", "use_json_null", or "raise_exception"'
         )
     if null_treatment == "raise_exception":
@@ -447,7 +452,7 @@ def _compact(text: str) -> str:
 
 @scalar("json_strip_nulls(json)")
 def json_strip_nulls(document: str) -> str:
-    """The text without members that are null, and without white space."""
+    """Return the document without null-valued object members and without whitespace."""
     kind = kind_of(document)
     if kind == "object":
         kept = [
@@ -487,8 +492,8 @@ def _pretty(value: Any, indent: str, write: list[str]) -> None:
 
 @scalar("jsonb_pretty(jsonb)")
 def jsonb_pretty(document: str) -> str:
-    heavy(_PRETTY_GROWTH * len(document))
+    check_value_size(_PRETTY_GROWTH * len(document))
     write: list[str] = []
     _pretty(parse_json(document), "", write)
-    limited(sum(map(len, write)))
+    check_result_size(sum(map(len, write)))
     return "".join(write)

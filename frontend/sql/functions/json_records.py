@@ -1,12 +1,13 @@
-"""Rows from JSON: json(b)_to_record(set) and json(b)_populate_record(set) (PostgreSQL's manual, 9.16, table 9.47).
+"""json(b)_to_record(set) and json(b)_populate_record(set) (PostgreSQL manual, 9.16, table 9.47).
 
-The columns come from the call's column definition list (`columns`, see `registry`) or from the row type that the first argument has: of a
-table, or one that users made. What a member becomes follows from its column's type:
+The result columns come from the call's column definition list (`columns`, see `registry`) or from the type of the first
+argument, which is a table's row type or a user-defined composite type. The column's type determines how a member is
+converted:
 
-    json, jsonb                    the member as it is
-    an array, from a JSON array    element by element; as deep as the first elements are nested, which all others have to be, too
+    json, jsonb                    used unchanged
+    an array, from a JSON array    element by element; the first elements set the depth, and all others must match
     a row, from a JSON object      member by member
-    all else                       what the type's input function reads: a string's content, other values as they are written
+    anything else                  by the type's input function, from a string's content or another value's JSON text
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ Column = tuple[str, int, int]  # name, type, typmod
 
 
 def _value(context: Context, text: str, oid: int, typmod: int, key: str, base: Any = None) -> Any:
-    """One member as a value of a type; `base` has what a row gets where the member does not say it."""
+    """Convert one JSON member to type `oid`. For a row type, `base` supplies the fields that are missing."""
     if not is_known_type(oid) and not element_of(oid):
         domain = context.catalog.user_type(oid)
         if isinstance(domain, Domain):
@@ -57,7 +58,7 @@ def _value(context: Context, text: str, oid: int, typmod: int, key: str, base: A
 
 
 def _element(context: Context, oid: int) -> int:
-    """The element type of an array type, else 0."""
+    """Return the element type of an array type, or 0 for any other type."""
     if is_known_type(oid) or element_of(oid):
         return element_type(oid) if is_array(oid) else 0
     relation = context.catalog.relation_of_type(oid)
@@ -65,7 +66,7 @@ def _element(context: Context, oid: int) -> int:
 
 
 class _Array:
-    """A JSON array as an array, whose dimensions are those of its first elements."""
+    """Converts a JSON array to a SQL array. The first element at each level determines the dimensions."""
 
     def __init__(self, context: Context, text: str, element: int, typmod: int, key: str) -> None:
         self.context = context
@@ -89,7 +90,7 @@ class _Array:
         return [] if 0 in self.lengths.values() else items
 
     def fill(self, text: str, place: tuple[int, ...]) -> list[Any]:
-        """The part of the array at a place: indexes from 0, outermost first."""
+        """Convert the sub-array at `place`, a tuple of 0-based indexes with the outermost first."""
         if text[0] != "[":
             raise SqlError("22P02", "expected JSON array", hint=self.hint(place))
         level = len(place) + 1
@@ -105,7 +106,7 @@ class _Array:
         return items
 
     def hint(self, place: tuple[int, ...]) -> str | None:
-        """Where an array is missing."""
+        """Return the error hint that says where a JSON array was expected, or None if there is no location."""
         indexes = "".join([f"[{index}]" for index in place])
         if indexes:
             return f"See the array element {indexes}" + (f' of key "{self.key}".' if self.key else ".")
@@ -120,7 +121,7 @@ def _row(context: Context, text: str, columns: Sequence[Column], base: Sequence[
     given = {key: text[start:end] for key, (start, end) in members(text)}
     return tuple(
         _value(context, given.get(name, "null"), oid, typmod, name, None if base is None else base[place])
-        if name in given or base is None  # a domain says whether it may be null
+        if name in given or base is None  # Convert missing members as null, so that domain constraints are checked.
         else base[place]
         for place, (name, oid, typmod) in enumerate(columns)
     )
@@ -140,7 +141,7 @@ def _rows(
 
 
 def _columns(context: Context, oid: int) -> list[Column] | None:
-    """The fields of a row type; None for other types."""
+    """Return the columns of a row type, or None for any other type."""
     if is_known_type(oid) or element_of(oid):
         return None
     made = context.catalog.user_type(oid)
@@ -157,9 +158,12 @@ def _columns(context: Context, oid: int) -> list[Column] | None:
 
 
 def columns_of_row_type(context: Context, oid: int, function: str, base: tuple[Any, ...] | None = None) -> list[Column]:
-    """The fields of a function's first argument `base`: its type says them, or where that is record, the record itself.
+    """Return the columns of `base`, the first argument of `function`, whose type is `oid`.
 
-    42804 where it is no row, 0A000 for a record that is null.
+    The columns come from the type or, if the type is `record`, from the value itself.
+
+    Raises:
+        SqlError: 42804 if the type is not a row type, 0A000 if the type is `record` and `base` is NULL.
     """
     if oid != oids.RECORD:
         columns = _columns(context, oid)
@@ -178,7 +182,10 @@ def columns_of_row_type(context: Context, oid: int, function: str, base: tuple[A
 def _populated_columns(
     context: Context, oid: int, function: str, base: tuple[Any, ...] | None, wanted: Sequence[Column]
 ) -> Sequence[Column]:
-    """The columns of what a call gives; a definition list, `wanted`, says those of a null record, and has to say those of another one."""
+    """Return the result columns of a populate call with the column definition list `wanted`.
+
+    The list defines the columns of a NULL record, and must match the columns of any other record (42804).
+    """
     if oid != oids.RECORD or not wanted:
         return columns_of_row_type(context, oid, function, base)
     if base is None:

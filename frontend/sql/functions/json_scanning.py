@@ -1,8 +1,8 @@
-"""Finding one value in a JSON text without building the document, and the readers that the JSON functions share.
+"""Lookup of values in JSON text without building the document, and helpers shared by the JSON functions.
 
-`->` on a stored document wants one member of it, as written. Python's C scanner skips a value and says where it ends, so
-the members of an object or array are walked at C speed and cut out of the text: for json that keeps the text as written,
-for jsonb a piece of canonical text is canonical itself. Nothing is re-serialised.
+`->` on a stored document needs a single member, as written. Python's C scanner can skip a value and report where it
+ends, so the members of an object or array are scanned at C speed and returned as slices of the text. This preserves the
+original text of json, and a slice of canonical jsonb text is itself canonical. Nothing is serialized again.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Span = tuple[int, int]
 
 _scanstring = decoder.scanstring  # type: ignore[attr-defined]  # (text, place after the quote, strict) → content, end
 
-# Numbers stay text: an integer of many digits costs nothing here.
+# Numbers are left as text, so that integers with many digits are cheap to skip.
 _SKIPPER = JSONDecoder(parse_int=str, parse_float=str, strict=False)
 _skip = _SKIPPER.scan_once  # type: ignore[attr-defined]
 _WHOLE = re.compile("[^\\ud800-\\udfff]*")
@@ -30,12 +30,15 @@ _SPACE = re.compile(r"[ \t\n\r]*").match
 
 
 def _string(text: str, place: int) -> tuple[str, int]:
-    """The content of the string that begins before `place`, and where it ends. 22P02 and 22P05 where it is no text: json keeps
-    what was written, half a surrogate pair and \\u0000 included."""
+    """Return (content, end offset) of the JSON string whose opening quote is just before `place`.
+
+    Raises 22P02 for an unpaired surrogate and 22P05 for \\u0000. The json type stores both as written, but neither is
+    valid text.
+    """
     content: str
     content, end = _scanstring(text, place, False)
     if "\0" in content or not (content.isascii() or _WHOLE.fullmatch(content)):
-        parse_json(text[place - 1 : end], binary=True)  # says what is wrong
+        parse_json(text[place - 1 : end], binary=True)  # Raises the appropriate error.
     return content, end
 
 
@@ -43,10 +46,13 @@ _SUSPICIOUS = re.compile(r"\\u(?:0000|[dD][89a-fA-F])")
 
 
 def readable(text: str) -> str:
-    """A json's text, as those functions take it that read strings; 22P02 and 22P05 where one anywhere in it is no text."""
+    """Return json `text` after checking that all its strings can be converted to text.
+
+    Raises 22P02 for an unpaired surrogate and 22P05 for an escaped NUL anywhere in the document.
+    """
     if _SUSPICIOUS.search(text):
         place = text.find('"')
-        while place >= 0:  # there are no quotes but those of strings
+        while place >= 0:  # Outside a string, every quote starts a new string.
             _, end = _string(text, place + 1)
             place = text.find('"', end)
     return text
@@ -62,7 +68,7 @@ _KINDS = {"{": "object", "[": "array", '"': "string", "t": "boolean", "f": "bool
 
 
 def kind_of(text: str) -> str:
-    """object, array, string, number, boolean or null: what json_typeof says."""
+    """Return the result of json_typeof: object, array, string, number, boolean or null."""
     first = text[0]
     if first in " \t\n\r":
         first = text[_after_space(text, 0)]
@@ -70,7 +76,7 @@ def kind_of(text: str) -> str:
 
 
 def members(text: str) -> Iterator[tuple[str, Span]]:
-    """Key and the value's place for each member of the object that the text is."""
+    """Yield (key, (start, end) of the value) for each member of the JSON object `text`."""
     place = _after_space(text, _after_space(text, 0) + 1)
     while text[place] != "}":
         key, place = _string(text, place + 1)
@@ -83,7 +89,7 @@ def members(text: str) -> Iterator[tuple[str, Span]]:
 
 
 def elements(text: str) -> Iterator[Span]:
-    """The place of each element of the array that the text is."""
+    """Yield the (start, end) offsets of each element of the JSON array `text`."""
     place = _after_space(text, _after_space(text, 0) + 1)
     while text[place] != "]":
         _, end = _skip(text, place)
@@ -94,10 +100,10 @@ def elements(text: str) -> Iterator[Span]:
 
 
 def member(text: str, key: str, *, unique: bool) -> str | None:
-    """The value of a key in an object, None where there is none or the text is no object.
+    """Return the JSON text of the value for `key`, or None if it is missing or `text` is not an object.
 
-    Of several members with one key the last counts. `unique` says that the text is jsonb's: keys are unique, and the
-    separators are canonical, so that nothing but strings and values has to be scanned.
+    If the key is duplicated, the last member wins. `unique` means that `text` is jsonb, whose keys are unique and whose
+    separators are canonical, so only keys and values need to be scanned.
     """
     if unique:
         return _canonical_member(text, key)
@@ -127,7 +133,10 @@ def _canonical_member(text: str, key: str) -> str | None:
 
 
 def element(text: str, index: int) -> str | None:
-    """An element of an array by index from 0, negative ones from the end; None where there is none."""
+    """Return the JSON text of an array element, or None if it is missing or `text` is not an array.
+
+    `index` is 0-based, and a negative index counts from the end.
+    """
     if kind_of(text) != "array":
         return None
     if index < 0:
@@ -140,7 +149,7 @@ def element(text: str, index: int) -> str | None:
 
 
 def as_text(text: str | None) -> str | None:
-    """What ->> gives for a value: a string's content, NULL for null, other values as they stand."""
+    """Convert a JSON value as `->>` does: a string to its content, null to None, anything else unchanged."""
     if text is None or text == "null":
         return None
     if text[0] != '"':
@@ -152,7 +161,7 @@ _INTEGER = re.compile(r"[ \t\n\v\f\r]*[+-]?[0-9]+\Z")
 
 
 def path_index(step: str) -> int | None:
-    """A path element as an array index, None where it is no int4."""
+    """Parse a path element as an array index. Return None if it is not a valid int4."""
     if not _INTEGER.match(step):
         return None
     index = saturating_int(step)
@@ -160,7 +169,7 @@ def path_index(step: str) -> int | None:
 
 
 def descend(text: str, path: list[str | None], *, unique: bool) -> str | None:
-    """The value at a path of keys and indexes; None where there is none or a path element is NULL."""
+    """Return the value at a path of keys and indexes, or None if it is missing or a path element is NULL."""
     current: str | None = text
     for step in flatten(path) if path and isinstance(path[0], list) else path:
         if step is None or current is None:
@@ -184,12 +193,12 @@ _VALUES = JSONDecoder(parse_int=_number, parse_float=_number)
 
 
 def values_of(text: str) -> Any:
-    """A document as dict, list, str, bool, None and Decimal: for comparing by value, not for writing back."""
+    """Parse a document into dict, list, str, bool, None and Decimal, for comparison only, not for output."""
     return _VALUES.decode(text)
 
 
 def same_value(left: Any, right: Any) -> bool:
-    """Equality of two documents of `values_of`; unlike Python's, true is not 1."""
+    """Check whether two results of `values_of` are equal. Unlike in Python, true does not equal 1."""
     if type(left) is not type(right):
         return False
     if isinstance(left, dict):

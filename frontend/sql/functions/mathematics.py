@@ -1,8 +1,8 @@
-"""Mathematical functions of double precision numbers: rounding, roots, powers, logarithms, trigonometry, random numbers.
+"""Mathematical functions on double precision: rounding, roots, powers, logarithms, trigonometry, random numbers.
 
-Results are checked as PostgreSQL checks them: a finite argument that gives an infinite result is an overflow (22003), one
-that gives zero where it should not is an underflow, and arguments outside a function's domain are errors of their own. The
-trigonometric functions in degrees are exact at the angles where the result is.
+Results are checked as in PostgreSQL. An infinite result from a finite argument is an overflow (22003), a zero result
+that should be nonzero is an underflow, and an argument outside a function's domain raises its own error. The
+trigonometric functions in degrees return exact results at the angles where the true value is representable.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ def logarithm_10(value: float) -> float:
 
 
 def _bounded(function: Callable[[float], float]) -> Callable[[float], float]:
-    """asin and acos: defined on [-1, 1]."""
+    """Wrap asin or acos so that it raises 22003 for arguments outside [-1, 1]."""
 
     def bounded(value: float) -> float:
         if value != value:
@@ -126,7 +126,7 @@ def _bounded(function: Callable[[float], float]) -> Callable[[float], float]:
 
 
 def _finite(function: Callable[[float], float]) -> Callable[[float], float]:
-    """Periodic functions: not defined at infinity."""
+    """Wrap a periodic function so that it raises 22003 for an infinite argument."""
 
     def finite(value: float) -> float:
         if math.isinf(value):
@@ -216,7 +216,7 @@ def complementary_error_function(value: float) -> float:
     return math.erfc(value)
 
 
-# degrees: the quotients by these constants are exact at 30, 45, 60 and 90 degrees
+# Functions in degrees. Dividing by these constants makes the results exact at 30, 45, 60 and 90 degrees.
 
 _SIN_30, _ONE_MINUS_COS_60 = math.sin(math.radians(30)), 1 - math.cos(math.radians(60))
 _ASIN_HALF, _ACOS_HALF, _ATAN_ONE = math.asin(0.5), math.acos(0.5), math.atan(1.0)
@@ -224,7 +224,7 @@ _TAN_45 = 1.0
 
 
 def _sine_of_first_quadrant(degrees: float) -> float:
-    """For 0 to 90 degrees."""
+    """Return the sine of an angle between 0 and 90 degrees."""
     if degrees <= 30:
         return math.sin(math.radians(degrees)) / _SIN_30 / 2
     return _cosine_60(90 - degrees)
@@ -370,7 +370,7 @@ def random_integer(context: Context, low: int, high: int) -> int:
 
 @scalar("random(numeric,numeric)", context=True)
 def random_numeric(context: Context, low: Decimal, high: Decimal) -> Decimal:
-    """One of the numbers between the bounds that have as many decimal places as the longer of them."""
+    """Return a random numeric between the bounds, inclusive, with the larger of their two scales."""
     for bound, name in ((low, "lower"), (high, "upper")):
         if not bound.is_finite():
             raise SqlError("22023", f"{name} bound cannot be {'NaN' if bound.is_nan() else 'infinity'}")

@@ -1,4 +1,4 @@
-"""Network addresses: the parts of an inet or cidr, arithmetic with them, and MAC addresses."""
+"""Functions and operators on network addresses: the parts of an inet or cidr, arithmetic, and MAC addresses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from frontend.types.network import masked, pack, unpack
 
 _INT8 = 1 << 63
 
-# ── the parts of an address ─────────────────────────────────────────────────────────────────────────────────────────────
+# ── the parts of an address ─────────────────────────────────────────────────────────────────────────────────────────
 
 scalar("host(inet)")(network.host_text)
 scalar("text(inet)")(network.full_text)
@@ -69,7 +69,7 @@ def set_network_masklen(value: bytes, length: int) -> bytes:
 
 
 def _checked_length(address: bytes, length: int) -> int:
-    """-1 is the whole address."""
+    """Validate a mask length and return it. -1 means the full width of the address."""
     widest = len(address) * 8
     if not -1 <= length <= widest:
         raise SqlError("22023", f"invalid mask length: {length}")
@@ -84,7 +84,7 @@ def _combine(operation: Callable[[int, int], int], left: bytes, right: bytes) ->
     return operation(int.from_bytes(left, "big"), int.from_bytes(right, "big")).to_bytes(len(left), "big")
 
 
-# ── one network in another ──────────────────────────────────────────────────────────────────────────────────────────────
+# ── containment ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _contains(outer: bytes, inner: bytes, *, strictly: bool) -> bool:
@@ -128,7 +128,7 @@ def same_family(left: bytes, right: bytes) -> bool:
 
 @scalar("inet_merge(inet,inet)")
 def merge(left: bytes, right: bytes) -> bytes:
-    """The smallest network with both."""
+    """Return the smallest network that contains both. Raises 22023 if their address families differ."""
     if left[0] != right[0]:
         raise SqlError("22023", "cannot merge addresses from different families")
     (address, length), (other, other_length) = unpack(left), unpack(right)
@@ -138,7 +138,7 @@ def merge(left: bytes, right: bytes) -> bytes:
     return pack(masked(address, length), length)
 
 
-# ── arithmetic ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── arithmetic ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("inetnot(inet)")
@@ -185,7 +185,7 @@ def add_reversed(by: int, value: bytes) -> bytes:
 
 @scalar("inetmi_int8(inet,int8)")
 def subtract(value: bytes, by: int) -> bytes:
-    if by == -(2**63):  # which has no opposite
+    if by == -(2**63):  # Negating this value would overflow int8.
         raise SqlError("22003", "result is out of range")
     return _moved(value, -by)
 
@@ -203,7 +203,7 @@ def difference(left: bytes, right: bytes) -> int:
     return result
 
 
-# ── the session's own ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── the session's client address ────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("inet_client_addr()", context=True)
@@ -224,12 +224,12 @@ def client_port(context: Context) -> int | None:
     return next((session.client_port for session in sessions if session.process_id == context.backend_pid), None)
 
 
-# ── MAC addresses ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── MAC addresses ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("trunc(macaddr)", "trunc(macaddr8)")
 def manufacturer(value: bytes) -> bytes:
-    """Its first three bytes, the others 0."""
+    """Keep the first three bytes (the manufacturer prefix) and set the rest to zero."""
     return value[:3].ljust(len(value), b"\0")
 
 
@@ -250,7 +250,7 @@ def mac_or(left: bytes, right: bytes) -> bytes:
 
 @scalar("macaddr8_set7bit(macaddr8)")
 def set_seventh_bit(value: bytes) -> bytes:
-    """As IPv6 wants it in an interface's identifier."""
+    """Set the seventh bit, giving the modified EUI-64 form used in IPv6 interface identifiers."""
     return bytes((value[0] | 2,)) + value[1:]
 
 

@@ -1,4 +1,4 @@
-"""NOTIFY as a function, and what a session listens to (PostgreSQL's manual, NOTIFY and 9.27.1)."""
+"""pg_notify and the LISTEN status functions (PostgreSQL manual, NOTIFY and 9.27.1)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from frontend.evaluation.context import Context
 
 @scalar("pg_notify(text,text)", context=True, blocking=True)
 def pg_notify(context: Context, channel: str | None, payload: str | None) -> Generator[float, None, str]:
-    """It waits for nothing, but the statement has to: what it says is only sent with the COMMIT."""
+    """Queue a notification, which is sent when the transaction commits.
+
+    The function itself never waits. It is registered as blocking because the calling statement has to wait for the
+    commit.
+    """
     context.system.notify(channel or "", payload or "")
     yield from ()
     return ""
@@ -23,5 +27,5 @@ def pg_listening_channels(context: Context) -> Iterable[str]:
 
 @scalar("pg_notification_queue_usage()", context=True)
 def pg_notification_queue_usage(context: Context) -> float:
-    """Each session has room of its own here: of the fullest one at this node."""
+    """Return the fraction in use of the fullest notification queue on this node. Each session has its own."""
     return context.system.notifications_used()

@@ -1,11 +1,12 @@
-"""to_char and to_number for numbers (PostgreSQL's manual, 9.8, tables 9.28 and 9.29).
+"""to_char and to_number for numbers (PostgreSQL manual, 9.8, tables 9.28 and 9.29).
 
-    template ─▶ parse (cached) ─▶ Template: nodes, and what they say together (digits before and after the point, sign, …)
-    number   ─▶ digits rounded to the template's scale, right-aligned to its places ─▶ walk the nodes, writing
+    template ─▶ parse (cached) ─▶ Template: nodes and their summary (digits before and after the point, sign, …)
+    number   ─▶ digits rounded to the template's scale and right-aligned ─▶ walk the nodes and write the output
 
-A template's digit places and the number's digits are aligned at the point, so the walk keeps two positions: `place` counts
-template places, `at` is the next digit of the number. Signs are written where the number begins unless the template places
-them (S, MI, PL, SG, PR). The C locale's symbols apply: "." and ",", a space for the currency.
+The template's digit positions and the number's digits are aligned at the decimal point, so the writer keeps two
+cursors: `place` counts template positions, and `at` is the index of the number's next digit. The sign is written
+directly before the number unless the template positions it (S, MI, PL, SG, PR). The symbols are those of the C locale:
+"." and ",", and a space for the currency symbol.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.sql.functions.numeric_division import EXACT, SIGNIFICANT_DIGITS_MIN
 
-_EXPONENT_MAX = 308  # of double precision
-INTEGER_DIGITS_MAX = 15  # Roman numerals are written into this width
+_EXPONENT_MAX = 308  # The largest decimal exponent of double precision.
+INTEGER_DIGITS_MAX = 15  # The field width of Roman numerals.
 
 
 def _conflict(message: str, detail: str | None = None) -> SqlError:
@@ -30,13 +31,13 @@ def _conflict(message: str, detail: str | None = None) -> SqlError:
 
 @dataclass
 class Template:
-    """A parsed template. Node: (kind, literal text), kind "" for literal text."""
+    """A parsed template. Each node is (pattern, literal text), with an empty pattern for literal text."""
 
     nodes: list[tuple[str, str]] = field(default_factory=list)
-    before: int = 0  # digit places before the point
+    before: int = 0  # Digit positions before the decimal point.
     after: int = 0
-    shift: int = 0  # digits behind V
-    zero_start: int = -1  # first place that shows zeros, counted from 0; -1 for none
+    shift: int = 0  # Digit positions after V.
+    zero_start: int = -1  # First zero-padded position (0-based), or -1 if there is none.
     zero_end: int = 0
     has_point: bool = False
     fill_mode: bool = False
@@ -47,7 +48,7 @@ class Template:
     roman: bool = False
     shifted: bool = False
     scientific: bool = False
-    sign_anchor: str = ""  # "", "before", "after": where S stands
+    sign_anchor: str = ""  # Position of S relative to the digits: "", "before" or "after".
     places_before_sign: int = 0
 
 
@@ -62,7 +63,7 @@ _TOKEN = re.compile(
 
 @lru_cache(maxsize=512)
 def parse_template(text: str) -> Template:
-    """The template's meaning; 42601 where its patterns contradict each other."""
+    """Parse a numeric template. Raises 42601 if its patterns conflict."""
     template = Template()
     for token in _TOKEN.finditer(text):
         key = token["key"]
@@ -150,24 +151,24 @@ def _apply(template: Template, key: str) -> None:
 
 
 def ordinal_suffix(digits: str) -> str:
-    """st, nd, rd or th for a number's digits."""
+    """Return the English ordinal suffix (st, nd, rd or th) for a string of digits."""
     if len(digits) > 1 and digits[-2] == "1":
         return "th"
     return {"1": "st", "2": "nd", "3": "rd"}.get(digits[-1], "th")
 
 
 class _Writer:
-    """Writes one number's digits into the template's places."""
+    """Writes the digits of one number into the template's digit positions."""
 
     def __init__(self, template: Template, negative: bool, digits: str, blank_places: int) -> None:
         self.template = template
         self.negative = negative
         self.digits = digits
-        self.blank_places = blank_places  # places before the number's first digit
+        self.blank_places = blank_places  # Positions before the number's first digit.
         self.place = 0
         self.at = 0
         self.in_number = False
-        self.is_cut = False  # a place behind the number's last character: there PostgreSQL's text ends
+        self.is_cut = False  # Set when the digits run out, where PostgreSQL's output ends.
         self.out: list[str] = []
         self.brackets = template.brackets and (negative or not template.fill_mode)
         if template.plus or template.minus:
@@ -182,7 +183,7 @@ class _Writer:
             self.place_count += 1
 
     def _last_relevant(self) -> int | None:
-        """With FM, the index of the last digit that is shown (that of the point where no decimals are)."""
+        """Return the index of the last digit shown under FM (the point if no decimals remain), or None."""
         template = self.template
         if not (template.fill_mode and template.has_point):
             return None
@@ -198,7 +199,7 @@ class _Writer:
         return self.last_relevant is not None and self.digits[self.last_relevant] == "."
 
     def _hides_leading_zero(self) -> bool:
-        """The single 0 before the point is a blank unless the template asks for it."""
+        """Check whether a lone 0 before the point is suppressed because the template does not ask for it."""
         return self.template.zero_start < 0 and self.at == 0 and self.digits[:1] == "0" and self.template.after != 0
 
     def _write_sign(self) -> None:
@@ -223,7 +224,7 @@ class _Writer:
             self.sign_written = True
 
     def digit(self, key: str) -> None:
-        """One digit place or the point."""
+        """Write one digit position or the decimal point."""
         template = self.template
         self.in_number = False
         self._write_sign()
@@ -305,7 +306,7 @@ _ROMAN = (
 
 
 def roman_numeral(number: int) -> str:
-    """1 to 3999."""
+    """Return the Roman numeral for a number from 1 to 3999."""
     result = ""
     for value, letters in _ROMAN:
         result += letters * (number // value)
@@ -328,7 +329,7 @@ def _write_roman(template: Template, number: int | None) -> str:
 
 
 def _write_digits(template: Template, negative: bool, digits: str) -> str:
-    """`digits` are plain, with the template's decimals; too many before the point become #."""
+    """Format unsigned `digits`, already rounded to the template's scale. On overflow, all digits become #."""
     whole = digits.partition(".")[0]
     places = template.before + template.shift
     if len(whole) > places:
@@ -343,12 +344,12 @@ def _write_digits(template: Template, negative: bool, digits: str) -> str:
 
 
 def _write_scientific(text: str) -> str:
-    """Python's 1.5e+01 as PostgreSQL shows it: a blank for the sign of positive numbers."""
+    """Prefix a positive number in exponent form (1.5e+01) with a space for the sign, as PostgreSQL does."""
     return text if text.startswith("-") else " " + text
 
 
 def _not_a_number_scientific(template: Template) -> str:
-    """NaN and infinity under EEEE: # in the shape of the number."""
+    """Return the EEEE output for NaN and infinity: # characters in the shape of a number."""
     return " #." + "#" * (template.after + 4)
 
 
@@ -381,12 +382,12 @@ def _exponent_form(value: Decimal, decimals: int) -> str:
         return f"{'0.' + '0' * decimals if decimals else '0'}e+00"
     exponent = value.adjusted()
     mantissa = EXACT.quantize(EXACT.scaleb(value, -exponent), Decimal((0, (1,), -decimals)))
-    # 999.99 with three decimals is 10.000e+02: PostgreSQL does not move the point again after rounding
+    # PostgreSQL does not renormalize after rounding, so a mantissa can be rounded up to 10, as in 10.000e+02.
     return f"{mantissa:f}e{'-' if exponent < 0 else '+'}{abs(exponent):02d}"
 
 
 def _write_special(template: Template, word: str, negative: bool) -> str:
-    """NaN and Infinity stand in the digit places like the digits of a number."""
+    """Write NaN or Infinity into the digit positions as if it were the digits of a number."""
     places = template.before + template.shift
     if len(word) > places:
         word = "#" * places + ("." + "#" * template.after if template.has_point else "")
@@ -401,7 +402,7 @@ def numeric_to_char(value: Decimal, text: str) -> str | None:
 
 @scalar("to_char(int4,text)")
 def integer_to_char(value: int, text: str) -> str | None:
-    if text and parse_template(text).scientific:  # through double precision, whose rounding shows
+    if text and parse_template(text).scientific:  # Goes through double precision, whose rounding affects the output.
         return _format_float(float(value), text, 15)
     return bigint_to_char(value, text)
 
@@ -426,7 +427,7 @@ def _format_float(value: float, text: str, digits_max: int) -> str:
     word = "NaN" if isnan(value) else "Infinity" if isinf(value) else ""
     whole_digits = len(word or f"{abs(value):.0f}")
     decimals = min(template.after, max(0, digits_max - whole_digits))
-    if decimals != template.after:  # places of digits that the type cannot have are not part of the template
+    if decimals != template.after:  # Drop digit positions beyond the precision of the type.
         template = replace(template, after=decimals)
     if word:
         return _write_special(template, word, value < 0)
@@ -448,7 +449,7 @@ def real_to_char(value: float, text: str) -> str:
 
 
 class _Reader:
-    """Reads a number's digits out of text along a template; what does not fit is skipped, as PostgreSQL does."""
+    """Extracts a number from text using a template. As in PostgreSQL, characters that do not fit are skipped."""
 
     def __init__(self, template: Template, text: str) -> None:
         self.template = template
@@ -502,7 +503,7 @@ class _Reader:
             self.sign = character
 
     def skip_other(self, count: int) -> None:
-        """Step over up to `count` characters that cannot belong to a number."""
+        """Skip up to `count` characters that cannot be part of a number."""
         while count and self.at < len(self.text) and self.peek() not in "0123456789.,+-":
             self.at += 1
             count -= 1

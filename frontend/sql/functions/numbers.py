@@ -1,8 +1,9 @@
-"""Arithmetic of integers and floating point numbers, and the casts between all number types.
+"""Integer and floating-point arithmetic, and the casts between all numeric types.
 
-Integers are checked against the range of the result type after every operation (22003); PostgreSQL has a function for each
-operator and pair of widths (int24pl, int84mul, …), registered here in loops. real results are rounded to float32 after each
-operation, which gives the same value as computing in float32 (a double has more than twice the digits).
+Every integer operation checks its result against the range of the result type (22003). PostgreSQL has one function per
+operator and pair of widths (int24pl, int84mul, …), which are registered here in loops. Operations on real are computed
+in double precision and then rounded to float32. This gives the same value as computing in float32, because a double has
+more than twice as many digits.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _SQL_NAMES = {2: "smallint", 4: "integer", 8: "bigint"}
 
 
 def division_by_zero() -> SqlError:
-    """22012"""
+    """Build the error for a division by zero (22012)."""
     return SqlError("22012", "division by zero")
 
 
@@ -43,7 +44,7 @@ CHECKED = {2: int2_checked, 4: int4_checked, 8: int8_checked}
 
 
 def truncated_quotient(left: int, right: int) -> int:
-    """Integer division as C does it, towards zero."""
+    """Divide two integers, truncating toward zero as C does. Raises 22012 if `right` is 0."""
     if right == 0:
         raise division_by_zero()
     if left >= 0 and right > 0:
@@ -53,7 +54,7 @@ def truncated_quotient(left: int, right: int) -> int:
 
 
 def truncated_remainder(left: int, right: int) -> int:
-    """The remainder that goes with it, with the sign of the dividend."""
+    """Return the remainder of `truncated_quotient`, which has the sign of the dividend."""
     if right == 0:
         raise division_by_zero()
     if left >= 0 and right > 0:
@@ -91,7 +92,7 @@ def _division(checked: Callable[[int], int]) -> Callable[[int, int], int]:
 def _shift_left(width: int) -> Callable[[int, int], int]:
     bits = width * 8
     sign, mask = 1 << (bits - 1), (1 << bits) - 1
-    counts = 63 if width == 8 else 31  # the processor looks at this many bits of the count
+    counts = 63 if width == 8 else 31  # The CPU only uses these low bits of the shift count.
 
     def shifted(value: int, count: int) -> int:
         return ((value << (count & counts)) & mask ^ sign) - sign
@@ -180,12 +181,12 @@ def int8_lcm(left: int, right: int) -> int:
 
 
 def float_overflow() -> SqlError:
-    """22003"""
+    """Build the error for a floating-point overflow (22003)."""
     return SqlError("22003", "value out of range: overflow")
 
 
 def float_underflow() -> SqlError:
-    """22003"""
+    """Build the error for a floating-point underflow (22003)."""
     return SqlError("22003", "value out of range: underflow")
 
 
@@ -288,7 +289,7 @@ def _to_float4(value: int) -> float:
 
 
 def _nearest_float4(value: int) -> float:
-    """A big integer rounded once: through a double it might be rounded twice."""
+    """Round a large integer directly to float4. Converting through a double could round it twice."""
     shift = abs(value).bit_length() - 24
     unit = 1 << shift
     quotient, rest = divmod(abs(value), unit)

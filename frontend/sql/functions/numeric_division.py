@@ -1,8 +1,8 @@
-"""Exact numeric arithmetic for aggregates: sums without rounding, quotients and roots with PostgreSQL's result scale.
+"""Exact numeric arithmetic for aggregates: unrounded sums, and quotients and roots with PostgreSQL's result scale.
 
-PostgreSQL works in base 10,000 and chooses the scale of a quotient so that it has at least 16 significant digits: the
-estimate is made from the position and value of the first base-10,000 digit of both operands (`quotient_scale`). avg,
-variance and stddev show that scale, so they have to choose it the same way.
+PostgreSQL computes in base 10,000 and chooses the scale of a quotient so that it has at least 16 significant digits. It
+estimates that scale from the weight and value of the first base-10,000 digit of each operand (`quotient_scale`). The
+scale is visible in the results of avg, variance and stddev, so Boreal must choose it in the same way.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ NAN = Decimal("NaN")
 
 
 def scale_of(number: Decimal) -> int:
-    """Digits after the point that the number shows."""
+    """Return the number of digits after the decimal point, including trailing zeros."""
     exponent = number.as_tuple().exponent
     return max(0, -exponent) if isinstance(exponent, int) else 0
 
 
 def _leading_digit(number: Decimal) -> tuple[int, int]:
-    """Weight (power of 10,000) and value of the first non-zero base-10,000 digit; (0, 0) for zero."""
+    """Return (weight as a power of 10,000, value) of the first nonzero base-10,000 digit, or (0, 0) for zero."""
     if not number:
         return 0, 0
     adjusted = number.adjusted()
@@ -41,7 +41,7 @@ def _leading_digit(number: Decimal) -> tuple[int, int]:
 
 
 def quotient_scale(dividend: Decimal, divisor: Decimal) -> int:
-    """The display scale that PostgreSQL gives dividend / divisor."""
+    """Return the display scale that PostgreSQL chooses for `dividend / divisor` (select_div_scale)."""
     dividend_weight, dividend_digit = _leading_digit(dividend)
     divisor_weight, divisor_digit = _leading_digit(divisor)
     weight = dividend_weight - divisor_weight
@@ -56,12 +56,12 @@ def _as_integer(number: Decimal, scale: int) -> int:
 
 
 def from_scaled_integer(value: int, scale: int) -> Decimal:
-    """value / 10**scale with exactly that scale."""
+    """Return `value / 10**scale` with exactly `scale` decimal places."""
     return EXACT.scaleb(Decimal(value), -scale)
 
 
 def divide(dividend: Decimal, divisor: Decimal, scale: int) -> Decimal:
-    """The finite quotient rounded half away from zero to `scale` digits; the divisor is positive."""
+    """Divide finite numbers, rounding half away from zero to `scale` places. `divisor` must be positive."""
     common = max(scale_of(dividend), scale_of(divisor))
     numerator = _as_integer(dividend, common) * 10**scale
     denominator = _as_integer(divisor, common)
@@ -72,7 +72,7 @@ def divide(dividend: Decimal, divisor: Decimal, scale: int) -> Decimal:
 
 
 def average(total: Decimal, count: int) -> Decimal:
-    """total / count as PostgreSQL's avg gives it."""
+    """Return `total / count` with the scale of PostgreSQL's avg."""
     if not total.is_finite():
         return total
     divisor = Decimal(count)
@@ -80,18 +80,21 @@ def average(total: Decimal, count: int) -> Decimal:
 
 
 def average_of_integers(total: int, count: int) -> Decimal:
-    """avg over integers."""
+    """Return the numeric average for an integer sum."""
     return average(Decimal(total), count)
 
 
 def square_root(number: Decimal, scale: int) -> Decimal:
-    """The root of a non-negative number, rounded half up to `scale` digits."""
-    scaled = int(EXACT.scaleb(number, 2 * scale + 2))  # one more digit of the root than shown, to round by
+    """Return the square root of a non-negative number, rounded half up to `scale` places."""
+    scaled = int(EXACT.scaleb(number, 2 * scale + 2))  # Compute one extra digit of the root for rounding.
     return from_scaled_integer((isqrt(scaled) + 5) // 10, scale)
 
 
 def variance(count: int, total: Decimal, squares: Decimal, *, sample: bool, root: bool) -> Decimal | None:
-    """Variance or standard deviation from N, ΣX and ΣX², with PostgreSQL's scale; None where N is too small."""
+    """Return the variance from N, ΣX and ΣX² with PostgreSQL's scale, or None if N is too small.
+
+    `sample` selects the sample rather than the population variance, and `root` selects the standard deviation.
+    """
     if count <= (1 if sample else 0):
         return None
     if not total.is_finite() or not squares.is_finite():

@@ -1,9 +1,9 @@
-"""numeric: exact arithmetic, and roots, powers and logarithms with the scale that PostgreSQL chooses.
+"""Operators and functions on numeric: exact arithmetic, and roots, powers and logarithms with PostgreSQL's scales.
 
-Sums, differences and products are exact, and their scale follows from the operands'. Everything else has a result scale
-estimated so that at least 16 significant digits show; the estimates work on PostgreSQL's base-10,000 digits (`leading`), and
-they are visible in every result, so they are computed here in the same way. The digits themselves come from `decimal`, rounded
-once from a result with more digits than needed.
+Sums, differences and products are exact, and their scale follows from the scales of the operands. For all other
+operations, the result scale is estimated so that at least 16 significant digits appear. PostgreSQL bases these
+estimates on its base-10,000 digits (`leading`), and they are visible in every result, so they are computed here in the
+same way. The digits themselves come from `decimal`, computed with extra precision and rounded once.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP, Decim
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import heavy_digits
+from frontend.evaluation.large_values import check_numeric_size
 from frontend.sql.functions.numbers import division_by_zero
 from frontend.sql.functions.numeric_division import divide, quotient_scale
 from frontend.types.numeric import (
@@ -40,20 +40,23 @@ _LN_10 = 2.302585092994046
 
 _add, _subtract, _multiply = EXACT.add, EXACT.subtract, EXACT.multiply
 
-_USUAL = decimal.Context(
+_FAST_PATH = decimal.Context(
     prec=SCALE_MAX + 1,
     rounding=ROUND_HALF_UP,
     Emin=0,
     Emax=LIGHT_DIGITS_MAX - 1,
     traps=[decimal.Inexact, decimal.Overflow, decimal.InvalidOperation],
 )
-"""Raises where a result is none that nearly all are: finite operands give an exact one with at most `LIGHT_DIGITS_MAX` digits before the point and
-`SCALE_MAX` after it. So nobody has to look at it."""
-_add_usual, _subtract_usual, _multiply_usual = _USUAL.add, _USUAL.subtract, _USUAL.multiply
+"""Context for the fast path, which raises for any result that needs further checks.
+
+If an operation on finite operands does not raise, its result is exact and has at most `LIGHT_DIGITS_MAX` digits before
+the point and `SCALE_MAX` after it, so the caller can return it unchecked.
+"""
+_add_fast, _subtract_fast, _multiply_fast = _FAST_PATH.add, _FAST_PATH.subtract, _FAST_PATH.multiply
 
 
 def _finish(value: Decimal) -> Decimal:
-    """No negative zero, no signed NaN, no more digits than the format has."""
+    """Normalize a result by removing the sign of zero and NaN. Raises 22003 if it overflows numeric."""
     if not value:
         return value.copy_abs()
     if not value.is_finite():
@@ -62,14 +65,14 @@ def _finish(value: Decimal) -> Decimal:
     if digits >= LIGHT_DIGITS_MAX:
         if digits >= INTEGER_DIGITS_MAX:
             raise numeric_overflow()
-        heavy_digits(digits)
+        check_numeric_size(digits)
     return value
 
 
 @scalar("numeric_add(numeric,numeric)")
 def numeric_add(left: Decimal, right: Decimal) -> Decimal:
     try:
-        return _add_usual(left, right)
+        return _add_fast(left, right)
     except decimal.DecimalException:
         return _finish(_add(left, right))
 
@@ -77,7 +80,7 @@ def numeric_add(left: Decimal, right: Decimal) -> Decimal:
 @scalar("numeric_sub(numeric,numeric)")
 def numeric_subtract(left: Decimal, right: Decimal) -> Decimal:
     try:
-        return _subtract_usual(left, right)
+        return _subtract_fast(left, right)
     except decimal.DecimalException:
         return _finish(_subtract(left, right))
 
@@ -85,7 +88,7 @@ def numeric_subtract(left: Decimal, right: Decimal) -> Decimal:
 @scalar("numeric_mul(numeric,numeric)")
 def numeric_multiply(left: Decimal, right: Decimal) -> Decimal:
     try:
-        product = _multiply_usual(left, right)
+        product = _multiply_fast(left, right)
         return product if product else product.copy_abs()
     except decimal.DecimalException:
         product = _finish(_multiply(left, right))
@@ -95,7 +98,7 @@ def numeric_multiply(left: Decimal, right: Decimal) -> Decimal:
 
 
 def _divide_special(left: Decimal, right: Decimal) -> Decimal:
-    """Division where an operand is NaN or infinite."""
+    """Divide when at least one operand is NaN or infinite."""
     if left.is_nan() or right.is_nan():
         return NAN
     if left.is_infinite():
@@ -108,7 +111,7 @@ def _divide_special(left: Decimal, right: Decimal) -> Decimal:
 
 
 def quotient(left: Decimal, right: Decimal, scale: int) -> Decimal:
-    """The finite quotient rounded to `scale` digits."""
+    """Divide finite numbers and round to `scale` places. `right` must not be zero."""
     if right < 0:
         left, right = left.copy_negate(), right.copy_negate()
     result = divide(left, right, scale)
@@ -192,7 +195,8 @@ def numeric_round_whole(value: Decimal) -> Decimal:
 def numeric_round(value: Decimal, scale: int) -> Decimal:
     if not value.is_finite():
         return value
-    scale = min(max(scale, -INTEGER_DIGITS_MAX - 1), SCALE_MAX)  # one more place than a number has rounds to 0
+    # Rounding one place beyond the largest number already gives 0.
+    scale = min(max(scale, -INTEGER_DIGITS_MAX - 1), SCALE_MAX)
     return _finish(round_to_scale(value, scale))
 
 
@@ -257,7 +261,7 @@ def factorial(value: int) -> Decimal:
         raise SqlError("22003", "factorial of a negative number is undefined")
     if value > 32177:
         raise numeric_overflow()
-    heavy_digits(int(math.lgamma(value + 1) * _LOG10_E))
+    check_numeric_size(int(math.lgamma(value + 1) * _LOG10_E))
     return Decimal(math.factorial(value))
 
 
@@ -265,7 +269,7 @@ def factorial(value: int) -> Decimal:
 
 
 def leading(value: Decimal) -> tuple[int, list[int]]:
-    """The weight of the first base-10,000 digit of a number that is not zero, and up to five digits from there."""
+    """Return (weight of the first base-10,000 digit, the first five such digits) for a nonzero number."""
     magnitude = value.copy_abs()
     weight = magnitude.adjusted() // _BASE_DIGITS
     digits = []
@@ -278,7 +282,7 @@ def leading(value: Decimal) -> tuple[int, list[int]]:
 
 
 def _digit_count(value: Decimal) -> int:
-    """How many base-10,000 digits the number has, trailing zeros left out."""
+    """Return the number of base-10,000 digits, not counting trailing zeros."""
     weight = value.adjusted() // _BASE_DIGITS
     exponent = value.normalize(EXACT).as_tuple().exponent
     assert isinstance(exponent, int)
@@ -290,7 +294,7 @@ def _clamp_scale(scale: int, *least: int) -> int:
 
 
 def _precise(digits: int) -> decimal.Context:
-    heavy_digits(digits)
+    check_numeric_size(digits)
     return decimal.Context(
         prec=max(digits, 1) + 10, rounding=ROUND_HALF_UP, Emin=decimal.MIN_EMIN, Emax=decimal.MAX_EMAX, traps=[]
     )
@@ -330,7 +334,7 @@ def numeric_exponential(value: Decimal) -> Decimal:
 
 
 def _logarithm_weight(value: Decimal) -> int:
-    """PostgreSQL's estimate of the decimal weight of a natural logarithm."""
+    """Return PostgreSQL's estimate of the decimal weight of ln(`value`) (estimate_ln_dweight)."""
     if value <= 0:
         return 0
     if Decimal("0.9") <= value <= Decimal("1.1"):
@@ -463,7 +467,7 @@ def _real_power(base: Decimal, exponent: Decimal, is_whole: bool) -> Decimal:
     scale = _clamp_scale(SIGNIFICANT_DIGITS_MIN - int(decimal_weight), scale_of(base), scale_of(exponent))
     context = _precise(
         max(int(decimal_weight) + scale, 0) + 30
-    )  # digits before the scale's end, and those of the logarithm
+    )  # The digits of the result up to its scale, plus guard digits for the logarithm.
     result = context.exp(context.multiply(context.ln(magnitude), exponent))
     if base < 0 and is_whole and EXACT.remainder(exponent, Decimal(2)):
         result = result.copy_negate()

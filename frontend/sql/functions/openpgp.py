@@ -1,10 +1,11 @@
-"""pgp_sym_encrypt, pgp_sym_decrypt and armor of the extension pgcrypto: OpenPGP messages that a password protects (RFC 4880).
+"""pgcrypto's pgp_sym_encrypt, pgp_sym_decrypt and armor: password-protected OpenPGP messages (RFC 4880).
 
-    SKESK   how the key follows from the password: salted and hashed again and again
-    SEIPD   AES in CFB mode over: 16 random bytes, their last two again, one packet, the SHA-1 of all that
-              └─ literal data, maybe compressed
+    SKESK   how the key is derived from the password: iterated and salted hashing
+    SEIPD   AES in CFB mode over: 16 random bytes, their last two repeated, one packet, and the SHA-1 of all of it
+              └─ literal data, optionally compressed
 
-What pgcrypto and gpg write with AES can be read. Public keys, other ciphers and rarer options are refused by name.
+AES messages written by pgcrypto and gpg can be decrypted. Public keys, other ciphers and less common options raise an
+error that names the unsupported feature.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.large_values import heavy
+from frontend.evaluation.large_values import check_value_size
 from storage.encoding.ascii_case import lower_ascii
 
 _LITERAL, _COMPRESSED, _PROTECTED, _KEY, _CHECK = 11, 8, 18, 3, 19
@@ -28,7 +29,7 @@ _CIPHERS = {"aes": 7, "aes128": 7, "aes192": 8, "aes256": 9}
 _KEY_BYTES = {7: 16, 8: 24, 9: 32}
 _DIGESTS = {1: "md5", 2: "sha1", 8: "sha256", 9: "sha384", 10: "sha512"}
 _BLOCK_BYTES = 16
-_COUNT = 0x60  # 65,536 bytes go through the hash
+_COUNT = 0x60  # Encoded iteration count: 65,536 bytes are hashed.
 
 
 class _Options(NamedTuple):
@@ -56,9 +57,9 @@ def _corrupt() -> SqlError:
 
 
 def _key_of(password: str, digest: str, salt: bytes, count: int, size: int) -> bytes:
-    """String-to-key: the password, salted and repeated up to `count` bytes, through the digest."""
-    piece = salt + password.encode()
-    repeated = (piece * (count // len(piece) + 1))[: max(count, len(piece))]
+    """Derive a key of `size` bytes (string-to-key) by hashing salt and password, repeated to `count` bytes."""
+    salted = salt + password.encode()
+    repeated = (salted * (count // len(salted) + 1))[: max(count, len(salted))]
     key = b""
     while len(key) < size:
         zeros = bytes(len(key) // hashlib.new(digest, usedforsecurity=False).digest_size)
@@ -67,22 +68,28 @@ def _key_of(password: str, digest: str, salt: bytes, count: int, size: int) -> b
 
 
 def _enciphered(key: bytes, text: bytes) -> bytes:
-    """CFB mode, beginning with zeros: each block is mixed with what the one before it has become. `cryptography` is about to lose the mode."""
-    encrypt = Cipher(algorithms.AES(key), modes.ECB()).encryptor().update  # a block at a time
+    """Encrypt with AES in CFB mode and a zero IV.
+
+    Each block is XORed with the encryption of the previous ciphertext block. The mode is implemented here because
+    `cryptography` is about to remove it.
+    """
+    # ECB serves only as the single-block primitive for CFB.
+    encrypt = Cipher(algorithms.AES(key), modes.ECB()).encryptor().update
     blocks = []
     last = bytes(_BLOCK_BYTES)
     for place in range(0, len(text), _BLOCK_BYTES):
-        last = _mixed(text[place : place + _BLOCK_BYTES], encrypt(last))
+        last = _xor(text[place : place + _BLOCK_BYTES], encrypt(last))
         blocks.append(last)
     return b"".join(blocks)
 
 
 def _deciphered(key: bytes, data: bytes) -> bytes:
     whole = bytes(_BLOCK_BYTES) + data[: len(data) // _BLOCK_BYTES * _BLOCK_BYTES]
-    return _mixed(data, Cipher(algorithms.AES(key), modes.ECB()).encryptor().update(whole))  # likewise
+    # ECB generates the CFB key stream.
+    return _xor(data, Cipher(algorithms.AES(key), modes.ECB()).encryptor().update(whole))
 
 
-def _mixed(data: bytes, stream: bytes) -> bytes:
+def _xor(data: bytes, stream: bytes) -> bytes:
     return (int.from_bytes(data) ^ int.from_bytes(stream[: len(data)])).to_bytes(len(data))
 
 
@@ -101,7 +108,7 @@ def _packet(tag: int, body: bytes) -> bytes:
 
 
 def _encrypt(data: bytes, kind: bytes, password: str, options: str) -> bytes:
-    heavy(len(data) * 32)
+    check_value_size(len(data) * 32)
     cipher, compression = _options(options)
     salt = os.urandom(8)
     key = _key_of(password, "sha1", salt, _count(_COUNT), _KEY_BYTES[cipher])
@@ -123,7 +130,7 @@ def _count(octet: int) -> int:
 
 
 def _packets(data: bytes) -> list[tuple[int, bytes]]:
-    """(tag, body) of each packet, in either format, bodies in parts put together."""
+    """Return (tag, body) for each packet in the old or new format, with partial bodies joined."""
     found = []
     place = 0
     try:
@@ -161,8 +168,8 @@ def _packets(data: bytes) -> list[tuple[int, bytes]]:
 
 
 def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]:
-    """(kind, data) of the literal packet inside."""
-    heavy(len(message))
+    """Decrypt a message and return (format byte, data) of the literal data packet inside."""
+    check_value_size(len(message))
     _options(options)
     packets = dict(_packets(message))
     head, body = packets.get(_KEY, b""), packets.get(_PROTECTED, b"")
@@ -186,7 +193,7 @@ def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]
 
 
 def _unpacked(data: bytes, window_bits: int) -> bytes:
-    heavy(len(data) * 16)
+    check_value_size(len(data) * 16)
     try:
         return zlib.decompress(data, wbits=window_bits)
     except zlib.error:
@@ -227,14 +234,14 @@ _BEGIN, _END = "-----BEGIN PGP MESSAGE-----", "-----END PGP MESSAGE-----"
 
 @scalar("pgcrypto.armor(bytea)")
 def armor(data: bytes) -> str:
-    heavy(len(data) * 2)
+    check_value_size(len(data) * 2)
     text = base64.b64encode(data).decode()
     lines = [text[place : place + 76] for place in range(0, len(text), 76)]
     return "\n".join([_BEGIN, "", *lines, f"={base64.b64encode(_checksum(data)).decode()}", _END, ""])
 
 
 def _checksum(data: bytes) -> bytes:
-    """CRC-24."""
+    """Return the CRC-24 of `data` as three bytes."""
     value = 0xB704CE
     for octet in data:
         value ^= octet << 16
@@ -245,7 +252,7 @@ def _checksum(data: bytes) -> bytes:
 
 @scalar("pgcrypto.dearmor(text)")
 def dearmor(text: str) -> bytes:
-    heavy(len(text))
+    check_value_size(len(text))
     lines = [line.strip() for line in text.splitlines()]
     try:
         begin = next(place for place, line in enumerate(lines) if line.startswith("-----BEGIN PGP "))

@@ -1,11 +1,12 @@
-"""Ordered-set and hypothetical-set aggregates (PostgreSQL's manual, 9.21, tables 9.61 and 9.62).
+"""Ordered-set and hypothetical-set aggregates (PostgreSQL manual, 9.21, tables 9.61 and 9.62).
 
-How the executor drives them (see `registry`):
+The executor sorts the rows by the ORDER BY of WITHIN GROUP and then calls the accumulator (see `registry`):
 
-    ordered-set (percentile_*, mode)   rows sorted by WITHIN GROUP's ORDER BY; add(value) for each; result(*direct)
-    hypothetical-set (rank …)          rows sorted; add(comparison, starts_peers) for each, where comparison is -1, 0 or 1
-                                       as the row sorts before, with or after the hypothetical row, and starts_peers says
-                                       that the row differs from the one before it; result()
+    ordered-set (percentile_*, mode)   add(value) for each row, then result(*direct_arguments)
+    hypothetical-set (rank …)          add(comparison, starts_peers) for each row, then result()
+
+`comparison` is -1, 0 or 1 if the row sorts before, equal to or after the hypothetical row. `starts_peers` is true if
+the row differs from the previous one.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ def _checked_fraction(fraction: float) -> float:
 
 
 def _results(values: list[Any], fractions: Any, compute: Callable[[float], Any]) -> Any:
-    """The percentile, or the array of them; a single fraction is checked even where there are no rows."""
+    """Return the percentile, or an array of them. A single fraction is validated even if there are no rows."""
     if fractions is None:
         return None
     if not values:
@@ -46,7 +47,7 @@ def _results(values: list[Any], fractions: Any, compute: Callable[[float], Any])
 
 
 def _map_fractions(fractions: Any, compute: Callable[[float], Any]) -> Any:
-    """compute over a (nested) array of fractions; NULL elements stay NULL."""
+    """Apply `compute` to a fraction or a possibly nested array of fractions. NULL elements stay NULL."""
     if isinstance(fractions, list):
         return [_map_fractions(element, compute) for element in fractions]
     return None if fractions is None else compute(fractions)
@@ -54,7 +55,7 @@ def _map_fractions(fractions: Any, compute: Callable[[float], Any]) -> Any:
 
 @aggregate("percentile_disc(float8,anyelement)", "percentile_disc(_float8,anyelement)")
 class DiscretePercentile(_Sorted):
-    """The first value whose position equals or exceeds the fraction."""
+    """percentile_disc: the first value whose position in the ordering equals or exceeds the fraction."""
 
     def _at(self, fraction: float) -> Any:
         row = ceil(_checked_fraction(fraction) * len(self.values))
@@ -81,7 +82,7 @@ class _Continuous(_Sorted):
 
 @aggregate("percentile_cont(float8,float8)", "percentile_cont(_float8,float8)")
 class ContinuousPercentile(_Continuous):
-    """Linear interpolation between the neighbours."""
+    """percentile_cont: linear interpolation between the two adjacent values."""
 
     def _between(self, low: float, high: float, share: float) -> float:
         return low + share * (high - low)
@@ -89,7 +90,7 @@ class ContinuousPercentile(_Continuous):
 
 @aggregate("percentile_cont(float8,interval)", "percentile_cont(_float8,interval)")
 class ContinuousInterval(_Continuous):
-    """Linear interpolation between intervals."""
+    """percentile_cont for intervals, using interval arithmetic to interpolate."""
 
     def _between(self, low: Any, high: Any, share: float) -> Any:
         difference = SCALARS["interval_mi(interval,interval)"].call(high, low)
@@ -99,7 +100,7 @@ class ContinuousInterval(_Continuous):
 
 @aggregate("mode(anyelement)", typed=True)
 class Mode:
-    """The most frequent value; the first of them where several are."""
+    """mode: the most frequent value. On a tie, the first one in sort order wins."""
 
     def __init__(self, *, argument_types: tuple[int, ...], result_type: int) -> None:
         self.key = sort_key(argument_types[0])

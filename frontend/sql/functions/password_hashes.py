@@ -1,6 +1,6 @@
-"""crypt and gen_salt of the extension pgcrypto: passwords as the system's libcrypt hashes them, with the same results as PostgreSQL's own code.
+"""pgcrypto's crypt and gen_salt. The system's libcrypt does the hashing, with the same results as in PostgreSQL.
 
-libcrypt is part of every Linux distribution; where it is missing, crypt is refused.
+Every Linux distribution includes libcrypt. If it is missing, crypt raises 0A000.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from functools import cache
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.large_values import heavy
+from frontend.evaluation.large_values import check_value_size
 from storage.encoding.ascii_case import lower_ascii
 
 _DIGITS = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _BLOWFISH_DIGITS = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 _BLOWFISH = ("$2a$", "$2x$")
 _ROUND_BYTES = 8 << 10
-"""What a round of Blowfish weighs, as a value's size: 128 of them take some 10 ms."""
+"""The cost of one Blowfish round, expressed as a value size for `check_value_size`. 128 rounds take about 10 ms."""
 
 
 @cache
@@ -37,7 +37,7 @@ def _library() -> Callable[[bytes, bytes], bytes | None]:
 @scalar("pgcrypto.crypt(text,text)")
 def crypt(password: str, salt: str) -> str:
     if salt.startswith(_BLOWFISH) and salt[4:6].isdigit():
-        heavy(_ROUND_BYTES << int(salt[4:6]))
+        check_value_size(_ROUND_BYTES << int(salt[4:6]))
     result = None
     if not salt.startswith("$") or salt.startswith((*_BLOWFISH, "$1$")):
         result = _library()(password.encode(), salt.encode())
@@ -53,7 +53,7 @@ def gen_salt(kind: str) -> str:
 
 @scalar("pgcrypto.gen_salt(text,int4)")
 def gen_salt_with_rounds(kind: str, rounds: int) -> str:
-    """Rounds 0: the kind's default."""
+    """Generate a random salt for the algorithm `kind`. A `rounds` of 0 selects the algorithm's default."""
     match lower_ascii(kind):
         case "bf" if rounds == 0 or 4 <= rounds <= 31:
             return f"$2a${rounds or 6:02d}${_blowfish_text(os.urandom(16))}"
@@ -69,12 +69,12 @@ def gen_salt_with_rounds(kind: str, rounds: int) -> str:
 
 
 def _text(data: bytes) -> str:
-    """Three bytes as four digits, the lowest first."""
+    """Encode three bytes as four crypt base-64 digits, least significant first."""
     number = int.from_bytes(data, "little")
     return "".join([_DIGITS[number >> shift & 63] for shift in (0, 6, 12, 18)])
 
 
 def _blowfish_text(data: bytes) -> str:
-    """Base 64 without padding, in digits of its own."""
+    """Encode 16 bytes in bcrypt's base-64 alphabet, without padding."""
     number = int.from_bytes(data) << 4
     return "".join([_BLOWFISH_DIGITS[number >> shift & 63] for shift in range(126, -1, -6)])

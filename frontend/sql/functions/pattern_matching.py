@@ -1,11 +1,12 @@
-r"""LIKE, SIMILAR TO and the regular expression functions (PostgreSQL's manual, 9.7).
+r"""LIKE, SIMILAR TO and the regular expression functions (PostgreSQL manual, 9.7).
 
-LIKE is compiled to a plain Python test where it can be (equality, startswith, endswith, in) and otherwise to a list of
-literal pieces between the `%` that are sought one after the other, which needs no backtracking. Compiled patterns are kept
-in bounded caches, so a pattern that varies by row is not a leak. `precompile` in the registry gives the plan compiler the
-matcher of a constant pattern: `text LIKE 'abc%'` becomes one `str.startswith` a row (0.1 µs instead of 0.3 µs).
+Where possible, a LIKE pattern is compiled to a plain Python test (equality, startswith, endswith, in). Otherwise it is
+split at each `%` into segments that are searched for in order, which needs no backtracking. Compiled patterns are kept
+in bounded caches, so patterns that vary by row do not leak memory. For a constant pattern, `precompile` in the registry
+hands the matcher to the plan compiler: `text LIKE 'abc%'` becomes one `str.startswith` per row (0.1 µs instead of 0.3
+µs).
 
-Under the C collation only ASCII letters have case, here as in `upper` and `lower`.
+Under the C collation, only ASCII letters have case, as in `upper` and `lower`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
 from frontend.sql.functions.regex_engine import Expression, Match
 from frontend.sql.functions.regular_expressions import Flags, apply_options, compile_expression
-from frontend.sql.functions.size_limits import limited
+from frontend.sql.functions.size_limits import check_result_size
 from storage.encoding.ascii_case import lower_ascii
 
 Matcher = Callable[[str], bool]
@@ -29,31 +30,36 @@ _IGNORE_CASE = Flags(ignore_case=True)
 # ── LIKE ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _pieces(pattern: str) -> tuple[list[list[str | None]], bool]:
-    """The pattern cut at `%`: each piece a list of characters, None for `_`; and whether it ends within an escape."""
-    pieces: list[list[str | None]] = [[]]
+def _split_like_pattern(pattern: str) -> tuple[list[list[str | None]], bool]:
+    """Split a LIKE pattern at each `%` and return (segments, whether it ends with an unfinished escape).
+
+    Each segment is a list of characters, with None for `_`.
+    """
+    segments: list[list[str | None]] = [[]]
     characters = iter(pattern)
     for character in characters:
         if character == "\\":
             escaped = next(characters, None)
             if escaped is None:
-                return pieces, True
-            pieces[-1].append(escaped)
+                return segments, True
+            segments[-1].append(escaped)
         elif character == "%":
-            pieces.append([])
+            segments.append([])
         elif character == "_":
-            pieces[-1].append(None)
+            segments[-1].append(None)
         else:
-            pieces[-1].append(character)
-    return pieces, False
+            segments[-1].append(character)
+    return segments, False
 
 
-def _finder(piece: list[str | None]) -> Callable[[str, int, int], int]:
-    """find(text, start, end) of one piece, -1 where it is not there."""
-    if None not in piece:
-        literal = "".join(character for character in piece if character is not None)
+def _finder(segment: list[str | None]) -> Callable[[str, int, int], int]:
+    """Build `find(text, start, end)`, which returns the offset of the segment in `text`, or -1."""
+    if None not in segment:
+        literal = "".join(character for character in segment if character is not None)
         return lambda text, start, end: text.find(literal, start, end)
-    compiled = re.compile("".join("." if character is None else re.escape(character) for character in piece), re.DOTALL)
+    compiled = re.compile(
+        "".join("." if character is None else re.escape(character) for character in segment), re.DOTALL
+    )
 
     def find(text: str, start: int, end: int) -> int:
         found = compiled.search(text, start, end)
@@ -62,9 +68,9 @@ def _finder(piece: list[str | None]) -> Callable[[str, int, int], int]:
     return find
 
 
-def _wildcard_matcher(pieces: list[list[str | None]]) -> Matcher:
-    """A matcher for at least two pieces: the first at the beginning, the last at the end, the others in between."""
-    head, *middle, tail = [(_finder(piece), len(piece)) for piece in pieces]
+def _wildcard_matcher(segments: list[list[str | None]]) -> Matcher:
+    """Build a matcher for two or more segments, with the first anchored at the start and the last at the end."""
+    head, *middle, tail = [(_finder(segment), len(segment)) for segment in segments]
     middle = [(find, length) for find, length in middle if length]
     shortest = head[1] + tail[1]
 
@@ -88,20 +94,21 @@ def _wildcard_matcher(pieces: list[list[str | None]]) -> Matcher:
     return match
 
 
-def _literal(piece: list[str | None]) -> str | None:
-    return None if None in piece else "".join(character for character in piece if character is not None)
+def _literal(segment: list[str | None]) -> str | None:
+    return None if None in segment else "".join(character for character in segment if character is not None)
 
 
 @lru_cache(maxsize=4096)
 def like_matcher(pattern: str) -> Matcher:
-    """The test that `text LIKE pattern` makes, the escape character being a backslash.
+    """Build a function that evaluates `text LIKE pattern`, with backslash as the escape character.
 
-    A pattern that ends within an escape raises 22025 when a text matches up to there, as in PostgreSQL.
+    As in PostgreSQL, a pattern that ends with the escape character raises 22025 only when a text matches up to that
+    point.
     """
-    pieces, broken = _pieces(pattern)
+    segments, broken = _split_like_pattern(pattern)
     if broken:
-        pieces[-1].append(None)  # noticed only where the text goes on
-        reaches = _wildcard_matcher([*pieces, []])
+        segments[-1].append(None)  # The error is raised only if the text continues past this point.
+        reaches = _wildcard_matcher([*segments, []])
 
         def refuse(text: str) -> bool:
             if reaches(text):
@@ -109,7 +116,7 @@ def like_matcher(pattern: str) -> Matcher:
             return False
 
         return refuse
-    literals = [_literal(piece) for piece in pieces]
+    literals = [_literal(segment) for segment in segments]
     match literals:
         case [str(whole)]:
             return whole.__eq__
@@ -120,14 +127,14 @@ def like_matcher(pattern: str) -> Matcher:
         case ["", str(inside), ""]:
             return lambda text: inside in text
         case [_]:
-            length, find = len(pieces[0]), _finder(pieces[0])
+            length, find = len(segments[0]), _finder(segments[0])
             return lambda text: len(text) == length and find(text, 0, length) == 0
-    return _wildcard_matcher(pieces)
+    return _wildcard_matcher(segments)
 
 
 @lru_cache(maxsize=1024)
 def ilike_matcher(pattern: str) -> Matcher:
-    """The test that `text ILIKE pattern` makes."""
+    """Build a function that evaluates `text ILIKE pattern`."""
     match = like_matcher(lower_ascii(pattern))
     return lambda text: match(lower_ascii(text))
 
@@ -184,7 +191,7 @@ def _invalid_escape() -> SqlError:
 
 @scalar("like_escape(text,text)")
 def like_escape(pattern: str, escape: str) -> str:
-    """The pattern rewritten for a backslash as the escape character."""
+    """Rewrite a LIKE pattern so that it uses backslash instead of `escape` as its escape character."""
     if len(escape) > 1:
         raise _invalid_escape()
     if not escape:
@@ -217,7 +224,7 @@ _SEPARATORS = ("){1,1}?(", "){1,1}(?:")
 
 
 def _similar_expression(pattern: str, escape: str) -> str:
-    """The ARE that a SIMILAR TO pattern stands for."""
+    """Translate a SIMILAR TO pattern into an advanced regular expression (ARE)."""
     if len(escape) > 1:
         raise _invalid_escape()
     result = ["^(?:"]
@@ -272,7 +279,10 @@ _QUANTIFIER = re.compile(r"\\.|\[\^?\]?[^\]]*\]|(?<!\()(?:[*+?]|\{\d+(?:,\d*)?\}
 
 @scalar("substring(text,text,text)")
 def substring_similar(text: str, pattern: str, escape: str) -> str | None:
-    """SUBSTRING(text SIMILAR pattern ESCAPE escape): what stands between the separators, the part before it shortest."""
+    """Implement SUBSTRING(text SIMILAR pattern ESCAPE escape).
+
+    Returns the text matched between the separators. The part before the first separator matches as little as possible.
+    """
     expression = _similar_expression(pattern, escape)
     head, separator, rest = expression.partition(_SEPARATORS[0])
     if separator:
@@ -320,7 +330,7 @@ def regex_differs_ignoring_case(text: str, pattern: str) -> bool:
 
 
 def _options(letters: str, function: str, hint: str | None = None) -> Flags:
-    """The flags of a function that does not take "g"."""
+    """Parse the flags of a function that does not accept "g". Raises 22023 if "g" is given."""
     flags = apply_options(Flags(), letters.replace("g", ""))
     if "g" in letters:
         raise SqlError("22023", f'{function}() does not support the "global" option', hint=hint)
@@ -339,7 +349,7 @@ def _bad_parameter(name: str, value: int) -> SqlError:
 
 @scalar("substring(text,text)")
 def regexp_substring(text: str, pattern: str) -> str | None:
-    """The match, or its first group where the pattern has one."""
+    """Return the first match, or its first group if the pattern has groups. Return None if nothing matches."""
     expression = compile_expression(pattern)
     found = expression.search(text)
     if found is None:
@@ -373,7 +383,7 @@ def _replacer(replacement: str, groups: int) -> Callable[[Match], str]:
 
 
 def _replace(text: str, expression: Expression, replacement: str, start: int, occurrence: int) -> str:
-    """Replace the n-th match from `start`, all of them where `occurrence` is 0."""
+    """Replace match number `occurrence`, or all matches if it is 0, searching from the 1-based `start`."""
     expand = _replacer(replacement, expression.groups)
     result = []
     copied = 0
@@ -386,7 +396,7 @@ def _replace(text: str, expression: Expression, replacement: str, start: int, oc
     if not result:
         return text
     result.append(text[copied:])
-    limited(sum(map(len, result)))
+    check_result_size(sum(map(len, result)))
     return "".join(result)
 
 
@@ -448,7 +458,7 @@ def regexp_matches(text: str, pattern: str, flags: str = "") -> Iterable[list[st
 
 
 def _split(text: str, pattern: str, flags: Flags) -> Iterator[str]:
-    """The text between matches; empty matches at the ends and right after a match do not split."""
+    """Yield the text between matches. Empty matches at either end or right after a match are ignored."""
     copied = previous_end = 0
     for found in compile_expression(pattern, flags).find_all(text):
         if found.start() < len(text) and found.end() > previous_end:
@@ -476,7 +486,7 @@ def regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> in
 
 
 def _existing_group(expression: Expression, group: int) -> int:
-    """The group to look at, -1 where it does not exist; without groups the whole match counts as the first."""
+    """Return the group to report, or -1 if it does not exist. Without groups, 1 means the whole match."""
     if group <= expression.groups:
         return group
     return 0 if group == 1 else -1
@@ -506,7 +516,10 @@ def regexp_instr(
     flags: str = "",
     group: int = 0,
 ) -> int:
-    """Position of the n-th match (or of a group in it), or of the character after it; 0 where there is none."""
+    """Return the 1-based position of the n-th match or of a group in it, or 0 if there is none.
+
+    With `end_option` 1, return the position of the following character instead.
+    """
     _positive("start", start)
     _positive("n", occurrence)
     if end_option not in (0, 1):
@@ -533,7 +546,7 @@ def regexp_instr(
 def regexp_substr(
     text: str, pattern: str, start: int = 1, occurrence: int = 1, flags: str = "", group: int = 0
 ) -> str | None:
-    """The n-th match, or a group in it."""
+    """Return the n-th match or a group in it, or None if there is none."""
     _positive("start", start)
     _positive("n", occurrence)
     if group < 0:

@@ -1,4 +1,4 @@
-"""The functions of the extension pg_stat_statements. Its view is made of the first one."""
+"""The functions of the pg_stat_statements extension. Its view selects from `pg_stat_statements()`."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
 
-_NEVER = (0,) * 10 + (0.0,) * 4 + (0, 0, Decimal(0)) + (0, 0.0) * 4
-"""Buffers, their times, the write-ahead log, and just-in-time compilation: there is none of it, or it is nobody's in particular."""
+_UNTRACKED_COLUMNS = (0,) * 10 + (0.0,) * 4 + (0, 0, Decimal(0)) + (0, 0.0) * 4
+"""Zeros for the buffer, I/O timing, WAL and JIT columns, which do not apply or are not tracked per statement."""
 
 
 @set_returning("pg_stat_statements.pg_stat_statements(bool)", context=True)
 def pg_stat_statements(context: Context, with_text: bool) -> Iterator[tuple[Any, ...]]:
     principal = context.principal
-    sees_all = principal.has_rights_of(READ_ALL_STATS_ROLE_OID)
+    sees_all = principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
     for each in context.system.statements():
-        is_seen = sees_all or principal.has_rights_of(each.role)
+        is_seen = sees_all or principal.has_privileges_of(each.role)
         text = (each.text if is_seen else "<insufficient privilege>") if with_text else None
         yield (
             each.role, each.database, True, each.number if is_seen else None, text, 0, 0.0, 0.0, 0.0, 0.0, 0.0,
-            each.calls, each.total_ms, each.min_ms, each.max_ms, each.mean_ms, each.deviation_ms, None, *_NEVER,
+            each.calls, each.total_ms, each.min_ms, each.max_ms, each.mean_ms, each.deviation_ms, None, *_UNTRACKED_COLUMNS,
         )  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""The extension pg_trgm (PostgreSQL's manual, F.35): how alike texts are, by the groups of three characters that they have in common."""
+"""The pg_trgm extension (PostgreSQL manual, F.35): text similarity measured by shared trigrams."""
 
 from __future__ import annotations
 
@@ -8,37 +8,37 @@ from functools import cache
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import heavy
+from frontend.evaluation.large_values import check_value_size
 from frontend.types.floats import round_to_float4
 from frontend.types.trigrams import trigrams, words_of
 
 
 def _words(text: str) -> list[list[str]]:
-    heavy(len(text) * 16)
+    check_value_size(len(text) * 16)
     return words_of(text)
 
 
-def _groups(text: str) -> set[str]:
-    heavy(len(text) * 16)
+def _trigram_set(text: str) -> set[str]:
+    check_value_size(len(text) * 16)
     return trigrams(text)
 
 
-# ── what a text has ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── listing trigrams ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("pg_trgm.show_trgm(text)")
 def show_trgm(text: str) -> list[str]:
-    return [_shown(packed) for packed in sorted(map(_packed, _groups(text)), key=_signed)]
+    return [_shown(packed) for packed in sorted(map(_packed, _trigram_set(text)), key=_signed)]
 
 
 def _packed(group: str) -> bytes:
-    """Three bytes: the characters, or three of their checksum where they take more."""
+    """Pack a trigram into three bytes: its UTF-8 encoding if that fits, otherwise part of its checksum."""
     data = group.encode()
     return data if len(data) == 3 else _checksum(data).to_bytes(4, "little")[:3]
 
 
 def _signed(packed: bytes) -> list[int]:
-    """PostgreSQL compares these bytes as signed characters."""
+    """Return the sort key of a packed trigram. PostgreSQL compares the bytes as signed chars."""
     return [octet - 256 if octet > 127 else octet for octet in packed]
 
 
@@ -51,7 +51,7 @@ def _shown(packed: bytes) -> str:
 
 @cache
 def _checksum_table() -> list[int]:
-    """CRC-32's usual table."""
+    """Return the standard CRC-32 lookup table."""
     return [_table_entry(octet) for octet in range(256)]
 
 
@@ -62,7 +62,7 @@ def _table_entry(octet: int) -> int:
 
 
 def _checksum(data: bytes) -> int:
-    """PostgreSQL's «legacy» CRC-32: the table of one variant, used as the other is."""
+    """Return PostgreSQL's "legacy" CRC-32, which uses the reflected table with the non-reflected algorithm."""
     table = _checksum_table()
     value = 0xFFFFFFFF
     for octet in data:
@@ -70,7 +70,7 @@ def _checksum(data: bytes) -> int:
     return value ^ 0xFFFFFFFF
 
 
-# ── how alike two are ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── similarity ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _ratio(common: int, first: int, second: int) -> float:
@@ -79,24 +79,25 @@ def _ratio(common: int, first: int, second: int) -> float:
 
 @scalar("pg_trgm.similarity(text,text)")
 def similarity(left: str, right: str) -> float:
-    one, two = _groups(left), _groups(right)
+    one, two = _trigram_set(left), _trigram_set(right)
     return _ratio(len(one & two), len(one), len(two)) if one and two else 0.0
 
 
 @scalar("pg_trgm.word_similarity(text,text)")
 def word_similarity(words: str, text: str) -> float:
-    return _best_extent(_groups(words), _words(text), whole_words=False)
+    return _best_extent(_trigram_set(words), _words(text), whole_words=False)
 
 
 @scalar("pg_trgm.strict_word_similarity(text,text)")
 def strict_word_similarity(words: str, text: str) -> float:
-    return _best_extent(_groups(words), _words(text), whole_words=True)
+    return _best_extent(_trigram_set(words), _words(text), whole_words=True)
 
 
 def _best_extent(wanted: set[str], words: Iterable[list[str]], *, whole_words: bool) -> float:
-    """The greatest similarity that a continuous extent of the second text has; of `whole_words`, or between any groups.
+    """Return the greatest similarity between `wanted` and any contiguous run of the trigrams in `words`.
 
-    One pass, as PostgreSQL does it (iterate_word_similarity): for each end that the extent may have, its beginning only moves on.
+    With `whole_words`, the run must start and end at word boundaries. Like PostgreSQL's iterate_word_similarity, this
+    makes one pass: as the end of the run advances, its start only moves forward.
     """
     groups: list[str] = []
     begins: set[int] = set()
@@ -149,7 +150,7 @@ _THRESHOLDS = {
 
 
 def threshold(context: Context, name: str) -> float:
-    """The setting's value; 22023 where it is none between 0 and 1."""
+    """Return the value of the threshold setting `name`. Raises 22023 unless it is a number from 0 to 1."""
     text = context.get_setting(name)
     if not text:
         return _THRESHOLDS[name]

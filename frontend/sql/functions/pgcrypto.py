@@ -1,6 +1,7 @@
-"""The extension pgcrypto (PostgreSQL's manual, F.28): digests, random bytes, raw encryption with AES.
+"""The pgcrypto extension (PostgreSQL manual, F.28): digests, random bytes and raw AES encryption.
 
-`password_hashes` has crypt and gen_salt, `openpgp` messages that a password protects; public keys are refused by name.
+crypt and gen_salt are in `password_hashes`, and password-protected PGP messages are in `openpgp`. The public-key
+functions raise an error that names them as unsupported.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.large_values import heavy
+from frontend.evaluation.large_values import check_value_size
 from storage.encoding.ascii_case import lower_ascii
 
 RANDOM_BYTES_MAX = 1024
@@ -25,7 +26,7 @@ _KEY_BYTES_MAX = 32
 
 
 def _algorithm(name: str) -> str:
-    """Python's name of a digest; 22023 where there is none."""
+    """Return the hashlib name of a digest algorithm. Raises 22023 if it is unknown."""
     wanted = lower_ascii(name)
     try:
         if hashlib.new(wanted, usedforsecurity=False).digest_size:
@@ -41,13 +42,13 @@ def _bytes(value: str | bytes) -> bytes:
 
 @scalar("pgcrypto.digest(text,text)", "pgcrypto.digest(bytea,text)")
 def digest(data: str | bytes, algorithm: str) -> bytes:
-    heavy(len(data))
+    check_value_size(len(data))
     return hashlib.new(_algorithm(algorithm), _bytes(data), usedforsecurity=False).digest()
 
 
 @scalar("pgcrypto.hmac(text,text,text)", "pgcrypto.hmac(bytea,bytea,text)")
 def hmac(data: str | bytes, key: str | bytes, algorithm: str) -> bytes:
-    heavy(len(data))
+    check_value_size(len(data))
     return keyed.digest(_bytes(key), _bytes(data), _algorithm(algorithm))
 
 
@@ -67,7 +68,7 @@ def gen_random_uuid() -> str:
 
 
 def _cipher(key: bytes, vector: bytes, description: str) -> tuple[Cipher[Any], bool]:
-    """The cipher that `algorithm[-mode][/pad:padding]` describes, and whether it pads."""
+    """Return (cipher, whether to pad) for a description of the form `algorithm[-mode][/pad:padding]`."""
     text = lower_ascii(description)
     name, *options = text.split("/")
     algorithm, _, mode = name.partition("-")
@@ -83,7 +84,7 @@ def _cipher(key: bytes, vector: bytes, description: str) -> tuple[Cipher[Any], b
     key = key[:_KEY_BYTES_MAX]
     size = next(size for size in (16, 24, _KEY_BYTES_MAX) if len(key) <= size)
     initial = vector[:_BLOCK_BYTES].ljust(_BLOCK_BYTES, b"\0")
-    chosen = modes.ECB() if mode == "ecb" else modes.CBC(initial)  # what the statement asks for
+    chosen = modes.ECB() if mode == "ecb" else modes.CBC(initial)  # The SQL caller chooses the mode.
     return Cipher(algorithms.AES(key.ljust(size, b"\0")), chosen), padded
 
 
@@ -94,7 +95,7 @@ def encrypt(data: bytes, key: bytes, description: str) -> bytes:
 
 @scalar("pgcrypto.encrypt_iv(bytea,bytea,bytea,text)")
 def encrypt_iv(data: bytes, key: bytes, vector: bytes, description: str) -> bytes:
-    heavy(len(data))
+    check_value_size(len(data))
     cipher, padded = _cipher(key, vector, description)
     if padded:
         missing = _BLOCK_BYTES - len(data) % _BLOCK_BYTES
@@ -111,7 +112,7 @@ def decrypt(data: bytes, key: bytes, description: str) -> bytes:
 
 @scalar("pgcrypto.decrypt_iv(bytea,bytea,bytea,text)")
 def decrypt_iv(data: bytes, key: bytes, vector: bytes, description: str) -> bytes:
-    heavy(len(data))
+    check_value_size(len(data))
     cipher, padded = _cipher(key, vector, description)
     if len(data) % _BLOCK_BYTES:
         raise SqlError("39000", "decrypt error: Decryption failed")

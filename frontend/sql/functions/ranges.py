@@ -1,7 +1,8 @@
-"""Range and multirange functions and operators (PostgreSQL's manual, 9.20); comparison is in `comparison_operators`.
+"""Range and multirange functions and operators (PostgreSQL manual, 9.20). Comparisons are in `comparison_operators`.
 
-The arithmetic is in `frontend.types.ranges`. Operators that look at where operands begin and end take a multirange for the range from its
-first to its last one (`_hull`); the others look at its members (`_members`). So one function serves for all four pairs of kinds.
+The arithmetic is in `frontend.types.ranges`. Operators that only depend on where their operands start and end treat a
+multirange as the single range that spans all its members (`_hull`). The others work on the members (`_members`). One
+function therefore handles all four combinations of range and multirange operands.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from frontend.builtin.procs import type_name
 from frontend.builtin.registry import Accumulator, aggregate, scalar, set_returning
 from frontend.errors import SqlError
 from frontend.sql.functions.numeric_operators import numeric_subtract
-from frontend.sql.functions.size_limits import many_elements
+from frontend.sql.functions.size_limits import check_element_count
 from frontend.types.ranges import (
     BRACKETS,
     EMPTY,
@@ -36,7 +37,7 @@ class _Call(Protocol):
 
 
 def _typed(function: Callable[..., Any]) -> _Call:
-    """The function, whose first argument is the range type that the call is about."""
+    """Wrap `function` so that it receives the call's `RangeType` as its first argument."""
 
     def call(*arguments: Any, argument_types: Types, result_type: int) -> Any:
         return function(range_type_among((result_type, *argument_types)), *arguments)
@@ -56,11 +57,11 @@ def _members(value: Either) -> Multirange:
     return value
 
 
-# ── construction ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── construction ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def construct(kind: RangeType, lower: Any, upper: Any, *bounds: str | None) -> Range:
-    """int4range(lower, upper [, bounds]); NULL is no bound."""
+    """Implement range constructors such as int4range(lower, upper [, bounds]). A NULL bound is unbounded."""
     brackets = bounds[0] if bounds else "[)"
     if brackets is None:
         raise SqlError("22000", "range constructor flags argument must not be null")
@@ -84,7 +85,8 @@ def _multirange_of_array(kind: RangeType, array: list[Any]) -> Multirange:
 scalar("multirange(anyrange)")(_members)
 for _kind in RANGE_TYPES.values():
     _name, _bound, _multirange = map(type_name, (_kind.oid, _kind.subtype, _kind.multirange))
-    # Those of numrange and nummultirange serve for types that users make, too (frontend/sql/binder/range_constructors.py).
+    # The numrange and nummultirange constructors also serve user-defined range types
+    # (frontend/sql/binder/range_constructors.py).
     scalar(f"{_name}({_bound},{_bound})", f"{_name}({_bound},{_bound},text)", typed=True)(_typed(construct))
     scalar(f"{_multirange}()")(_multirange_of_none)
     scalar(f"{_multirange}({_name})")(_members)
@@ -96,7 +98,7 @@ def canonical(value: Range) -> Range:
     return value
 
 
-# ── bounds ──────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── bounds ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("isempty(anyrange)", "isempty(anymultirange)")
@@ -136,7 +138,7 @@ def has_no_upper(value: Either) -> bool:
     return bool(hull.bounds) and hull.upper is None
 
 
-# ── where two lie ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── relative position ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _is_before(kind: RangeType, left: Range, right: Range) -> bool:
@@ -148,12 +150,12 @@ def _is_after(kind: RangeType, left: Range, right: Range) -> bool:
 
 
 def _ends_within(kind: RangeType, left: Range, right: Range) -> bool:
-    """&<"""
+    """Implement `&<`: check whether `left` does not extend to the right of `right`."""
     return kind.upper_cut(left) <= kind.upper_cut(right)
 
 
 def _begins_within(kind: RangeType, left: Range, right: Range) -> bool:
-    """&>"""
+    """Implement `&>`: check whether `left` does not extend to the left of `right`."""
     return kind.lower_cut(left) >= kind.lower_cut(right)
 
 
@@ -162,7 +164,7 @@ def _is_adjacent(kind: RangeType, left: Range, right: Range) -> bool:
 
 
 def _of_hulls(test: Callable[[RangeType, Range, Range], bool]) -> Callable[[RangeType, Either, Either], bool]:
-    """The test of where two operands begin and end; what is empty lies nowhere."""
+    """Extend a positional test to multiranges by comparing their hulls. An empty operand makes it false."""
 
     def compare(kind: RangeType, left: Either, right: Either) -> bool:
         one, other = _hull(left), _hull(right)
@@ -172,14 +174,14 @@ def _of_hulls(test: Callable[[RangeType, Range, Range], bool]) -> Callable[[Rang
 
 
 def overlaps(kind: RangeType, left: Either, right: Either) -> bool:
-    """&&"""
+    """Implement `&&`: check whether the operands have a value in common."""
     if isinstance(left, Range) and isinstance(right, Range):
         return kind.overlap(left, right)
     return bool(kind.intersect_all(_members(left), _members(right)))
 
 
 def contains(kind: RangeType, whole: Either, part: Either) -> bool:
-    """@>: what is empty is in everything."""
+    """Implement `@>`: check whether `whole` contains `part`. An empty `part` is always contained."""
     if isinstance(whole, Range):
         part = _hull(part)
         return not part.bounds or (
@@ -191,7 +193,7 @@ def contains(kind: RangeType, whole: Either, part: Either) -> bool:
 
 
 def is_contained(kind: RangeType, part: Either, whole: Either) -> bool:
-    """<@"""
+    """Implement `<@`: check whether `part` is contained in `whole`."""
     return contains(kind, whole, part)
 
 
@@ -215,7 +217,7 @@ for _name, _test in {
 
 
 def contains_value(kind: RangeType, whole: Either, value: Any) -> bool:
-    """@> of a value of the subtype."""
+    """Implement `@>` for an element: check whether `whole` contains a value of the subtype."""
     if isinstance(whole, Range):
         return kind.has(whole, value)
     place = bisect_right(whole, (0, value if kind.key is None else kind.key(value), False), key=kind.lower_cut)
@@ -223,7 +225,7 @@ def contains_value(kind: RangeType, whole: Either, value: Any) -> bool:
 
 
 def is_value_contained(kind: RangeType, value: Any, whole: Either) -> bool:
-    """<@ of a value of the subtype."""
+    """Implement `<@` for an element: check whether a value of the subtype is in `whole`."""
     return contains_value(kind, whole, value)
 
 
@@ -235,18 +237,18 @@ scalar(
 )(_typed(is_value_contained))
 
 
-# ── arithmetic ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── arithmetic ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def union(kind: RangeType, left: Range, right: Range) -> Range:
-    """+ of ranges; 22000 where there is something between them."""
+    """Implement `+` on ranges. Raises 22000 if there is a gap between them."""
     if left.bounds and right.bounds and not kind.overlap(left, right) and not _is_adjacent(kind, left, right):
         raise SqlError("22000", "result of range union would not be contiguous")
     return kind.hull(left, right)
 
 
 def difference(kind: RangeType, left: Range, right: Range) -> Range:
-    """- of ranges; 22000 where something would be left on both sides."""
+    """Implement `-` on ranges. Raises 22000 if the result would be two separate ranges."""
     rest = kind.subtract_all(_members(left), _members(right))
     if len(rest) > 1:
         raise SqlError("22000", "result of range difference would not be contiguous")
@@ -261,7 +263,7 @@ scalar("range_merge(anymultirange)")(_hull)
 
 
 def multirange_union(kind: RangeType, left: Multirange, right: Multirange) -> Multirange:
-    """+ of multiranges."""
+    """Implement `+` on multiranges."""
     return kind.merge((*left, *right))
 
 
@@ -275,11 +277,11 @@ def unnest(value: Multirange) -> Iterable[Range]:
     return value
 
 
-# ── aggregates ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── aggregates ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class RangeUnion:
-    """range_agg: all that is in any of them."""
+    """range_agg: the union of the inputs, as a multirange."""
 
     def __init__(self, kind: RangeType) -> None:
         self.kind = kind
@@ -293,12 +295,12 @@ class RangeUnion:
     def result(self) -> Multirange | None:
         if self.members is None:
             return None
-        many_elements(len(self.members))
+        check_element_count(len(self.members))
         return self.kind.merge(self.members)
 
 
 class RangeIntersection:
-    """range_intersect_agg: what is in each of them."""
+    """range_intersect_agg: the intersection of the inputs."""
 
     def __init__(self, kind: RangeType) -> None:
         self.kind = kind
@@ -329,7 +331,7 @@ aggregate("range_intersect_agg(anyrange)", "range_intersect_agg(anymultirange)",
 )
 
 
-# ── distances between bounds ────────────────────────────────────────────────────────────────────────────────────────────
+# ── distances between bounds ────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("int4range_subdiff(int4,int4)", "int8range_subdiff(int8,int8)", "daterange_subdiff(date,date)")
@@ -343,5 +345,5 @@ def numeric_distance(left: Decimal, right: Decimal) -> float:
 
 
 @scalar("tsrange_subdiff(timestamp,timestamp)", "tstzrange_subdiff(timestamptz,timestamptz)")
-def moment_distance(left: int, right: int) -> float:
+def timestamp_distance(left: int, right: int) -> float:
     return (float(left) - float(right)) / MICROSECONDS_PER_SECOND

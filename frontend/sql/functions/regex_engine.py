@@ -1,17 +1,20 @@
-"""How a compiled regular expression is matched: in time linear in the text, whatever the pattern.
+"""Regular expression matching in time linear in the length of the text, whatever the pattern.
 
-    Expression ─┬─▶ Python's re   patterns and texts with which it cannot take long; what RE2 has not (back references, look-around)
-                └─▶ RE2           everything else: automata, as PostgreSQL has them
+    Expression ─┬─▶ Python's re   inputs known to be fast; features that RE2 lacks (back references, look-around)
+                └─▶ RE2           everything else: finite automata, as in PostgreSQL
 
-`re` backtracks: `a*a*a*b` costs the fourth power of the text, `(a|aa)+` two to its power, and nothing can be done in the process
-meanwhile. It is also three times as fast as RE2 on short texts. So the parser counts the ways in which `re` could try to match from one
-place (`Node.ways`), and `re` gets what it surely does within a few milliseconds.
+`re` backtracks: `a*a*a*b` takes O(n^4) time and `(a|aa)+` takes O(2^n), and the process can do nothing else meanwhile.
+However, it is three times as fast as RE2 on short texts. The parser therefore estimates the number of ways in which
+`re` could try to match from one position (`Node.ways`), and `re` is used when it is certain to finish within a few
+milliseconds.
 
-**Which match.** PostgreSQL takes the longest match from the leftmost start, or the shortest one where the first quantifier is
-non-greedy; `re` takes the first alternative that works, and RE2 either that or the longest. `mode` says where the two differ. Then
-the span is found first, and the groups by matching just that span.
+**Match selection.** PostgreSQL picks the longest match at the leftmost start, or the shortest if the first quantifier
+is non-greedy. `re` picks the first alternative that succeeds, and RE2 picks either that or the longest. `mode` is set
+for patterns where this makes a difference. For those, the span of the match is determined first, and the groups are
+then captured by matching exactly that span.
 
-**Memory.** A compiled program may hold up to `_PROGRAM_BYTES_MAX`, and the newest `_PROGRAMS_MAX` are kept.
+**Memory.** A compiled RE2 program may use up to `_PROGRAM_BYTES_MAX`, and the `_PROGRAMS_MAX` most recently used
+programs are cached.
 """
 
 from __future__ import annotations
@@ -27,11 +30,11 @@ from re2 import _re2
 from frontend.errors import unsupported
 
 UNBOUNDED_WAYS = 1000
-"""What an unbounded repetition counts for in `Node.ways`."""
+"""The weight of an unbounded repetition in `Node.ways`."""
 WAYS_MAX = 10**9
 
-_STEADY_WAYS_MAX = 16  # then `re` is linear, too
-_SHORT_WAYS_MAX = 4 * UNBOUNDED_WAYS  # at most quadratic: on a short text a few milliseconds
+_LINEAR_WAYS_MAX = 16  # Up to this many, `re` also runs in linear time.
+_SHORT_WAYS_MAX = 4 * UNBOUNDED_WAYS  # At most quadratic: a few milliseconds on a short text.
 _SHORT_CHARACTERS = 256
 _SOURCE_CHARACTERS_MAX = 500
 _PROGRAM_BYTES_MAX = 2 << 20
@@ -42,16 +45,16 @@ _FROM_START = _re2.RE2.Anchor.ANCHOR_START
 _WHOLE = _re2.RE2.Anchor.ANCHOR_BOTH
 
 END = "\0"
-"""The end of the text, which the engines write differently. As a character of its own NUL stands in no source."""
+"""Placeholder for the end-of-text anchor, which the engines spell differently. No pattern has a literal NUL."""
 
 
 def python_source(source: str) -> str:
-    """The parser's source for Python's `re`."""
+    """Convert a pattern emitted by the parser to the syntax of Python's `re`."""
     return source.replace(END, r"\Z")
 
 
 class Match(Protocol):
-    """What both engines say of a match; `re.Match` is one."""
+    """The match interface common to both engines. `re.Match` satisfies it."""
 
     def start(self) -> int: ...
     def end(self) -> int: ...
@@ -61,7 +64,7 @@ class Match(Protocol):
 
 
 class _Found:
-    """A match of RE2's; group 0 is the whole, and (-1, -1) the span of a group that took no part."""
+    """An RE2 match. Group 0 is the whole match, and a group that did not participate has the span (-1, -1)."""
 
     __slots__ = ("_spans", "_text")
 
@@ -86,12 +89,13 @@ class _Found:
         return tuple(self[group] for group in range(1, len(self._spans)))
 
 
-_SURROGATE = re.compile("[\ud800-\udfff]")  # an escape may mean one; UTF-8 has none, and no text that we search
+# An escape can denote a surrogate, but UTF-8 and the searched texts have none.
+_SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 @lru_cache(maxsize=_PROGRAMS_MAX)
 def _program(source: str, longest: bool, captures: bool) -> _re2.RE2 | None:
-    """RE2's program for a source of the parser's; None where RE2 cannot (too large)."""
+    """Compile a pattern emitted by the parser with RE2. Return None if RE2 rejects it, e.g. as too large."""
     options = _re2.RE2.Options()
     options.log_errors = False
     options.longest_match = longest
@@ -103,7 +107,7 @@ def _program(source: str, longest: bool, captures: bool) -> _re2.RE2 | None:
 
 
 def linear(source: str) -> bool:
-    """Whether RE2 takes it."""
+    """Check whether RE2 can compile `source`, so that it can be matched in linear time."""
     return _program(source, False, False) is not None
 
 
@@ -111,9 +115,10 @@ class Expression:
     """A compiled regular expression.
 
     Attributes:
-        groups: the number of capturing groups.
-        mode: "" (the first match that works is PostgreSQL's), "long" or "short" (the span is to be settled).
-        width_max: most characters that it can match, None for any number.
+        groups: The number of capturing groups.
+        mode: "" if the first successful match is the one that PostgreSQL picks; "long" or "short" if the
+            longest or shortest match must be searched for.
+        width_max: The maximum length of a match in characters, or None if it is unbounded.
     """
 
     __slots__ = (
@@ -139,14 +144,15 @@ class Expression:
         regular: bool = True,
         groups_ending_empty: tuple[int, ...] = (),
     ) -> None:
-        """
+        """Compile the pattern and decide up to which text length `re` is used.
+
         Args:
-            source: as the parser writes it.
-            flags: for `re`.
-            ways: in which `re` can try to match from one place.
-            regular: RE2 takes it (`linear`).
-            groups_ending_empty: those repeated by `+` that can match nothing, such as `(a?)+`: PostgreSQL repeats them a last time at the
-                end, RE2 does not.
+            source: The pattern as emitted by the parser.
+            flags: Flags for `re.compile`.
+            ways: The number of ways in which `re` can try to match from one position.
+            regular: Whether RE2 can compile the pattern (see `linear`).
+            groups_ending_empty: Groups repeated by `+` that can match the empty string, such as `(a?)+`.
+                PostgreSQL repeats them once more at the end, and RE2 does not.
         """
         self._source = source
         self.compiled = re.compile(python_source(source), flags)
@@ -159,7 +165,7 @@ class Expression:
         self._finds_by_re_up_to = -1 if regular and mode else self._matches_by_re_up_to
 
     def matches(self, text: str) -> bool:
-        """Whether the expression matches anywhere."""
+        """Check whether the expression matches anywhere in `text`."""
         if len(text) <= self._matches_by_re_up_to:
             return self._search(text) is not None
         data = text.encode()
@@ -167,36 +173,43 @@ class Expression:
         return bool(spans[0][0] >= 0)
 
     def search(self, text: str, start: int = 0) -> Match | None:
-        """The leftmost match at or after `start`, with PostgreSQL's choice of length; the text before it is context."""
+        """Return the leftmost match at or after `start`, with the length that PostgreSQL picks, or None.
+
+        Anchors and look-behind still see the text before `start`.
+        """
         return next(self.find_all(text, start), None)
 
     def find_all(self, text: str, start: int = 0) -> Iterator[Match]:
-        """All matches, left to right, without overlap; after an empty match the search goes on one character later."""
+        """Iterate over all non-overlapping matches from left to right.
+
+        After an empty match, the search resumes one character later.
+        """
         if len(text) <= self._finds_by_re_up_to:
             return self._find_backtracking(text, start)
         return self.find_linear(text, start)
 
-    # by RE2
+    # Matching with RE2
 
     def _automaton(self, *, longest: bool, captures: bool) -> _re2.RE2:
         program = _program(self._source, longest, captures)
-        if program is None:  # it takes the same pattern without captures
+        if program is None:  # Only the variant with captures can fail to compile here.
             raise unsupported("a regular expression of this size")
         return program
 
     def find_linear(self, text: str, start: int) -> Iterator[Match]:
-        """`find_all` for texts of any length."""
+        """Yield the same matches as `find_all`, always using RE2, which is safe for texts of any length."""
         if start > len(text):
             return
         data = text.encode()
-        # Places are of bytes here, and a text of ASCII has the same ones; otherwise they are counted on from the last match.
+        # RE2 uses byte offsets. For non-ASCII text, character offsets are counted incrementally from the previous
+        # match.
         is_ascii = len(data) == len(text)
         place = start if is_ascii else len(text[:start].encode())
         known_byte, known_character = place, start
         size = len(data)
         match = None if self.mode else self._automaton(longest=False, captures=self.groups > 0).Match
         while place <= size:
-            spans = match(_ANYWHERE, data, place, size) if match is not None else self._settled_spans(data, place)
+            spans = match(_ANYWHERE, data, place, size) if match is not None else self._preferred_spans(data, place)
             if spans[0][0] < 0:
                 return
             begin, end = spans[0]
@@ -214,8 +227,8 @@ class Expression:
                 while place < size and data[place] & 0xC0 == 0x80:
                     place += 1
 
-    def _settled_spans(self, data: bytes, place: int) -> list[tuple[int, int]]:
-        """The next match from a place, and its groups, where the length is to be settled first."""
+    def _preferred_spans(self, data: bytes, place: int) -> list[tuple[int, int]]:
+        """Return the byte spans of the next longest or shortest match (see `mode`) and of its groups."""
         spans: list[tuple[int, int]]
         program = self._automaton(longest=self.mode == "long", captures=False)
         spans = program.Match(_ANYWHERE, data, place, len(data))
@@ -229,18 +242,18 @@ class Expression:
         spans = self._automaton(longest=False, captures=True).Match(_WHOLE, data, begin, end)
         return spans
 
-    # by Python's re
+    # Matching with Python's re
 
     def _find_backtracking(self, text: str, start: int) -> Iterator[Match]:
         length = len(text)
         while start <= length:
-            found = self._settled(text, start)
+            found = self._preferred_match(text, start)
             if found is None:
                 return
             yield found
             start = found.end() + 1 if found.end() == found.start() else found.end()
 
-    def _settled(self, text: str, start: int) -> re.Match[str] | None:
+    def _preferred_match(self, text: str, start: int) -> re.Match[str] | None:
         found = self._search(text, start)
         if found is None or not self.mode:
             return found
@@ -252,21 +265,24 @@ class Expression:
         else:
             candidates = range(begin, end + 1)
         for candidate in candidates:
-            settled = fullmatch(text, begin, candidate)
-            if settled is not None:
-                return settled
+            preferred = fullmatch(text, begin, candidate)
+            if preferred is not None:
+                return preferred
         return found
 
 
 def _characters_for_re(ways: int, source_characters: int) -> int:
-    """How long a text may be so that `re` surely has done with it in a few milliseconds."""
+    """Return the longest text length that `re` is certain to match in a few milliseconds, or -1 for none."""
     if source_characters > _SOURCE_CHARACTERS_MAX or ways > _SHORT_WAYS_MAX:
         return -1
-    return sys.maxsize if ways <= _STEADY_WAYS_MAX else _SHORT_CHARACTERS
+    return sys.maxsize if ways <= _LINEAR_WAYS_MAX else _SHORT_CHARACTERS
 
 
 def _in_characters(data: bytes, begin: int, begin_character: int, span: tuple[int, int]) -> tuple[int, int]:
-    """A span of bytes within the match that begins at `begin`, which is character `begin_character`."""
+    """Convert a byte span within a match to a character span.
+
+    The match starts at byte offset `begin`, which is character offset `begin_character`.
+    """
     start, end = span
     if start < 0:
         return span
@@ -275,12 +291,15 @@ def _in_characters(data: bytes, begin: int, begin_character: int, span: tuple[in
 
 
 def _shortest_end(program: _re2.RE2, data: bytes, begin: int, end: int) -> int:
-    """The end of the shortest match that begins at `begin`, where one ends at `end`: sought with doubled steps, then halved ones."""
+    """Return the end of the shortest match that starts at `begin`, given that some match ends at `end`.
+
+    Uses an exponential search followed by a binary search.
+    """
 
     def matches(limit: int) -> bool:
         return bool(program.Match(_FROM_START, data, begin, limit)[0][0] >= 0)
 
-    low, high = begin - 1, begin  # no match ends at `low`, or before it
+    low, high = begin - 1, begin  # Invariant: no match ends at or before `low`.
     while high < end and not matches(high):
         low, high = high, min(end, begin + 2 * (high - begin) + 1)
     while high - low > 1:

@@ -1,16 +1,18 @@
-r"""PostgreSQL's advanced regular expressions (manual, 9.7.3), translated for Python's `re` and RE2.
+r"""Translation of PostgreSQL's advanced regular expressions (AREs; manual, 9.7.3) for Python's `re` and RE2.
 
-    pattern, flags ─▶ parse (a tree) ─▶ source ─▶ Expression (regex_engine.py), cached by (pattern, flags)
+    pattern, flags ─▶ parse (a tree) ─▶ source ─▶ Expression, cached by (pattern, flags)
 
-* **Syntax.** A parser of our own reads the ARE syntax (classes, \m \M \y, embedded options, expanded syntax, bounds) and
-  writes what both engines read. Letters, digits and spaces are ASCII's, as in PostgreSQL under the C collation, and so are the
-  letters whose case is ignored: both cases are written out.
-* **Which match.** PostgreSQL takes the longest match from the leftmost start, or the shortest where the first quantifier
-  is non-greedy; the engines take the first alternative that works. The parser notices where the two can differ (alternatives that
-  may begin with the same character, quantifiers of both kinds, a repetition that can swallow the beginning of a later optional
-  part), and the end is settled before the groups are looked for.
-* **Time.** RE2 runs automata, as PostgreSQL does. What it has not, back references and look-around, is left to `re`, which
-  backtracks and may take any time: it can be interrupted, and the caller has to do it.
+* **Syntax.** A custom parser reads the ARE syntax (classes, \m \M \y, embedded options, expanded syntax, bounds) and
+  emits a pattern that both engines accept. As in PostgreSQL under the C collation, the letter, digit and space classes
+  are ASCII-only, and so is case-insensitive matching, which is implemented by writing out both cases.
+* **Match selection.** PostgreSQL picks the longest match at the leftmost start, or the shortest if the first quantifier
+  is non-greedy, whereas the engines pick the first alternative that succeeds. The parser detects patterns where this
+  can differ: alternatives that may start with the same character, a mix of greedy and non-greedy quantifiers, or a
+  repetition that can consume the start of a later optional part. For those, `frontend.sql.functions.regex_engine` determines
+  the end of the match before it captures groups.
+* **Running time.** RE2 uses finite automata, as PostgreSQL does. It lacks back references and look-around, so such
+  patterns go to `re`, which backtracks and can take arbitrarily long. `re` can be interrupted, and the caller is
+  responsible for doing so.
 """
 
 from __future__ import annotations
@@ -28,9 +30,10 @@ REPEAT_MAX = 255
 _WORD_BEGINS = "(?<![a-zA-Z0-9_])(?=[a-zA-Z0-9_])"
 _WORD_ENDS = "(?<=[a-zA-Z0-9_])(?![a-zA-Z0-9_])"
 _NO_BOUNDARY = (
-    "(?:(?<=[a-zA-Z0-9_])(?=[a-zA-Z0-9_])|(?<![a-zA-Z0-9_])(?![a-zA-Z0-9_]))"  # RE2's \B matches within characters
+    # RE2's \B would also match inside a multibyte character.
+    "(?:(?<=[a-zA-Z0-9_])(?=[a-zA-Z0-9_])|(?<![a-zA-Z0-9_])(?![a-zA-Z0-9_]))"
 )
-OTHER = 128  # stands for every character outside ASCII in a character set
+OTHER = 128  # Represents all non-ASCII characters in a character set.
 EVERYTHING = frozenset(range(129))
 WORD = frozenset(code for code in range(128) if chr(code).isalnum() or chr(code) == "_")
 NEWLINE = frozenset({10})
@@ -67,7 +70,7 @@ _CLASS_SOURCE: dict[str, str] = {
     "word": "a-zA-Z0-9_",
     "ascii": r"\x00-\x7f",
 }
-# Inside of brackets: everything but the class.
+# The complement of each class, for use inside a bracket expression.
 _COMPLEMENT_SOURCE = {
     "digit": r"\x00-/:-" + chr(sys.maxunicode),
     "space": r"\x00-\x08\x0e-\x1f!-" + chr(sys.maxunicode),
@@ -94,13 +97,18 @@ _COUNT = re.compile(r"\{([0-9]+)(,([0-9]*))?")
 
 
 def invalid(reason: str) -> SqlError:
-    """2201B in PostgreSQL's words."""
+    """Build the 2201B error for an invalid pattern. `reason` uses PostgreSQL's wording."""
     return SqlError("2201B", f"invalid regular expression: {reason}")
 
 
 @dataclass(frozen=True, slots=True)
 class Flags:
-    """Matching options. `newline_any`: `.` and `[^` stop at newlines; `newline_anchors`: ^ and $ match at lines."""
+    """Matching options.
+
+    Attributes:
+        newline_any: `.` and negated bracket expressions do not match a newline.
+        newline_anchors: `^` and `$` also match at the start and end of each line.
+    """
 
     ignore_case: bool = False
     newline_any: bool = False
@@ -114,21 +122,22 @@ class Flags:
 
 @dataclass(slots=True)
 class Node:
-    """A parsed piece: Python source, what it can begin with, and what is known of its matches.
+    """A parsed subexpression: its translated source and the known properties of its matches.
 
     Attributes:
-        kind: "piece", "sequence" (of `parts`), "alternatives" (`parts`) or "group" (around the one in `parts`).
-        first: characters (OTHER for all outside ASCII) that a match can begin with.
-        nullable: it can match the empty string.
-        width_max: most characters that it can match, None for any number.
-        prefers: "long", "short" or "" (fixed), PostgreSQL's greediness.
-        single: the character set where it matches exactly one character, else None.
-        last: characters that a match can end with.
-        ways: in which `re` can try to match it from one place; an unbounded repetition counts for UNBOUNDED_WAYS.
-        ways_at_end: the same where nothing follows that could fail.
-        repeats: it is a quantified piece of more than one character, or of parts.
-        capture: number of the capturing group that it is, else 0.
-        set_source: the inside of a bracket expression for `single`, "" where there is none.
+        kind: "piece" (a leaf), "sequence" or "alternatives" (of `parts`), or "group" (around the only part).
+        first: The characters that a match can start with. OTHER represents all non-ASCII characters.
+        nullable: Whether the node can match the empty string.
+        width_max: The maximum length of a match in characters, or None if it is unbounded.
+        prefers: PostgreSQL's greediness attribute: "long", "short" or "" (no preference).
+        single: The character set if the node matches exactly one character, otherwise None.
+        last: The characters that a match can end with.
+        ways: The number of ways in which `re` can try to match the node from one position. An unbounded
+            repetition counts as UNBOUNDED_WAYS.
+        ways_at_end: Like `ways`, but for the case that nothing after the node can fail.
+        repeats: Whether the node is a variable repetition of something other than a single character.
+        capture: The group number if the node is a capturing group, otherwise 0.
+        set_source: The contents of a bracket expression equivalent to `single`, or "" if there is none.
     """
 
     source: str
@@ -161,7 +170,7 @@ def _escape(character: str) -> str:
 
 
 def _both_cases(character: str) -> str:
-    """The letter in both cases; "" where it has none."""
+    """Return the lower-case and upper-case forms of an ASCII letter, or "" for any other character."""
     return character.lower() + character.upper() if character.isascii() and character.isalpha() else ""
 
 
@@ -182,9 +191,9 @@ class _Parser:
         self.overlapping_branches = False
         self.saw_short = False
         self.saw_long = False
-        self.lookarounds = 0  # that are open
-        self.looks_ahead = False  # the meaning of a span depends on what follows it
-        self.regular = True  # nothing in it is beyond an automaton
+        self.lookarounds = 0  # The number of look-around groups currently open.
+        self.looks_ahead = False  # Whether a span matches depends on the text after it.
+        self.regular = True  # No construct so far needs more than a finite automaton.
         self.refers_back = False
         self.groups_ending_empty: list[int] = []
 
@@ -197,7 +206,7 @@ class _Parser:
         return self.place >= len(self.text)
 
     def skip_ignored(self) -> None:
-        """Comments, and white space in expanded syntax."""
+        """Skip comments and, in expanded syntax, whitespace."""
         while True:
             if self.flags.expanded and not self.at_end():
                 if self.text[self.place] in " \t\n\r\v\f":
@@ -308,7 +317,7 @@ class _Parser:
             width = _add_widths(width, part.width_max)
             ways = min(WAYS_MAX, ways * part.ways)
         prefers = next((part.prefers for part in parts if part.prefers), "")
-        self._settle_swallowed(parts)
+        self._detect_ambiguous_repetition(parts)
         return Node(
             _joined(parts),
             first,
@@ -322,8 +331,8 @@ class _Parser:
             ways_at_end=ways_at_end,
         )
 
-    def _settle_swallowed(self, parts: list[Node]) -> None:
-        """Notice `a?(ab)?`: an engine that is glad with the first `a` does not look for the longer match."""
+    def _detect_ambiguous_repetition(self, parts: list[Node]) -> None:
+        """Detect patterns such as `a?(ab)?`, where a first-match engine accepts `a` and misses the longer match."""
         varying: frozenset[int] = frozenset()
         for part in parts:
             if part.repeats and varying & part.first:
@@ -402,7 +411,7 @@ class _Parser:
         return low, high, f"{{{low}}}" if found[2] is None else f"{{{low},{'' if high is None else high}}}"
 
     def atom(self) -> tuple[Node, bool]:
-        """One atom, and whether it is a constraint (which no quantifier may follow)."""
+        """Parse one atom and return (node, whether it is a constraint). A constraint cannot be quantified."""
         character = self.peek()
         if character == "(":
             return self.parenthesis()
@@ -460,7 +469,7 @@ class _Parser:
         if self.peek() != ")":
             raise invalid("parentheses () not balanced")
         self.place += 1
-        if lookaround:  # what is inside does not decide which match is taken
+        if lookaround:  # The contents of a look-around do not affect match selection.
             self.saw_long, self.saw_short, self.overlapping_branches = before
         return inner
 
@@ -520,7 +529,7 @@ class _Parser:
         return self.literal(chr(self.character_escape())), False
 
     def character_escape(self) -> int:
-        """The code of the character that the escape at `place` (after the backslash) means."""
+        """Consume the escape at `place`, just after its backslash, and return the code point that it denotes."""
         character = self.text[self.place]
         self.place += 1
         if character in _CHARACTER_ESCAPES:
@@ -640,7 +649,7 @@ class _Parser:
 
 
 def _lookbehind(opening: str, inner: Node) -> str:
-    """Python wants one width in a look-behind; what has several is refused."""
+    """Return the source of a look-behind. Raises 0A000 for a variable width, which `re` does not support."""
     source = f"{opening}{inner.source})"
     try:
         re.compile(python_source(source), re.ASCII)
@@ -651,7 +660,7 @@ def _lookbehind(opening: str, inner: Node) -> str:
 
 
 def _beginnings(parts: list[Node]) -> tuple[frozenset[int], bool]:
-    """What a sequence can begin with, and whether it can be empty."""
+    """Return (the characters that a sequence can start with, whether it can match the empty string)."""
     first: frozenset[int] = frozenset()
     for part in parts:
         first |= part.first
@@ -665,16 +674,19 @@ def _reversed(node: Node) -> Node:
 
 
 def _joined(parts: list[Node]) -> str:
-    r"""The source of a sequence. \m before a character of a word, and \M after one, are plain boundaries, which RE2 has."""
+    r"""Concatenate the sources of a sequence.
+
+    \m before a word character and \M after one are rewritten to the plain word boundary \b, which RE2 supports.
+    """
     sources = [part.source for part in parts]
     for place, part in enumerate(parts):
         if part.source == _WORD_BEGINS and place + 1 < len(parts):
-            neighbour = parts[place + 1]
-            if not neighbour.nullable and neighbour.first <= WORD:
+            adjacent = parts[place + 1]
+            if not adjacent.nullable and adjacent.first <= WORD:
                 sources[place] = r"\b"
         elif part.source == _WORD_ENDS and place:
-            neighbour = parts[place - 1]
-            if not neighbour.nullable and neighbour.last <= WORD:
+            adjacent = parts[place - 1]
+            if not adjacent.nullable and adjacent.last <= WORD:
                 sources[place] = r"\b"
     return "".join(sources)
 
@@ -692,7 +704,7 @@ _DIRECTOR = re.compile(r"\(\?([a-zA-Z]+)\)")
 
 
 def _embedded(pattern: str, flags: Flags) -> tuple[str, Flags]:
-    """Strip ***: and *** =, and the embedded options at the beginning."""
+    """Strip a leading `***:` or `***=` director and embedded options, and return (pattern, updated flags)."""
     if pattern.startswith("***="):
         return pattern[4:], Flags(flags.ignore_case, literal=True)
     if pattern.startswith("***:"):
@@ -711,7 +723,10 @@ def _embedded(pattern: str, flags: Flags) -> tuple[str, Flags]:
 
 
 def apply_options(flags: Flags, letters: str) -> Flags:
-    """Flags changed by option letters (manual, table 9.24). 22023 for an unknown letter; "g" is the caller's."""
+    """Return `flags` modified by option letters (PostgreSQL manual, table 9.24).
+
+    The caller must handle and remove "g". Raises 22023 for an unknown letter, and 0A000 for "b" and "e".
+    """
     ignore_case, newline_any, newline_anchors = flags.ignore_case, flags.newline_any, flags.newline_anchors
     expanded, literal = flags.expanded, flags.literal
     for place, letter in enumerate(letters):
@@ -742,7 +757,7 @@ def apply_options(flags: Flags, letters: str) -> Flags:
 
 @lru_cache(maxsize=2048)
 def compile_expression(pattern: str, flags: Flags = Flags()) -> Expression:
-    """The compiled form of a pattern. 2201B for an invalid one, 0A000 for what is not supported."""
+    """Compile a pattern, with caching. Raises 2201B if it is invalid and 0A000 if it is unsupported."""
     if not flags.literal:
         pattern, flags = _embedded(pattern, flags)
     if flags.literal:
@@ -754,11 +769,11 @@ def compile_expression(pattern: str, flags: Flags = Flags()) -> Expression:
         regular = parser.regular and not any(each in tree.source for each in (_WORD_BEGINS, _WORD_ENDS, _NO_BOUNDARY))
         regular = regular and linear(tree.source)
         mixed = parser.saw_long and parser.saw_short
-        settle = (mixed or parser.overlapping_branches) and (regular or not parser.looks_ahead)
+        needs_length_search = (mixed or parser.overlapping_branches) and (regular or not parser.looks_ahead)
         return Expression(
             tree.source,
             re.ASCII | (re.IGNORECASE if flags.ignore_case and parser.refers_back else 0),
-            mode=(tree.prefers or "long") if settle else "",
+            mode=(tree.prefers or "long") if needs_length_search else "",
             width_max=tree.width_max,
             ways=tree.ways_at_end,
             regular=regular,

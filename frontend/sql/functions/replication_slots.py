@@ -1,6 +1,6 @@
-"""Replication management functions and snapshots (PostgreSQL's manual, 9.27.5 and 9.27.6): those about logical slots.
+"""Functions for logical replication slots and snapshot export (PostgreSQL manual, 9.27.5 and 9.27.6).
 
-The output plugin is pgoutput, whose messages are binary. What waits for the journal does so in `Context.system`.
+The output plugin is pgoutput, whose messages are binary. Any waiting for the journal happens in `Context.system`.
 """
 
 from __future__ import annotations
@@ -69,14 +69,14 @@ def pg_logical_slot_peek_binary_changes(
 def pg_logical_slot_get_changes(
     context: Context, name: str | None, upto_lsn: int | None, count_max: int | None, options: list[Any] | None
 ) -> Steps[list[ChangeRow]]:
-    return _refused(context, name, options, "pg_logical_slot_get_changes")
+    return _reject_text_output(context, name, options, "pg_logical_slot_get_changes")
 
 
 @set_returning("pg_logical_slot_peek_changes(name,pg_lsn,int4,_text)", context=True, blocking=True)
 def pg_logical_slot_peek_changes(
     context: Context, name: str | None, upto_lsn: int | None, count_max: int | None, options: list[Any] | None
 ) -> Steps[list[ChangeRow]]:
-    return _refused(context, name, options, "pg_logical_slot_peek_changes")
+    return _reject_text_output(context, name, options, "pg_logical_slot_peek_changes")
 
 
 @scalar("pg_export_snapshot()", context=True, blocking=True)
@@ -97,8 +97,10 @@ def _changes(
     return (yield from context.system.slots.changes(slot, upto_lsn, count_max, pairs, consumes=consumes))
 
 
-def _refused(context: Context, name: str | None, options: list[Any] | None, function: str) -> Steps[list[ChangeRow]]:
-    """The textual functions look at everything, too, before they say that they are the wrong ones."""
+def _reject_text_output(
+    context: Context, name: str | None, options: list[Any] | None, function: str
+) -> Steps[list[ChangeRow]]:
+    """Validate the slot and options, then raise 0A000 because the text functions cannot return binary output."""
     slot, pairs = _checked(name, options)
     yield from context.system.slots.changes(slot, 1, None, pairs, consumes=False)
     raise SqlError(
@@ -109,7 +111,10 @@ def _refused(context: Context, name: str | None, options: list[Any] | None, func
 
 
 def _checked(name: str | None, options: list[Any] | None) -> tuple[str, list[tuple[str, str]]]:
-    """The slot, and the output plugin's options, which come as names and values in turn."""
+    """Validate the arguments and return (slot name, plugin options as (name, value) pairs).
+
+    `options` is a flat array of alternating names and values.
+    """
     if name is None:
         raise SqlError("22004", "slot name must not be null")
     if options is None:

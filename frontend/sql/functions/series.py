@@ -1,4 +1,4 @@
-"""generate_series (PostgreSQL's manual, 9.25). Integer series are Python ranges: no code of ours runs a row."""
+"""generate_series (PostgreSQL manual, 9.25). Integer series are Python ranges, so no Python code runs per row."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def _numerics(start: Decimal, stop: Decimal, step: Decimal) -> Iterator[Decimal]
         current = add_exactly(current, step)
 
 
-def _moments(start: int, stop: int, step: Interval, advance: Callable[[int], int]) -> Iterator[int]:
+def _timestamps(start: int, stop: int, step: Interval, advance: Callable[[int], int]) -> Iterator[int]:
     direction = interval_key(step)
     current = start
     while current <= stop if direction > 0 else current >= stop:
@@ -71,7 +71,7 @@ def _check_step(step: Interval) -> None:
 @set_returning("generate_series(timestamp,timestamp,interval)")
 def generate_timestamps(start: int, stop: int, step: Interval) -> Iterable[int]:
     _check_step(step)
-    return _moments(start, stop, step, lambda current: timestamp_plus_interval(current, step))
+    return _timestamps(start, stop, step, lambda current: timestamp_plus_interval(current, step))
 
 
 @set_returning(
@@ -82,7 +82,7 @@ def generate_timestamps(start: int, stop: int, step: Interval) -> Iterable[int]:
 def generate_timestamps_with_zone(
     context: Context, start: int, stop: int, step: Interval, zone: str | None = None
 ) -> Iterable[int]:
-    """Days and months are counted in the session's zone, or in the zone that is given."""
+    """Generate a timestamptz series, adding days and months in `zone` or else the session's time zone."""
     place = context_zone(context) if zone is None else zone_by_name(zone)
     _check_step(step)
-    return _moments(start, stop, step, lambda current: timestamptz_plus_interval_in(place, current, step))
+    return _timestamps(start, stop, step, lambda current: timestamptz_plus_interval_in(place, current, step))

@@ -1,6 +1,7 @@
-"""Server signalling functions (PostgreSQL's manual, 9.28.2): ending what another session of this node does, or the session.
+"""Server signaling functions (PostgreSQL manual, 9.28.2): cancel a query or terminate a session on this node.
 
-A role that has the rights of the session's role may do that, and pg_signal_backend; to superusers' sessions only superusers.
+The caller needs the privileges of the target session's role or of pg_signal_backend. Only a superuser may signal a
+superuser's session.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ WAIT_SECONDS = 0.01
 
 
 class _Signal(NamedTuple):
-    """What refusals call it."""
+    """The phrases that describe a signal in its permission-denied error."""
 
     action: str
     of_others: str
@@ -34,7 +35,7 @@ _TERMINATE = _Signal(
 
 @scalar("pg_cancel_backend(int4)", context=True)
 def pg_cancel_backend(context: Context, process_id: int) -> bool:
-    """Cancel what the session runs; true where there is such a session, also if it runs nothing."""
+    """Cancel a session's current query. Return True if the session exists, even if it is idle."""
     if not _may_signal(context, process_id, _CANCEL):
         return False
     context.system.cancel(process_id)
@@ -43,7 +44,10 @@ def pg_cancel_backend(context: Context, process_id: int) -> bool:
 
 @scalar("pg_terminate_backend(int4,int8)", context=True, blocking=True)
 def pg_terminate_backend(context: Context, process_id: int, timeout_ms: int) -> Generator[float, None, bool]:
-    """End a session. With a timeout above 0 it waits until the session is gone, and says whether it is."""
+    """Terminate a session. Return False if it does not exist.
+
+    If `timeout_ms` is above 0, wait for the session to end, and return False with a warning if it does not end in time.
+    """
     if timeout_ms < 0:
         raise SqlError("22003", '"timeout" must not be negative')
     if not _may_signal(context, process_id, _TERMINATE):
@@ -65,7 +69,7 @@ def pg_terminate_backend(context: Context, process_id: int, timeout_ms: int) -> 
 
 
 def _may_signal(context: Context, process_id: int, signal: _Signal) -> bool:
-    """False where there is no such session; 42501 where it is not for the current role to signal."""
+    """Check whether the session exists, with a warning if not. Raises 42501 if the role may not signal it."""
     role = context.system.role_of(process_id)
     if role is None:
         context.notice("01000", f"PID {process_id} is not a PostgreSQL backend process", severity="WARNING")
@@ -76,7 +80,7 @@ def _may_signal(context: Context, process_id: int, signal: _Signal) -> bool:
         who = "the SUPERUSER attribute"
         detail = f"Only roles with {who} may {signal.of_others} of roles with {who}."
     else:
-        allowed = principal.has_rights_of(role) or principal.has_rights_of(SIGNAL_BACKEND_ROLE_OID)
+        allowed = principal.has_privileges_of(role) or principal.has_privileges_of(SIGNAL_BACKEND_ROLE_OID)
         detail = (
             f'Only roles with privileges of the role {signal.whose} or with privileges of the "pg_signal_backend" role may '
             f"{signal.of_this}."

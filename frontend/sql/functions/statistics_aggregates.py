@@ -1,8 +1,8 @@
-"""Statistics aggregates (PostgreSQL's manual, 9.21): variance and deviation, covariance, correlation, regression.
+"""Statistical aggregates (PostgreSQL manual, 9.21): variance, standard deviation, covariance, correlation, regression.
 
-Integers and numerics accumulate N, ΣX and ΣX² exactly and divide once, with PostgreSQL's scale. Floats use the
-Youngs–Cramer update (Youngs and Cramer, "Some results relevant to choice of sum and sum-of-product algorithms",
-Technometrics 13, 1971), which PostgreSQL uses too, so that the last digits agree.
+For integers and numerics, N, ΣX and ΣX² are accumulated exactly and divided once, with PostgreSQL's scale. Floats use
+the Youngs–Cramer update (Youngs and Cramer, "Some results relevant to choice of sum and sum-of-product algorithms",
+Technometrics 13, 1971), as PostgreSQL does, so that the results agree to the last digit.
 """
 
 from __future__ import annotations
@@ -65,8 +65,8 @@ class NumericSpread:
 # ── floating point ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class _FloatMoments:
-    """N, ΣX and Σ(X-mean)²."""
+class _FloatSums:
+    """Accumulates N, ΣX and Σ(X-mean)² with the Youngs–Cramer update."""
 
     def __init__(self) -> None:
         self.count = 0.0
@@ -89,14 +89,14 @@ class _FloatMoments:
 
 
 @aggregate("avg(float4)", "avg(float8)")
-class AverageFloat(_FloatMoments):
+class AverageFloat(_FloatSums):
     """avg of floats → float8."""
 
     def result(self) -> float | None:
         return self.total / self.count if self.count else None
 
 
-class FloatSpread(_FloatMoments):
+class FloatSpread(_FloatSums):
     """variance and stddev of floats."""
 
     def __init__(self, sample: bool, root: bool) -> None:
@@ -115,7 +115,7 @@ def _maker(kind: Callable[[bool, bool], Accumulator], sample: bool, root: bool) 
     return lambda: kind(sample, root)
 
 
-_SPREADS = {  # name → sample (not population), root (deviation, not variance)
+_SPREADS = {  # name → (sample rather than population, standard deviation rather than variance)
     "variance": (True, False),
     "var_samp": (True, False),
     "var_pop": (False, False),
@@ -133,7 +133,7 @@ for _name, (_sample, _root) in _SPREADS.items():
 
 
 class Pairs:
-    """N, ΣX, ΣY and the centred sums of X², Y² and XY, over pairs given as (Y, X) like SQL's regression functions."""
+    """Accumulates N, ΣX, ΣY and the centered sums of X², Y² and XY. Arguments are (Y, X), as in SQL."""
 
     def __init__(self, finish: Callable[[Pairs], Any]) -> None:
         self.finish = finish
@@ -190,7 +190,8 @@ def _determination(pairs: Pairs) -> float | None:
     return 1.0 if pairs.yy == 0 else (pairs.xy * pairs.xy) / (pairs.xx * pairs.yy)
 
 
-_PAIR_RESULTS: dict[str, tuple[int, Callable[[Pairs], float | None]]] = {  # name → fewest pairs, result
+# name → (minimum number of pairs, final function)
+_PAIR_RESULTS: dict[str, tuple[int, Callable[[Pairs], float | None]]] = {
     "regr_sxx": (1, lambda pairs: pairs.xx),
     "regr_syy": (1, lambda pairs: pairs.yy),
     "regr_sxy": (1, lambda pairs: pairs.xy),

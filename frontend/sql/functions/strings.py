@@ -1,9 +1,11 @@
-"""String functions (PostgreSQL's manual, 9.4), except patterns (`pattern_matching`), templates (`formatting`) and bytea
-(`binary_strings`).
+"""String functions (PostgreSQL manual, 9.4).
 
-A text value is a Python str, so positions are characters and no function decodes anything. The database is UTF-8 with the
-C collation: lengths and chr/ascii are Unicode's, letters are ASCII's. Results are bounded as in PostgreSQL: what would
-exceed 1 GiB is 54000 before memory is taken.
+Pattern matching is in `pattern_matching`, to_char templates are in `date_formatting` and `number_formatting`, and bytea
+functions are in `binary_strings`.
+
+A text value is a Python str, so positions count characters and no function needs to decode. The database is UTF-8 with
+the C collation: lengths, chr and ascii use Unicode code points, but only ASCII letters have case. Result sizes are
+limited as in PostgreSQL: a result above 1 GiB raises 54000 before any memory is allocated.
 """
 
 from __future__ import annotations
@@ -17,8 +19,8 @@ from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import VALUE_BYTES_MAX, heavy
-from frontend.sql.functions.size_limits import TEXT_BYTES_MAX, limited
+from frontend.evaluation.large_values import VALUE_BYTES_MAX, check_value_size
+from frontend.sql.functions.size_limits import TEXT_BYTES_MAX, check_result_size
 from frontend.sql.functions.text_output import cast_to_text, element_type, output_function, output_text, types_for
 from frontend.types.integers import parse_integer, saturating_int
 from storage.encoding.ascii_case import lower_ascii, upper_ascii
@@ -28,8 +30,8 @@ from storage.encoding.ascii_case import lower_ascii, upper_ascii
 
 @scalar("textcat(text,text)")
 def textcat(left: str, right: str) -> str:
-    if len(left) + len(right) > VALUE_BYTES_MAX:  # a recursive query doubles a text with every row
-        limited(octet_length(left) + octet_length(right))
+    if len(left) + len(right) > VALUE_BYTES_MAX:  # A recursive query can double a text with every row.
+        check_result_size(octet_length(left) + octet_length(right))
     return left + right
 
 
@@ -104,7 +106,11 @@ def initcap(text: str) -> str:
 
 
 def substring_bounds(start: int, count: int | None) -> tuple[int, int | None]:
-    """Python's slice bounds of SQL's substring from `start` (1-based, any integer) for `count`."""
+    """Convert SQL's substring arguments to Python slice bounds.
+
+    `start` is 1-based and may be zero or negative. A `count` of None means the rest of the string, and a negative one
+    raises 22011.
+    """
     if count is None:
         return max(start - 1, 0), None
     end = start + count
@@ -137,7 +143,7 @@ def right(text: str, count: int) -> str:
 
 
 def overlay_at(whole: Any, replacement: Any, start: int, count: int) -> Any:
-    """SQL's overlay for text and bytea."""
+    """Implement SQL's overlay for text and bytea: replace `count` units from the 1-based `start`."""
     if start <= 0:
         raise SqlError("22011", "negative substring length not allowed")
     if start + count > 2**31 - 1:
@@ -214,14 +220,14 @@ def _too_long() -> SqlError:
 
 
 def _padding(missing: int, fill: str) -> str:
-    heavy(missing)
+    check_value_size(missing)
     return (fill * (missing // len(fill) + 1))[:missing]
 
 
 @scalar("lpad(text,int4,text)")
 def lpad(text: str, width: int, fill: str) -> str:
     width = max(width, 0)
-    if 4 * width > TEXT_BYTES_MAX:  # four bytes a character at most
+    if 4 * width > TEXT_BYTES_MAX:  # A character takes up to four bytes.
         raise _too_long()
     if width <= len(text):
         return text[:width]
@@ -252,7 +258,7 @@ def rpad_spaces(text: str, width: int) -> str:
 def repeat(text: str, count: int) -> str:
     if count > 0 and octet_length(text) * count > TEXT_BYTES_MAX - 4:
         raise _too_long()
-    heavy(len(text) * count)
+    check_value_size(len(text) * count)
     return text * count
 
 
@@ -266,8 +272,9 @@ def replace(text: str, old: str, new: str) -> str:
     if not old:
         return text
     growth = len(new) - len(old)
-    if growth > 0 and len(text) * len(new) > VALUE_BYTES_MAX:  # it might grow beyond that: then it is worth counting
-        limited(len(text) + growth * text.count(old))
+    # Count the occurrences only if the result could exceed the limit.
+    if growth > 0 and len(text) * len(new) > VALUE_BYTES_MAX:
+        check_result_size(len(text) + growth * text.count(old))
     return text.replace(old, new)
 
 
@@ -336,7 +343,10 @@ def to_bin_bigint(number: int) -> str:
 
 @scalar("string_to_array(text,text)", "string_to_array(text,text,text)")
 def string_to_array(text: str | None, delimiter: str | None, null_text: str | None = None) -> list[str | None] | None:
-    """A NULL delimiter cuts into characters, an empty one not at all; fields equal to `null_text` become NULL."""
+    """Split `text` at `delimiter`, replacing fields that equal `null_text` with NULL.
+
+    A NULL delimiter splits the text into characters, and an empty delimiter does not split it.
+    """
     if text is None:
         return None
     if not text:
@@ -374,7 +384,7 @@ def array_to_string(
     argument_types: tuple[int, ...],
     result_type: int,
 ) -> str | None:
-    """NULL elements are left out unless `null_text` stands for them."""
+    """Join the elements with `delimiter`. NULL elements are replaced by `null_text`, or omitted if it is None."""
     if array is None or delimiter is None:
         return None
     output = output_function(element_type(argument_types[0]), context)
@@ -412,7 +422,7 @@ _PLAIN_IDENTIFIER = re.compile(r"[a-zA-Z_\u0080-\U0010ffff][a-zA-Z0-9_$\u0080-\U
 
 @scalar("parse_ident(text,bool)")
 def parse_ident(text: str, strict: bool) -> list[str]:
-    """A qualified name's parts, quotes taken off and unquoted letters made small."""
+    """Split a qualified name into its identifiers, removing quotes and lower-casing unquoted ones."""
 
     def invalid(detail: str | None = None) -> SqlError:
         return SqlError("22023", f'string is not a valid identifier: "{text}"', detail=detail)
@@ -480,7 +490,7 @@ def _integer_argument(value: Any, oid: int, context: Context) -> int:
 def format_text(
     context: Context, template: str | None, *arguments: Any, argument_types: tuple[int, ...], result_type: int
 ) -> str | None:
-    """%s, %I and %L with positions and widths; %% is a percent sign."""
+    """Implement format(): %s, %I and %L with optional positions and widths, and %% for a percent sign."""
     if template is None:
         return None
     types = types_for(arguments, argument_types[1:])
@@ -557,7 +567,7 @@ def format_text(
                 text = quote_identifier(text)
             elif conversion == "L":
                 text = quote_literal(text)
-        limited(width)
+        check_result_size(width)
         result.append(text.ljust(width) if align_left else text.rjust(width))
         place = found.end()
 
@@ -587,7 +597,7 @@ _UNICODE_ESCAPE = re.compile(r"\\(?:(\\)|u?([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|U
 
 @scalar("unistr(text)")
 def unistr(text: str) -> str:
-    """Unicode escapes in a text value: \\XXXX, \\uXXXX, \\+XXXXXX, \\UXXXXXXXX, surrogate pairs joined."""
+    """Decode the Unicode escapes \\XXXX, \\uXXXX, \\+XXXXXX and \\UXXXXXXXX, combining surrogate pairs."""
     result: list[str] = []
     high: int | None = None
     place = 0

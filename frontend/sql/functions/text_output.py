@@ -1,7 +1,8 @@
-"""Values of any type as text, for functions that take "any": concat, format, ||, quote_literal, array_to_string.
+"""Conversion of any value to text, for functions that accept "any": concat, format, ||, quote_literal and others.
 
-PostgreSQL has two ways: the type's output function (`output_text`: true is "t") and the cast to text (`cast_to_text`: true
-is "true", bpchar loses its padding). Which one a function uses is visible, so both are here.
+PostgreSQL has two conversions: the type's output function (`output_text`, where true is "t") and the cast to text
+(`cast_to_text`, where true is "true" and bpchar loses its padding). The choice is visible in a function's result, so
+both are provided.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _PLAIN_INTEGERS = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID})
 
 
 def output_text(value: Any, oid: int, context: Context) -> str:
-    """The type's output function."""
+    """Convert a value to text with the output function of type `oid`."""
     if oid in _PLAIN_TEXT:
         return str(value)
     if oid in _PLAIN_INTEGERS:
@@ -30,7 +31,7 @@ def output_text(value: Any, oid: int, context: Context) -> str:
 
 
 def cast_to_text(value: Any, oid: int, context: Context) -> str:
-    """value::text."""
+    """Convert a value of type `oid` to text as `value::text` does."""
     if oid == oids.BOOL:
         return "true" if value else "false"
     if oid == oids.BPCHAR:
@@ -41,7 +42,7 @@ def cast_to_text(value: Any, oid: int, context: Context) -> str:
 
 
 def output_function(oid: int, context: Context) -> Callable[[Any], str]:
-    """`output_text` of one type, resolved once for many values."""
+    """Return a function equivalent to `output_text` for one type, so that the type is looked up only once."""
     if oid in _PLAIN_TEXT or oid in _PLAIN_INTEGERS:
         return str
     output = type_by_oid(oid).output
@@ -49,13 +50,13 @@ def output_function(oid: int, context: Context) -> Callable[[Any], str]:
 
 
 def types_for(arguments: Sequence[Any], argument_types: Sequence[int]) -> Sequence[int]:
-    """One type an argument: the last type stands for the spread elements of a VARIADIC array."""
+    """Return one type per argument, repeating the last type for the expanded elements of a VARIADIC array."""
     missing = len(arguments) - len(argument_types)
     return [*argument_types, *list(argument_types[-1:]) * missing] if missing > 0 else argument_types
 
 
 def element_type(oid: int) -> int:
-    """The OID of the elements of an array type, int2vector and oidvector included."""
+    """Return the element type OID of an array type, including int2vector and oidvector."""
     if oid == oids.INT2VECTOR:
         return oids.INT2
     if oid == oids.OIDVECTOR:

@@ -1,4 +1,4 @@
-"""The extension unaccent (PostgreSQL's manual, F.50): texts without accents, for searching."""
+"""The unaccent extension (PostgreSQL manual, F.50): removes accents from text, for accent-insensitive search."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from frontend.builtin.registry import scalar
 
 @cache
 def _replacements() -> dict[int, str]:
-    """By character. The file has them by what they become: {"A": "ÀÁÂ…"}, as a PostgreSQL has answered for each character."""
+    """Load the translation table from code point to replacement text.
+
+    The file was recorded from PostgreSQL's result for each character, and is grouped by replacement: {"A": "ÀÁÂ…"}.
+    """
     groups: dict[str, str] = json.loads(files("frontend.builtin").joinpath("unaccent.json").read_text("utf-8"))
     return {ord(character): plain for plain, characters in groups.items() for character in characters}
 

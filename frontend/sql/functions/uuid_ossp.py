@@ -1,4 +1,4 @@
-"""The extension uuid-ossp (PostgreSQL's manual, F.49): UUIDs of versions 1, 3, 4 and 5, and the name spaces of 3 and 5."""
+"""The uuid-ossp extension (PostgreSQL manual, F.49): UUID versions 1, 3, 4 and 5, and the standard namespaces."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _CONSTANTS = {
     "uuid_ns_x500": uuid.NAMESPACE_X500,
 }
 _MULTICAST = 1 << 40
-"""The bit of a network address that no card has."""
+"""The multicast bit of a MAC address, which is never set in the address of a real network card."""
 
 
 for _name, _value in _CONSTANTS.items():
@@ -29,7 +29,7 @@ def uuid_generate_v1() -> str:
 
 @scalar("uuid-ossp.uuid_generate_v1mc()")
 def uuid_generate_v1mc() -> str:
-    """With a random network address in place of the node's."""
+    """Generate a version 1 UUID with a random multicast MAC address instead of the host's."""
     return str(uuid.uuid1(int.from_bytes(os.urandom(6)) | _MULTICAST))
 
 

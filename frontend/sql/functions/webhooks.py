@@ -1,4 +1,4 @@
-"""Webhooks (docs/stream.md): sys.create_webhook and its kin."""
+"""SQL functions that manage webhooks (docs/stream.md), such as sys.create_webhook."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ from frontend.evaluation.context import Context
 def create_webhook(
     context: Context, name: str, url: str, tables: str, secret: str, form: str, attempts: int
 ) -> Generator[float, None, str]:
-    """Have the node send every transaction from now on to an address, in order. Returns the secret that messages are signed with.
+    """Create a webhook that sends every later transaction to `url`, in order, and return its signing secret.
 
-    `tables` is a list such as `account,sales."Order"`, or empty for all; an empty `secret` is replaced by a random one; `format` is one of
-    [docs/stream.md](../stream.md#what-a-line-has); after so many `attempts` a message goes into sys.webhook_failures. For superusers only,
-    since the node can reach what its clients perhaps cannot.
+    `tables` is a list such as `account,sales."Order"`, or empty for all tables. An empty `secret` is replaced by a
+    random one. `format` is one of the formats in [docs/stream.md](../stream.md#what-a-line-has). A message that cannot
+    be delivered in `attempts` tries is recorded in sys.webhook_failures. Only superusers may call this function,
+    because the node may be able to reach addresses that its clients cannot.
     """
     arguments = url, tables, secret, form, attempts
     return str((yield from context.system.change_webhooks("create_webhook", name, *arguments)))
@@ -24,17 +25,17 @@ def create_webhook(
 
 @scalar("sys.drop_webhook(text)", context=True, blocking=True)
 def drop_webhook(context: Context, name: str) -> Generator[float, None, None]:
-    """Send nothing more to a webhook, and forget what could not be delivered."""
+    """Stop sending to a webhook and discard its undelivered messages."""
     yield from context.system.change_webhooks("drop_webhook", name)
 
 
 @scalar("sys.resend_webhook_failures(text)", context=True, blocking=True)
 def resend_webhook_failures(context: Context, name: str) -> Generator[float, None, int]:
-    """Have everything sent once more that a webhook did not get. Returns how many messages that are."""
+    """Resend all messages that could not be delivered to a webhook, and return their number."""
     return int((yield from context.system.change_webhooks("resend_webhook_failures", name)))
 
 
 @scalar("sys.resume_webhook(text)", context=True, blocking=True)
 def resume_webhook(context: Context, name: str) -> Generator[float, None, None]:
-    """Resume a webhook that a [restore](../backups.md#afterwards) has paused, from the position it has in the backup."""
+    """Resume a webhook paused by a [restore](../backups.md#afterwards), from its position in the backup."""
     yield from context.system.change_webhooks("resume_webhook", name)

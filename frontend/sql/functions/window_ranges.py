@@ -1,7 +1,7 @@
-"""in_range: how far a RANGE frame with an offset reaches, for every type that may be its ORDER BY.
+"""The in_range functions, which find the bounds of a RANGE frame with an offset for each supported ORDER BY type.
 
-`in_range(value, base, offset, subtract, less)` tells whether `value` is on the near side of `base` moved by `offset`: moved
-down where `subtract`, and compared with <= where `less`, else with >=.
+`in_range(value, base, offset, subtract, less)` compares `value` with a bound. The bound is `base - offset` if
+`subtract` is true, and otherwise `base + offset`. The comparison is <= if `less` is true, and otherwise >=.
 """
 
 from __future__ import annotations
@@ -100,14 +100,16 @@ def interval_in_range(value: Interval, base: Interval, offset: Interval, subtrac
 
 
 def backward(value: Any, offset: Any, context: Context) -> Any:
-    """An integer, time or timetz moved back, also beyond the bounds of its type and without coming round at midnight: where a frame
-    begins."""
+    """Subtract a frame offset from an integer, time or timetz to get a frame bound.
+
+    The result may lie outside the range of the type, and times do not wrap around at midnight.
+    """
     distance = offset[2] if isinstance(offset, Interval) else offset
     return (value[0] - distance, value[1]) if isinstance(value, tuple) else value - distance
 
 
 def forward(value: Any, offset: Any, context: Context) -> Any:
-    """The same, moved forward."""
+    """Add a frame offset to an integer, time or timetz, with no range check and no wraparound at midnight."""
     distance = offset[2] if isinstance(offset, Interval) else offset
     return (value[0] + distance, value[1]) if isinstance(value, tuple) else value + distance
 
@@ -126,8 +128,8 @@ def timetz_in_range(
     if offset[2] < 0:
         raise negative_offset()
     bound = base[0] - offset[2] if subtract else base[0] + offset[2]
-    return _near(_timetz_moment(value), (bound + base[1] * 1_000_000, base[1]), less)
+    return _near(_timetz_key(value), (bound + base[1] * 1_000_000, base[1]), less)
 
 
-def _timetz_moment(value: tuple[int, int]) -> tuple[int, int]:
+def _timetz_key(value: tuple[int, int]) -> tuple[int, int]:
     return value[0] + value[1] * 1_000_000, value[1]

@@ -1,8 +1,9 @@
-"""Window functions (PostgreSQL's manual, 9.22): each maps a sorted `WindowPartition` to one value a row.
+"""Window functions (PostgreSQL manual, 9.22). Each maps a sorted `WindowPartition` to one value per row.
 
-All are linear in the partition's size. Ranks read the peer ranges, offsets read the argument lists, and the three frame
-functions read the frame ranges; where a frame is empty they give NULL. A frame here is one range: the executor hands
-frames with EXCLUDE to aggregates row by row and refuses them for these three.
+All run in time linear in the size of the partition. The ranking functions use the peer ranges, lag and lead use the
+argument lists, and first_value, last_value and nth_value use the frame ranges and return NULL for an empty frame. A
+frame here is always one contiguous range: the executor feeds frames with EXCLUDE to aggregates row by row, and rejects
+them for those three functions.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ def ntile(partition: WindowPartition) -> Sequence[int | None]:
         return [None] * partition.size
     if buckets <= 0:
         raise SqlError("22014", "argument of ntile must be greater than zero")
-    small, larger = divmod(partition.size, buckets)  # the first `larger` buckets hold one row more
+    small, larger = divmod(partition.size, buckets)  # The first `larger` buckets get one extra row.
     result: list[int | None] = []
     for bucket in range(min(buckets, partition.size)):
         result.extend([bucket + 1] * (small + 1 if bucket < larger else small))

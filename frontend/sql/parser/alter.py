@@ -1,4 +1,4 @@
-"""ALTER TABLE and its kin: ALTER INDEX, VIEW, SEQUENCE, MATERIALIZED VIEW, SCHEMA and the renaming of other objects."""
+"""Parser for ALTER TABLE, INDEX, VIEW, SEQUENCE and MATERIALIZED VIEW, including RENAME and SET SCHEMA."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ SEQUENCE_OPTIONS |= {"start", "restart", "logged", "unlogged"}
 
 
 class AlterParser(TableParser):
-    """ALTER of relations."""
+    """Productions for ALTER statements on relations."""
 
     __slots__ = ()
 
     def alter_relation(self, position: int) -> syntax.Statement:
-        """After ALTER, at TABLE, INDEX, VIEW, SEQUENCE, MATERIALIZED VIEW or FOREIGN TABLE."""
+        """Parse ALTER TABLE, INDEX, VIEW, SEQUENCE, MATERIALIZED VIEW or FOREIGN TABLE, after ALTER."""
         kind = RELATION_KINDS[self.type]
         self.advance()
         if kind == "materialized view":
@@ -57,7 +57,7 @@ class AlterParser(TableParser):
     def rename_in(
         self, position: int, kind: commands.RelationKind, relation: syntax.RelationName, if_exists: bool
     ) -> commands.Rename:
-        """RENAME TO, RENAME [COLUMN] a TO b, RENAME CONSTRAINT a TO b."""
+        """Parse `RENAME TO name`, `RENAME [COLUMN] a TO b` or `RENAME CONSTRAINT a TO b`."""
         self.expect("rename")
         result = commands.Rename(kind, "", relation, kind, if_exists=if_exists, position=position)
         if self.accept("to"):
@@ -77,6 +77,7 @@ class AlterParser(TableParser):
         return result
 
     def action(self, kind: commands.RelationKind) -> commands.AlterTableAction:
+        """Parse one ALTER TABLE subcommand (`alter_table_cmd` in PostgreSQL's gram.y)."""
         position = self.position
         word = self.type
         make = commands.AlterTableAction
@@ -150,6 +151,7 @@ class AlterParser(TableParser):
         raise self.error()
 
     def add_action(self, position: int) -> commands.AlterTableAction:
+        """Parse `ADD [COLUMN] ...` or `ADD table_constraint`."""
         self.expect("add")
         make = commands.AlterTableAction
         if self.at_table_constraint():
@@ -160,6 +162,7 @@ class AlterParser(TableParser):
         return make("add column", column.name, column, if_not_exists=if_not_exists, position=position)
 
     def drop_action(self, position: int) -> commands.AlterTableAction:
+        """Parse `DROP [COLUMN] ...` or `DROP CONSTRAINT ...`."""
         self.expect("drop")
         make = commands.AlterTableAction
         if self.type == "constraint":
@@ -176,6 +179,7 @@ class AlterParser(TableParser):
         return result
 
     def alter_action(self, position: int) -> commands.AlterTableAction:
+        """Parse `ALTER [COLUMN] ...` or `ALTER CONSTRAINT ...`."""
         self.expect("alter")
         make = commands.AlterTableAction
         if self.accept("constraint"):
@@ -259,7 +263,7 @@ class AlterParser(TableParser):
         raise self.error()
 
     def identity_options(self) -> list[commands.SequenceOption]:
-        """SET GENERATED …, SET sequence option, RESTART, any number of them."""
+        """Parse any number of SET GENERATED, SET sequence_option and RESTART clauses of an identity column."""
         result = []
         while self.type in ("set", "restart"):
             position = self.position
@@ -282,6 +286,7 @@ class AlterParser(TableParser):
         return result
 
     def set_action(self, position: int) -> commands.AlterTableAction:
+        """Parse a table-level SET subcommand, such as SET LOGGED, SET TABLESPACE or `SET (options)`."""
         self.expect("set")
         make = commands.AlterTableAction
         if self.type == "(":
@@ -302,6 +307,7 @@ class AlterParser(TableParser):
         return make("set without cluster", position=position)
 
     def trigger_action(self, position: int) -> commands.AlterTableAction:
+        """Parse ENABLE or DISABLE followed by TRIGGER, RULE or ROW LEVEL SECURITY."""
         enable = self.one_of("enable", "disable") == "enable"
         make = commands.AlterTableAction
         if self.accept("row"):

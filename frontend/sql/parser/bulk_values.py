@@ -1,18 +1,19 @@
-"""Thousands of rows in VALUES, without a syntax tree for each value.
+"""Fast path for VALUES lists with thousands of rows, which avoids building a syntax tree for each value.
 
     INSERT INTO t (a, b) VALUES (1, 'x'), (2, NULL), … RETURNING a
-      ──▶ template   INSERT INTO t (a, b) VALUES ($1, $2) RETURNING a     one row in the place of all: what is parsed and planned
-      ──▶ columns    [1, 2, …], ['x', None, …]                            what its plan runs over
+      ──▶ template   INSERT INTO t (a, b) VALUES ($1, $2) RETURNING a     parsed and planned once
+      ──▶ columns    [1, 2, …], ['x', None, …]                            the input of the plan
 
-So all statements that differ only in their rows, however many those are, share one plan. It is for rows of plain literals (numbers, strings,
-NULL, TRUE, FALSE), of parameters whose numbers go up by one, or of both, each with a cast if it likes. `read` gives None for whatever else there is, errors among
-it: then the text is read as any other, which says what is wrong, and where.
+Statements that differ only in their rows therefore share one plan, whatever the number of rows. A column can hold plain
+literals (numbers, strings, NULL, TRUE, FALSE) or consecutively numbered parameters, each with an optional cast. For
+anything else, including invalid SQL, `read` returns None. The text then goes to the normal parser, which reports any
+error with its position.
 
-One regular expression cuts the text at the values. What is left between two of them may only be a comma, or the end of a row and the
-beginning of the next, so that nothing that means something else is taken for a list of values. Whether the list stands where SQL has VALUES is seen when the template
-is parsed (`parse_template`).
+One regular expression splits the text at the values. Only a comma or a row boundary may lie between two values, so that
+no other construct is mistaken for a list of values. `parse_template` then verifies that the list really is a VALUES
+clause.
 
-HOT: about 0.25 µs a value.
+Hot path: about 0.25 µs per value.
 """
 
 from __future__ import annotations
@@ -30,19 +31,20 @@ from frontend.types import oids
 from frontend.types.numeric import parse_numeric
 
 ROWS_MIN = 20
-"""Shorter lists are planned as they are: a plan for so many rows is bounded work, and runs at once."""
+"""Minimum number of rows for the fast path. Shorter lists are planned normally, which is cheap enough to run inline."""
 
 BEGINNING_MAX = 16 << 10
-"""So many characters may stand before the list."""
+"""Maximum number of characters before the list."""
 
-CUT_AT_ONCE = 64 << 10
-"""Characters that one call of the regular expression cuts, about a millisecond."""
+CHUNK_CHARACTERS = 64 << 10
+"""Number of characters split per regular expression call, which takes about a millisecond."""
 
-CUT_AT_ONCE_MAX = 1 << 20
-"""The same where a single value is longer."""
+CHUNK_CHARACTERS_MAX = 1 << 20
+"""Limit to which a chunk can grow when a single value is longer than `CHUNK_CHARACTERS`."""
 
 BEGINNING = re.compile(r"\bVALUES\s*(?=\()", re.IGNORECASE)
-# It begins with one set of characters and tells by looking back which it was: so the engine passes over all others at full speed.
+# The pattern starts with one character class and uses lookbehind to determine which character matched, so that the
+# regex engine skips all other characters quickly.
 _VALUE = re.compile(
     r"""(['0-9$\-nNtTfFeEdD](?:(?<=')[^']*+(?:''[^']*+)*+'|(?<=[0-9])[0-9]*+(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?|"""
     r"""(?<=-)[0-9]++(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?|(?<=\$)[0-9]++|"""
@@ -55,20 +57,20 @@ _VALUE = re.compile(
 _COMMA = re.compile(r"\s*,\s*", re.ASCII)
 _NEXT_ROW = re.compile(r"\s*\)\s*,\s*\(\s*", re.ASCII)
 _END = re.compile(r"\s*\)\s*(?:[^\s,]|\Z)", re.ASCII)
-_UNSURE = 4
-"""A cast that goes on behind a portion may have so many numbers: `numeric(5, 2)[`."""
+_TRUNCATED_MATCHES_MAX = 4
+"""Number of spurious matches possible in a cast truncated by the end of a chunk, such as `numeric(5, 2)[`."""
 _SIGN_AND_DIGITS = frozenset("-0123456789")
 _INTEGER_CHARACTERS_MAX = len(str(-BIGINT_MAX))
 
 
 class Column(NamedTuple):
-    """One place in all rows.
+    """The values of one column across all rows.
 
     Attributes:
-        type_oid: of its literals; 0: strings, whose type is to be found out, or parameters.
-        values: its literals, None for NULL; none where it has parameters.
-        numbers: the numbers of its parameters.
-        is_exact: it is part of an expression, which may mean something else for another type.
+        type_oid: Type of the literals. 0 for strings, whose type is inferred later, and for parameters.
+        values: The literals, with None for NULL. Empty if the column holds parameters.
+        numbers: The parameter numbers, if the column holds parameters.
+        is_exact: True if the values are part of an expression, whose meaning could change with their type.
     """
 
     type_oid: int
@@ -78,12 +80,12 @@ class Column(NamedTuple):
 
 
 class LongValues(NamedTuple):
-    """A text with a long list of rows.
+    """A statement with a long VALUES list, split into a template and columns of values.
 
     Attributes:
-        template: the text with one row, in which $1 is the first of `columns`, and so on.
-        values_at: 0-based offset of the word VALUES in it.
-        rows: how many there are, also where all that they have is DEFAULT, and there is no column.
+        template: The statement with a single row, in which $1 stands for the first of `columns`, and so on.
+        values_at: 0-based offset of the keyword VALUES in the template.
+        rows: Number of rows. It is needed because `columns` is empty if every value is DEFAULT.
     """
 
     template: str
@@ -93,17 +95,20 @@ class LongValues(NamedTuple):
 
 
 def read(text: str) -> LongValues | None:
-    """The long list of rows in a text; None where it has none that could be read in this way."""
+    """Convert a long VALUES list of literals or parameters into a one-row template and columns.
+
+    Return None if the text has no list that this fast path can handle.
+    """
     beginning = BEGINNING.search(text, 0, BEGINNING_MAX)
     if beginning is None:
         return None
     start = beginning.end() + 1
-    cut = _cut(text, start)
+    cut = _split_values(text, start)
     if cut is None:
         return None
     values, casts, width, end = cut
     if len(values) < width * ROWS_MIN or "$" in text[:start] or text.find("$", end) >= 0:
-        return None  # too few to be worth it; parameters elsewhere, whose numbers would not be theirs any more
+        return None  # too few rows, or parameters outside the list, which renumbering would break
     row: list[str] = []
     columns: list[Column] = []
     try:
@@ -120,51 +125,55 @@ def read(text: str) -> LongValues | None:
                 return None
             columns.append(column)
             row.append(f"${len(columns)}{cast}")
-    except SqlError:  # a number or an escape that is wrong: who reads it as SQL says where
+    except SqlError:  # invalid number or escape: the normal parser reports it with its position
         return None
     return LongValues(
         f"{text[:start]}{', '.join(row)}{text[end:]}", beginning.start(), tuple(columns), len(values) // width
     )
 
 
-def _cut(text: str, start: int) -> tuple[list[str], list[str], int, int] | None:
-    """The values of a list whose first one is at `start`: all of them, the cast of each, how many a row has, and where the last one ends."""
+def _split_values(text: str, start: int) -> tuple[list[str], list[str], int, int] | None:
+    """Split the list whose first value is at `start`.
+
+    Return (values, the cast of each value, values per row, offset after the last value), or None if the text is not a
+    list of equally long rows of plain values.
+    """
     values: list[str] = []
     casts: list[str] = []
-    shape = ""  # for each value whether it begins a row (/) or not (,)
+    shape = ""  # one character per value: "/" if it begins a row, else ","
     known: dict[str, str] = {}
-    end, size = start, CUT_AT_ONCE
+    end, size = start, CHUNK_CHARACTERS
     while True:
         pieces = _VALUE.split(text[end : end + size])
         between = pieces[0:-1:3]
         if not values and between and not between[0].strip(" \t\n\r\f"):
-            between[0] = "),("  # the first row's parenthesis is before `start`
+            between[0] = "),("  # the first row's opening parenthesis is before `start`
         for separator in set(between) - known.keys():
             known[separator] = "," if _COMMA.fullmatch(separator) else "/" if _NEXT_ROW.fullmatch(separator) else "."
         places = "".join([known[separator] for separator in between])
         count = places.find(
             "."
-        )  # the first that is no value of the list, or stands in the middle of one that goes on behind the portion
+        )  # the first match that is not a list value, or is inside a value truncated by the end of the chunk
         if count < 0:
             count = len(places)
         stop = end + len("".join(pieces[: 3 * count]))
         is_last = count > 0 and _END.match(text, stop) is not None
         if not is_last:
-            if count + _UNSURE < len(between) and "'" not in between[count]:
-                return None  # no value, and nothing that the end of the portion has cut
-            count -= 1  # the last one may go on, too
+            if count + _TRUNCATED_MATCHES_MAX < len(between) and "'" not in between[count]:
+                return None  # not a value, and not caused by the end of the chunk
+            count -= 1  # the last value may be truncated too
             if end + size >= len(text):
                 return None
             if count <= 0:
                 size *= 2
-                if size > CUT_AT_ONCE_MAX:
+                if size > CHUNK_CHARACTERS_MAX:
                     return None
                 continue
             stop -= len("".join(pieces[3 * count : 3 * count + 3]))
         shape += places[:count]
         values += pieces[1 : 3 * count : 3]
         casts += pieces[2 : 3 * count : 3]
-        end, size = stop, CUT_AT_ONCE
+        end, size = stop, CHUNK_CHARACTERS
         if is_last:
             break
     width = shape.find("/", 1)
@@ -174,7 +183,10 @@ def _cut(text: str, start: int) -> tuple[list[str], list[str], int, int] | None:
 
 
 def _cast_of(values: Sequence[str], casts: Sequence[str]) -> str | None:
-    """The cast that all values of a column have ("": none), NULLs apart; None where they differ."""
+    """Return the cast shared by a column's values ("" for no cast), or None if the casts differ.
+
+    NULLs without a cast are ignored.
+    """
     found = set(casts)
     if len(found) > 1:
         found = {cast for value, cast in zip(values, casts, strict=True) if cast or value[0] not in "nN"}
@@ -182,7 +194,11 @@ def _cast_of(values: Sequence[str], casts: Sequence[str]) -> str | None:
 
 
 def column_of(texts: Sequence[str], *, is_cast: bool) -> Column | None:
-    """The column of these literals or parameters; None where it has values of several kinds, or such as mean something else with a cast behind them."""
+    """Build a `Column` from the source texts of its literals or parameters.
+
+    Return None if the values are of different kinds, if the parameter numbers are not evenly spaced, or if `is_cast` is
+    set and a number is negative (the cast would apply before the sign).
+    """
     firsts = {text[0] for text in texts}
     if firsts == {"'"}:
         given = [text[1:-1] for text in texts]
@@ -195,11 +211,11 @@ def column_of(texts: Sequence[str], *, is_cast: bool) -> Column | None:
         return Column(0, (), found) if list(found) == numbers else None
     has_null = not firsts.isdisjoint("nN")
     firsts -= {"n", "N"}
-    if firsts <= {"'", "e", "E"}:  # or NULLs only, which are of unknown type as strings are
+    if firsts <= {"'", "e", "E"}:  # also all NULLs, which have type unknown like strings
         return Column(0, [_string(text) for text in texts])
     if firsts <= {"t", "T", "f", "F"}:
         return Column(oids.BOOL, [None if text[0] in "nN" else text[0] in "tT" for text in texts])
-    if not firsts <= _SIGN_AND_DIGITS or (is_cast and "-" in firsts):  # the cast goes before the sign
+    if not firsts <= _SIGN_AND_DIGITS or (is_cast and "-" in firsts):  # a cast binds tighter than the sign
         return None
     given = [text for text in texts if text[0] not in "nN"] if has_null else list(texts)
     if max(map(len, given)) <= _INTEGER_CHARACTERS_MAX and "".join(given).replace("-", "").isdigit():
@@ -223,19 +239,23 @@ def _string(text: str) -> str | None:
 
 
 def parse_template(long: LongValues) -> Statement | None:
-    """The syntax tree of the template, whose VALUES is marked as one that stands for many rows; None where it is something else.
+    """Parse the template and mark its VALUES clause as standing for many rows.
 
-    Raises: what `parse` raises.
+    Return None if the template is not a single statement with a one-row VALUES clause at `values_at`, or if that row
+    contains a subquery.
+
+    Raises:
+        SqlError: Any error of `parse`.
     """
     parsed = parse(long.template)
     if len(parsed) != 1:
         return None
     for node in nodes(parsed[0].statement):
         if isinstance(node, Select) and node.values is not None and node.position == long.values_at + 1:
-            if len(node.values) > 1:  # the list goes on behind a comment
+            if len(node.values) > 1:  # the list continues after a comment
                 return None
             if any(isinstance(inner, Select) for value in node.values[0] for inner in nodes(value)):
-                return None  # a subquery, which would run once for all rows
+                return None  # a subquery would run only once for all rows
             node.repeated = True
             return parsed[0].statement
     return None

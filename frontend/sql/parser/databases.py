@@ -1,4 +1,4 @@
-"""CREATE, ALTER and DROP DATABASE."""
+"""Parser for CREATE, ALTER and DROP DATABASE."""
 
 from __future__ import annotations
 
@@ -7,23 +7,23 @@ from frontend.sql.parser import syntax, syntax_upkeep
 from frontend.sql.parser.objects import ObjectParser
 
 _OPTION_WORDS = ("encoding", "location", "owner", "tablespace", "template")
-"""Those that are keywords; all others are plain names."""
+"""Database options whose names are keywords. All other option names are ordinary identifiers."""
 
 
 class DatabaseParser(ObjectParser):
-    """Statements about databases."""
+    """Productions for database DDL."""
 
     __slots__ = ()
 
     def create_database(self, position: int) -> syntax.Statement:
-        """CREATE DATABASE, from the word DATABASE on."""
+        """Parse CREATE DATABASE, starting at the keyword DATABASE."""
         self.expect("database")
         name = self.name()
         self.accept("with")
         return syntax_upkeep.CreateDatabase(name, self.database_options(), position=position)
 
     def alter_database(self, position: int) -> syntax.Statement:
-        """ALTER DATABASE, from the word DATABASE on."""
+        """Parse ALTER DATABASE, starting at the keyword DATABASE."""
         self.expect("database")
         name = self.name()
         if self.type == "rename" or (self.type == "owner" and self.ahead() == "to"):
@@ -41,7 +41,7 @@ class DatabaseParser(ObjectParser):
         return syntax_upkeep.AlterDatabase(name, self.database_options(), position=position)
 
     def drop_database(self, position: int) -> syntax.Statement:
-        """DROP DATABASE, from the word DATABASE on."""
+        """Parse DROP DATABASE, starting at the keyword DATABASE."""
         self.expect("database")
         if_exists = self.if_exists()
         result = syntax_upkeep.DropDatabase(self.name(), if_exists, position=position)
@@ -54,7 +54,7 @@ class DatabaseParser(ObjectParser):
         return result
 
     def database_options(self) -> list[syntax.Option]:
-        """name [=] value …, up to the end; DEFAULT is None."""
+        """Parse `name [=] value` options up to the end of the statement. DEFAULT becomes the value None."""
         options: list[syntax.Option] = []
         while self.type not in ("EOF", ";"):
             start = self.position

@@ -1,4 +1,7 @@
-"""Statements that change rows: INSERT, UPDATE, DELETE, MERGE, TRUNCATE; and index elements, which ON CONFLICT shares."""
+"""Parser for INSERT, UPDATE, DELETE, MERGE and TRUNCATE.
+
+Index elements are also parsed here, because ON CONFLICT uses them as well as CREATE INDEX.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,11 @@ from frontend.sql.parser.types import TYPE_KEYWORDS
 NO_ARGUMENTS = (
     frozenset({word for word, category in KEYWORDS.items() if category == "C"}) - TYPE_KEYWORDS - {"none", "setof"}
 )
-"""Words that are no value of an option in WITH (…): the names of special functions."""
+"""Keywords that cannot be the value of an option in `WITH (...)`: the names of functions with special syntax."""
 
 
 class ChangeParser(QueryParser):
-    """Data modification."""
+    """Productions for data modification (DML) statements."""
 
     __slots__ = ()
 
@@ -47,7 +50,7 @@ class ChangeParser(QueryParser):
         return result
 
     def query_after_parentheses(self) -> bool:
-        """At `(`: whether a query stands in these parentheses and not a list of names."""
+        """Check whether the opening parenthesis at the current token begins a query, not a column list."""
         probe = self.index
         while self.types[probe] == "(":
             probe += 1
@@ -60,7 +63,7 @@ class ChangeParser(QueryParser):
         return result
 
     def target_column(self) -> syntax.InsertColumn:
-        """ColId with field names and subscripts."""
+        """Parse the target of an assignment: a column name with optional field names and subscripts."""
         result = syntax.InsertColumn(self.name(), position=self.starts[self.index - 1] + 1)
         while self.type in (".", "["):
             if self.accept("."):
@@ -100,7 +103,7 @@ class ChangeParser(QueryParser):
         return result
 
     def index_element(self) -> syntax.IndexElement:
-        """A column, a function call or a parenthesised expression, with its options."""
+        """Parse an index key (a column, function call or parenthesized expression) and its options."""
         position = self.position
         if self.type == "(":
             self.advance()
@@ -125,7 +128,7 @@ class ChangeParser(QueryParser):
         return element
 
     def relation_options(self) -> list[syntax.Option]:
-        """reloptions: ( [namespace.]name [= value], … )."""
+        """Parse storage parameters, `([namespace.]name [= value], ...)` (`reloptions` in gram.y)."""
         self.expect("(")
         result = [self.relation_option()]
         while self.accept(","):
@@ -144,7 +147,10 @@ class ChangeParser(QueryParser):
         return result
 
     def definition_argument(self) -> str:
-        """def_arg: a type, a reserved word, an operator, a number, a string or NONE, as text."""
+        """Parse an option value (`def_arg` in gram.y) and return it as text.
+
+        The value can be a type, a reserved word, an operator, a number, a string or NONE.
+        """
         if self.type in ("+", "-", "INTEGER", "DECIMAL") and (
             self.type in ("INTEGER", "DECIMAL") or self.ahead() in ("INTEGER", "DECIMAL")
         ):
@@ -167,6 +173,7 @@ class ChangeParser(QueryParser):
         raise self.error()
 
     def returning(self) -> list[Target]:
+        """Parse an optional RETURNING clause. Return an empty list if there is none."""
         if self.accept("returning"):
             return self.targets()
         return []
@@ -191,7 +198,10 @@ class ChangeParser(QueryParser):
         return syntax.Assignment([column], self.expression(), position=position)
 
     def modified_table(self) -> syntax.TableItem:
-        """relation_expr_opt_alias: SET may not be an alias without AS."""
+        """Parse the target table of UPDATE, DELETE or MERGE and its optional alias.
+
+        SET is accepted as an alias only after AS (`relation_expr_opt_alias` in gram.y).
+        """
         result = self.table_item_bare()
         position = self.position
         if self.accept("as") or (self.type in COLUMN_NAMES and self.type != "set"):

@@ -1,13 +1,16 @@
-"""Expressions: precedence climbing with PostgreSQL's table.
+"""Expression parser: precedence climbing with PostgreSQL's operator precedences.
 
-PostgreSQL's precedences, loosest first (gram.y): OR, AND, NOT, IS ISNULL NOTNULL, comparison (not associative), BETWEEN IN
-LIKE ILIKE SIMILAR (not associative), other operators, + -, * / %, ^, AT TIME ZONE, COLLATE, unary minus, subscripts,
-`::`. All binary operators associate to the left. An operand of a unary operator ends before the first operator that binds
-more loosely. `restricted` is the grammar's b_expr, which has no AND, OR, NOT, IN, LIKE, BETWEEN or IS NULL: the left bound
-of BETWEEN, DEFAULT of a column, and a few more.
+The precedence levels of gram.y, from lowest to highest, are: OR; AND; NOT; IS, ISNULL, NOTNULL; comparison
+(non-associative); BETWEEN, IN, LIKE, ILIKE, SIMILAR (non-associative); other operators; + -; * / %; ^; AT TIME ZONE;
+COLLATE; unary minus; subscripts; `::`. All other binary operators are left-associative. The operand of a unary operator
+ends before the first operator of lower precedence.
 
-Literal lifting: while `lifting` holds, a literal whose place in the text `fingerprint` lifted becomes a Parameter. Places
-where PostgreSQL's grammar wants a literal token never come here, so those remain what they are.
+The `restricted` flag selects the grammar's `b_expr`, which excludes AND, OR, NOT, IN, LIKE, BETWEEN and IS NULL. It is
+used for the lower bound of BETWEEN, a column's DEFAULT, and a few other places.
+
+Literal lifting (auto-parameterization): while `lifting` is true, each literal that `fingerprint` extracted from the
+text becomes a `Parameter`. Where PostgreSQL's grammar requires a literal token, the expression parser is not called, so
+those literals stay constants.
 """
 
 from __future__ import annotations
@@ -87,16 +90,16 @@ XML_FUNCTIONS = frozenset(
 
 
 class ExpressionParser(JsonParser):
-    """Operators and primaries."""
+    """Productions for operators and primary expressions."""
 
     __slots__ = ()
 
     def expression(self) -> Expression:
-        """a_expr."""
+        """Parse a general expression (`a_expr` in gram.y)."""
         return self.binary(0, False)
 
     def restricted_expression(self) -> Expression:
-        """b_expr."""
+        """Parse an expression without AND, OR, NOT, IN, LIKE, BETWEEN or IS NULL (`b_expr` in gram.y)."""
         return self.binary(0, True)
 
     def expressions(self) -> list[Expression]:
@@ -107,7 +110,7 @@ class ExpressionParser(JsonParser):
         return result
 
     def binary(self, least: int, restricted: bool) -> Expression:
-        """An expression of operators that bind at least as tightly as `least`."""
+        """Parse an expression whose top-level binary operators have a precedence of at least `least`."""
         left = self.unary(restricted)
         while True:
             kind = self.type
@@ -144,7 +147,11 @@ class ExpressionParser(JsonParser):
         restricted: bool,
         position: int = 0,
     ) -> Expression:
-        if not position:  # a plain operator, not yet taken
+        """Parse the right operand of the binary operator `name` and combine it with `left`.
+
+        A `position` of 0 means that the operator is the current token and has not been consumed yet.
+        """
+        if not position:  # the operator token has not been consumed yet
             position = self.starts[self.index] + 1
             self.index += 1
             self.type = self.types[self.index]
@@ -156,6 +163,7 @@ class ExpressionParser(JsonParser):
         return Operator(name, left, right, schema, position=position)
 
     def quantified(self, left: Expression, name: str, schema: str | None, position: int) -> Expression:
+        """Parse `{ANY | SOME | ALL} (query or array)` after the operator `name`."""
         kind: Literal["any", "all"] = "all" if self.type == "all" else "any"
         self.advance()
         self.expect("(")
@@ -164,7 +172,7 @@ class ExpressionParser(JsonParser):
         return syntax.Quantified(name, kind, left, operand, query, schema, position=position)
 
     def query_or_expression(self) -> tuple[syntax.Select | None, Expression | None]:
-        """Inside parentheses: a query, or one expression."""
+        """Parse a query or one expression inside parentheses. Return (query, None) or (None, expression)."""
         if self.starts_query(self.index):
             return self.query(), None
         if self.type == "(":
@@ -174,14 +182,15 @@ class ExpressionParser(JsonParser):
         return None, self.expression()
 
     def starts_query(self, index: int) -> bool:
-        """Whether a query begins at this token; VALUES without a parenthesis is a name."""
+        """Check whether a query begins at token `index`. VALUES without a following `(` is a name."""
         kind = self.types[index]
         return kind in QUERY_START and (kind != "values" or self.types[index + 1] == "(")
 
     def try_query(self) -> syntax.Select | None:
-        """At `(` inside parentheses: the query that goes on until the closing one, or None and nothing taken.
+        """Try to parse a query that starts with `(` and extends to the enclosing closing parenthesis.
 
-        Only the text after it tells `((select 1) union select 2)` from `((select 1) + 2)`, so this tries.
+        Return None, with no tokens consumed, if the text is not such a query. Backtracking is needed because `((select
+        1) union select 2)` and `((select 1) + 2)` differ only after the inner query.
         """
         start = self.index
         if start not in self.opened:
@@ -206,6 +215,7 @@ class ExpressionParser(JsonParser):
         return None
 
     def junction(self, left: Expression, kind: str, precedence: int) -> Expression:
+        """Parse a chain of AND or OR operators after `left` into one flat `BooleanExpression`."""
         position = self.position
         self.advance()
         right = self.binary(precedence + 1, False)
@@ -218,7 +228,10 @@ class ExpressionParser(JsonParser):
         return BooleanExpression(word, arguments, position=position)
 
     def predicate(self, left: Expression, kind: str, precedence: int, restricted: bool) -> Expression | None:
-        """IS, IN, LIKE and the other operators that are words; None when the word is none here."""
+        """Parse a keyword operator such as IS, IN or LIKE, applied to `left`.
+
+        Return None if the current keyword is not an operator in this context.
+        """
         position = self.position
         if kind == "is":
             self.advance()
@@ -274,6 +287,7 @@ class ExpressionParser(JsonParser):
         return result
 
     def membership(self, left: Expression, negated: bool, position: int) -> Expression:
+        """Parse the parenthesized list or subquery after `[NOT] IN`."""
         self.expect("(")
         if self.starts_query(self.index):
             query: syntax.Select | None = self.query()
@@ -284,10 +298,11 @@ class ExpressionParser(JsonParser):
         return syntax.In(left, items, query, negated, position=position)
 
     def is_test(self, left: Expression, position: int, restricted: bool) -> Expression:
+        """Parse the test that follows IS, such as `[NOT] NULL` or `[NOT] DISTINCT FROM expression`."""
         negated = self.type == "not"
         if negated:
             if self.ahead() in NEGATABLE:
-                raise self.error()  # PostgreSQL's scanner has made one token of NOT and what follows
+                raise self.error()  # PostgreSQL's lexer gives NOT a different token type before these keywords
             self.advance()
         kind = self.type
         if kind == "distinct":
@@ -333,14 +348,14 @@ class ExpressionParser(JsonParser):
         raise self.error()
 
     def explicit_operator(self) -> tuple[str, str | None]:
-        """OPERATOR(schema.name): the name and its schema."""
+        """Parse `OPERATOR(schema.name)` and return (name, schema)."""
         self.expect("operator", "(")
         name = self.operator_name()
         self.expect(")")
         return name.name, name.schema
 
     def operator_name(self) -> syntax.OperatorName:
-        """any_operator: [schema.]operator."""
+        """Parse `[schema.]operator` (`any_operator` in gram.y)."""
         position = self.position
         schema = None
         while self.type in COLUMN_NAMES:
@@ -381,6 +396,7 @@ class ExpressionParser(JsonParser):
         return self.casts(self.primary())
 
     def casts(self, operand: Expression) -> Expression:
+        """Apply any `::type` casts that follow to `operand`."""
         while self.type == "::":
             position = self.position
             self.advance()
@@ -390,7 +406,7 @@ class ExpressionParser(JsonParser):
     # ----------------------------------------------------------------------------------------------------- primaries
 
     def primary(self) -> Expression:
-        """c_expr."""
+        """Parse a primary expression (`c_expr` in gram.y)."""
         kind = self.type
         index = self.index
         position = self.starts[index] + 1
@@ -407,7 +423,7 @@ class ExpressionParser(JsonParser):
             self.advance()
             return self.indirection(syntax.Parameter(int(self.values[index]), position=position))
         if kind == "(":
-            return self.parenthesised(position)
+            return self.parenthesized(position)
         special = SPECIAL.get(kind)
         if special is not None and (kind not in CALL_ONLY or self.ahead() == "("):
             return special(self, position)
@@ -422,6 +438,7 @@ class ExpressionParser(JsonParser):
         raise self.error()
 
     def literal(self, kind: str, index: int, position: int) -> Expression:
+        """Consume a string or number. Return a `Parameter` if the literal is lifted, else a `Constant`."""
         self.index = index + 1
         self.type = self.types[index + 1]
         if self.lifting:
@@ -435,7 +452,7 @@ class ExpressionParser(JsonParser):
         return Constant(constant_kind, self.values[index], position=position)
 
     def simple_constant(self, position: int) -> Expression:
-        """TRUE, FALSE, NULL and bit strings."""
+        """Parse TRUE, FALSE, NULL or a bit string."""
         kind, value = self.type, self.values[self.index]
         self.advance()
         if kind == "null":
@@ -445,6 +462,7 @@ class ExpressionParser(JsonParser):
         return Constant("boolean", kind, position=position)
 
     def sql_value(self, position: int) -> Expression:
+        """Parse an SQL value function such as CURRENT_DATE or CURRENT_USER."""
         name = SQL_VALUES[self.type]
         self.advance()
         precision = None
@@ -453,8 +471,8 @@ class ExpressionParser(JsonParser):
             self.expect(")")
         return syntax.SqlValue(name, precision, position=position)
 
-    def parenthesised(self, position: int) -> Expression:
-        """( expression ), ( query ), or a row of two or more."""
+    def parenthesized(self, position: int) -> Expression:
+        """Parse `(expression)`, `(query)`, or a row of two or more expressions."""
         self.expect("(")
         if self.starts_query(self.index):
             query: syntax.Select | None = self.query()
@@ -474,13 +492,13 @@ class ExpressionParser(JsonParser):
         return self.indirection(first)
 
     def overlaps(self, left: syntax.Row) -> Expression:
-        """row OVERLAPS row."""
+        """Parse `OVERLAPS row` after the row `left`. Return `left` itself if OVERLAPS does not follow."""
         if self.type != "overlaps":
             return left
         position = self.position
         self.advance()
         start = self.position
-        right = self.row_constructor(start) if self.type == "row" else self.parenthesised(start)
+        right = self.row_constructor(start) if self.type == "row" else self.parenthesized(start)
         if not isinstance(right, syntax.Row):
             raise self.error()
         for side, row in (("left", left), ("right", right)):
@@ -497,7 +515,7 @@ class ExpressionParser(JsonParser):
         return self.overlaps(syntax.Row(elements, explicit=True, position=position))
 
     def indirection(self, operand: Expression) -> Expression:
-        """opt_indirection after a parenthesis or a parameter: .name, .*, [index]."""
+        """Parse any `.name`, `.*` and `[index]` after parentheses or a parameter (`opt_indirection`)."""
         while self.type == "." or self.type == "[":
             position = self.position
             if self.type == "[":
@@ -526,7 +544,7 @@ class ExpressionParser(JsonParser):
         return result
 
     def named(self, position: int) -> Expression:
-        """What begins with a name: a column, a function call, or `type 'literal'`."""
+        """Parse an expression that begins with a name: a column, a function call or `type 'literal'`."""
         start = self.index
         first_type = self.type
         names = [self.values[start]]
@@ -548,7 +566,7 @@ class ExpressionParser(JsonParser):
                 name = TypeName(names, position=position)
                 return self.string_of_type(name, position)
         if first_type not in COLUMN_NAMES:
-            raise self.error(start + 1)  # the name of a function or type alone
+            raise self.error(start + 1)  # a function or type name is not an expression on its own
         reference = ColumnReference(names, star, position=position)
         if self.type == "[" and not star:
             subscript = syntax.Subscript(reference, self.subscripts(), position=position)
@@ -556,11 +574,15 @@ class ExpressionParser(JsonParser):
         return reference
 
     def string_of_type(self, name: TypeName, position: int) -> Expression:
+        """Parse the string of `type 'literal'` and return its cast to the type `name`."""
         value = Constant("string", self.string(), position=self.starts[self.index - 1] + 1)
         return syntax.Cast(value, name, literal=True, position=position)
 
     def typed_literal(self, position: int) -> Expression | None:
-        """`numeric(3) '1'`, `timestamp with time zone '…'`; None and nothing taken when no string follows the type."""
+        """Parse a literal prefixed by a keyword type name, such as `numeric(3) '1'`.
+
+        Return None, with no tokens consumed, if the next token shows that the keyword does not begin such a literal.
+        """
         following = self.ahead()
         if following != "STRING" and following != "(" and following not in TYPE_CONTINUATIONS.get(self.type, ()):
             return None
@@ -569,7 +591,7 @@ class ExpressionParser(JsonParser):
         lifting, self.lifting = self.lifting, False
         name = self.simple_type()
         if name.names[-1] == "bpchar" and not name.modifiers[0].position:
-            name.modifiers = []  # N'…' and char '…' have the length of the string
+            name.modifiers = []  # N'...' and char '...' take the length of the string
         result = self.string_of_type(name, position)
         if name.names == ["pg_catalog", "interval"] and not name.modifiers:
             name.interval_fields = self.interval_fields(name.modifiers)
@@ -603,9 +625,11 @@ SPECIAL = {
     **dict.fromkeys(XML_FUNCTIONS, ExpressionParser.xml_function),
     **dict.fromkeys(JSON_CONSTRUCTORS, ExpressionParser.json_constructor),
 }
-"""First keyword of a primary → the production; those of CALL_ONLY are names unless a parenthesis follows."""
+"""The production for each keyword that begins a primary expression. Keywords in `CALL_ONLY` are ordinary names unless a
+parenthesis follows.
+"""
 
 CALL_ONLY = frozenset(word for word in SPECIAL if word in COLUMN_NAMES and word not in ("true", "false", "null", "BIT"))
 
 CALLS = frozenset(SPECIAL) - {"true", "false", "null", "BIT", "case", "exists", "array", "row", "grouping", "collation"}
-"""Keywords that begin a call with a syntax of its own."""
+"""Keywords that begin a function call with special syntax."""

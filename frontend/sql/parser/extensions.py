@@ -1,4 +1,4 @@
-"""CREATE and ALTER EXTENSION."""
+"""Parser for CREATE EXTENSION and ALTER EXTENSION."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from frontend.sql.parser.publications import PublicationParser
 
 
 class ExtensionParser(PublicationParser):
-    """Statements about extensions."""
+    """Productions for extension DDL."""
 
     __slots__ = ()
 
     def create_extension(self, position: int) -> syntax.Statement:
-        """CREATE EXTENSION, from the word EXTENSION on."""
+        """Parse CREATE EXTENSION, starting at the keyword EXTENSION."""
         self.expect("extension")
         if_not_exists = self.accept("if")
         if if_not_exists:
@@ -36,7 +36,7 @@ class ExtensionParser(PublicationParser):
         return result
 
     def alter_extension(self, position: int) -> syntax.Statement:
-        """ALTER EXTENSION, from the word EXTENSION on."""
+        """Parse ALTER EXTENSION, starting at the keyword EXTENSION."""
         self.expect("extension")
         result = syntax_upkeep.AlterExtension(self.name(), position=position)
         if self.type in ("add", "drop"):
@@ -51,5 +51,5 @@ class ExtensionParser(PublicationParser):
         return result
 
     def release(self) -> str:
-        """NonReservedWord_or_Sconst."""
+        """Parse an extension version: a word or a string (`NonReservedWord_or_Sconst` in gram.y)."""
         return self.string() if self.type == "STRING" else self.non_reserved_word()

@@ -1,20 +1,23 @@
-"""Statements that differ only in their literals share one plan: the key of a statement's text.
+"""Plan cache keys: statements that differ only in their literals get the same key and share one plan.
 
     fingerprint("… SET abalance = abalance + -123 WHERE aid = 456")
         → ("… SET abalance = abalance + -\\0i WHERE aid = \\0i", [123, 456])
 
-HOT PATH: every unprepared statement passes here. One regular expression cuts the text at string and number literals
-(PostgreSQL's lexical grammar is regular but for nested comments); the pieces joined again with a mark for each literal's
-kind are the key. NUL cannot occur in a statement's text, so marks cannot be forged, and lifting can be undone. The sign
-of a number is an operator and stays in the text. Measured: 1.6 to 2.5 µs for pgbench's statements
-(tests/frontend/sql/test_fingerprint.py guards it).
+Extracting a literal so that it can be passed as a parameter is called lifting. One regular expression splits the text
+at string and number literals (PostgreSQL's lexical grammar is regular except for nested comments). The key is the text
+with each literal replaced by a marker for its kind. NUL cannot occur in a statement, so markers cannot be forged and
+lifting is reversible. The sign of a number is an operator and stays in the key.
 
-Text where a quote might not be what it seems is not lifted and is its own key: comments, dollar signs (parameters or
-dollar quotes), backslashes, prefixed strings (E'', B'', U&''), several statements, characters beyond ASCII outside of
-quotes. Whether a lifted literal may vary is the parser's to say: `parse(text, lift=True)` lists the fixed ones.
+Hot path: runs for every unprepared statement, in 1.6 to 2.5 µs for pgbench's statements (checked by
+tests/frontend/sql/test_fingerprint.py).
 
-The kinds are by size, because they decide the literal's type: `i4`, `i8`, `numeric` (with a point or exponent, or too
-large for int8) and `string` (of type unknown, resolved by context).
+A text in which the regular expression could misread a quote is not lifted and is its own key. This applies to texts
+with comments, dollar signs (parameters or dollar quotes), backslashes, prefixed strings (E'', B'', U&''), several
+statements, or non-ASCII characters outside quotes. The parser decides whether a lifted literal may vary between
+executions: `parse(text, lift=True)` lists those that must stay fixed.
+
+The kind of a number depends on its magnitude, because the magnitude determines its SQL type. The kinds are `i4`, `i8`,
+`numeric` (with a point or exponent, or too large for int8) and `string` (type unknown, resolved from context).
 """
 
 from __future__ import annotations
@@ -29,14 +32,16 @@ from frontend.types.numeric import parse_numeric
 
 Literal = int | Decimal | str
 
-# Both patterns begin with one set of characters and tell by looking back which it was: the engine then skips all other
-# text at full speed, which halves their time. A number ends before anything that would make it another token.
+# Both patterns start with one character class and use lookbehind to determine which character matched. The regex engine
+# can then skip all other text quickly, which halves the run time. A number does not match if the next character would
+# make it a different token.
 _LITERALS = re.compile(
     r"""(['"0-9](?:(?<=')[^']*(?:''[^']*)*'|(?<=")[^"]*"|"""
     r"""(?<=[0-9])(?<![\w$.].)[0-9]*(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?(?![\w.$])))"""
 )
-# What makes the text left over unusual: quotes without partner, comments, a second statement, characters beyond ASCII. A
-# string's mark after a word character or & belongs to a prefixed string; one after another may be its continuation.
+# Matches constructs in a key that prevent lifting: unmatched quotes, comments, a second statement, non-ASCII
+# characters. A string marker after a word character or & is a prefixed string, and one after another string marker may
+# be a continuation.
 _UNUSUAL = re.compile(
     r"""['$\\\x80-\U0010ffff\-/;&\0](?:(?<=['$\\\x80-\U0010ffff])|(?<=-)-|(?<=/)\*|(?<=;)\s*[^\s;]|"""
     r"""(?<=&)(?:"|\0s)|(?<=\0)s(?:(?<=\w\0s)|\s*\0s))"""
@@ -44,20 +49,23 @@ _UNUSUAL = re.compile(
 
 _split = _LITERALS.split
 is_unusual = _UNUSUAL.search
-"""Whether something in a key might not be what it seems."""
+"""Searches a key for a construct that makes lifting unsafe."""
 
 LIFTED_CHARACTERS_MAX = 16 << 10
-"""Longer texts are not lifted: they hardly come again, and a plan with thousands of parameters takes longer than one with their values."""
+"""Longer texts are not lifted. They rarely repeat, and planning with thousands of parameters is slower than planning
+with their values.
+"""
 
 INTEGER_MAX = 2**31 - 1
 BIGINT_MAX = 2**63 - 1
 
 
 def fingerprint(text: str) -> tuple[str, list[Literal] | None]:
-    """The key of a statement's plan and the values of its literals.
+    """Return the plan cache key of a statement and the values of its literals.
 
-    Returns: (key, values): an int for i4 and i8, a Decimal for numeric, a str for a string. Values are None when the text
-        is not liftable, or longer than LIFTED_CHARACTERS_MAX; the key is then the text itself.
+    Returns:
+        (key, values). A value is an int (i4, i8), a Decimal (numeric) or a str (string). If the text cannot be lifted
+            or is longer than `LIFTED_CHARACTERS_MAX`, values is None and the key is the text itself.
     """
     if len(text) > LIFTED_CHARACTERS_MAX:
         return text, None
@@ -80,7 +88,7 @@ def fingerprint(text: str) -> tuple[str, list[Literal] | None]:
                 try:
                     mark, value = _number(piece)
                 except SqlError:
-                    return text, None  # too large: the binder says so, at its place
+                    return text, None  # out of range: the binder reports the error with its position
                 values.append(value)
                 pieces[index] = mark
     key = "".join(pieces)
@@ -90,11 +98,14 @@ def fingerprint(text: str) -> tuple[str, list[Literal] | None]:
 
 
 _SIGN_DECIDES = frozenset((INTEGER_MAX + 1, BIGINT_MAX + 1))
-"""With a minus sign in front they are of a smaller type than without."""
+"""Magnitudes that fit a smaller integer type when preceded by a minus sign."""
 
 
 def _number(piece: str) -> tuple[str, int | Decimal]:
-    """The mark and value of a longer number; a mark that keeps the text from being lifted where its type is not certain. 22003 out of range."""
+    """Return (marker, value) for a long or non-integer number. Raise 22003 if it is out of range.
+
+    If the number's type depends on its sign, the marker is a quote, which prevents the text from being lifted.
+    """
     if piece.isdigit():
         value = saturating_int(piece)
         if value in _SIGN_DECIDES:
@@ -112,7 +123,10 @@ _KINDS: dict[str, LiftedKind] = {"\0i": "i4", "\0l": "i8", "\0n": "numeric"}
 
 
 def literals_of(text: str) -> list[tuple[int, int, LiftedKind]] | None:
-    """Where the literals are that `fingerprint` lifts: (start, end, kind) by 0-based offsets; None if not liftable."""
+    """Return (start, end, kind) for each literal that `fingerprint` lifts, with 0-based offsets.
+
+    Return None if the text cannot be lifted.
+    """
     if fingerprint(text)[1] is None:
         return None
     found: list[tuple[int, int, LiftedKind]] = []

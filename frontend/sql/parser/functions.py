@@ -1,7 +1,7 @@
-"""Function calls: ordinary ones with what may follow them, window specifications, and the calls with a syntax of their own.
+"""Parser for ordinary function calls, window specifications and functions with special syntax.
 
-Only ordinary calls may be followed by WITHIN GROUP, FILTER and OVER. The special syntaxes become calls of the functions in
-pg_catalog that PostgreSQL's grammar turns them into, with the arguments in those functions' order and `syntax` set.
+Only ordinary calls can be followed by WITHIN GROUP, FILTER and OVER. Special syntax is converted to a call of the same
+pg_catalog function as in PostgreSQL's grammar, with the arguments in that function's order and the `syntax` field set.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from frontend.sql.parser.syntax import Constant, Expression, FunctionCall, TypeN
 from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS, SYMBOLS, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.types import TypeParser
 
-AFTER_PLACE = frozenset(("EOF", ";", ",", ")", "asc", "desc", "using", "nulls", "limit", "offset", "fetch", "for"))
-AFTER_PLACE |= {
+AFTER_ORDINAL = frozenset(("EOF", ";", ",", ")", "asc", "desc", "using", "nulls", "limit", "offset", "fetch", "for"))
+AFTER_ORDINAL |= {
     "having",
     "window",
     "union",
@@ -31,12 +31,15 @@ AFTER_PLACE |= {
 
 
 class FunctionParser(TypeParser):
-    """Calls and windows."""
+    """Productions for function calls and window specifications."""
 
     __slots__ = ()
 
     def call(self, names: list[str], position: int) -> Expression:
-        """func_application and what may follow it; also `name(modifiers) 'literal'`."""
+        """Parse the argument list and trailing clauses of a call (`func_application` in gram.y).
+
+        This also parses a typed literal of the form `name(modifiers) 'literal'`.
+        """
         self.expect("(")
         result = FunctionCall(names, position=position)
         if self.type == "*":
@@ -60,6 +63,7 @@ class FunctionParser(TypeParser):
         return self.call_suffix(result)
 
     def call_arguments(self, result: FunctionCall) -> None:
+        """Parse a non-empty argument list, with DISTINCT, VARIADIC and ORDER BY, into `result`."""
         if self.type == "distinct":
             self.advance()
             result.distinct = True
@@ -93,7 +97,7 @@ class FunctionParser(TypeParser):
         return self.expression()
 
     def call_suffix(self, result: FunctionCall) -> FunctionCall:
-        """[WITHIN GROUP (ORDER BY …)] [FILTER (WHERE …)] [OVER …]."""
+        """Parse `[WITHIN GROUP (ORDER BY ...)] [FILTER (WHERE ...)] [OVER ...]` into `result`."""
         if result.position == self.windowless:
             return result
         if self.type == "within":
@@ -130,17 +134,19 @@ class FunctionParser(TypeParser):
             result.append(self.sort_item())
         return result
 
-    def expression_or_place(self) -> Expression:
-        """An item of ORDER BY or GROUP BY; a literal alone, with signs and parentheses, names a target by its place and is never
-        lifted."""
-        if not self.lifting or not self._is_place():
+    def expression_or_ordinal(self) -> Expression:
+        """Parse an ORDER BY or GROUP BY item.
+
+        A bare literal, possibly with signs and parentheses, is the ordinal of an output column and is never lifted.
+        """
+        if not self.lifting or not self._is_ordinal():
             return self.expression()
         self.lifting = False
         expression = self.expression()
         self.lifting = True
         return expression
 
-    def _is_place(self) -> bool:
+    def _is_ordinal(self) -> bool:
         place = self.index
         while self.types[place] in ("-", "("):
             place += 1
@@ -148,11 +154,11 @@ class FunctionParser(TypeParser):
             return False
         while self.types[place + 1] == ")":
             place += 1
-        return self.types[place] == ")" or self.types[place + 1] in AFTER_PLACE
+        return self.types[place] == ")" or self.types[place + 1] in AFTER_ORDINAL
 
     def sort_item(self) -> syntax.SortItem:
         position = self.position
-        item = syntax.SortItem(self.expression_or_place(), position=position)
+        item = syntax.SortItem(self.expression_or_ordinal(), position=position)
         if self.type == "using":
             self.advance()
             if self.type == "operator":
@@ -171,6 +177,7 @@ class FunctionParser(TypeParser):
         return item
 
     def nulls_order(self) -> bool | None:
+        """Parse an optional NULLS clause. Return True for FIRST, False for LAST and None if it is absent."""
         if self.type == "nulls" and self.ahead() in ("first", "last"):
             first = self.ahead() == "first"
             self.advance()
@@ -179,7 +186,7 @@ class FunctionParser(TypeParser):
         return None
 
     def window_specification(self) -> WindowDefinition:
-        """( [name] [PARTITION BY …] [ORDER BY …] [frame] )."""
+        """Parse `([name] [PARTITION BY ...] [ORDER BY ...] [frame])`."""
         window = WindowDefinition(position=self.position)
         self.expect("(")
         if self.type in COLUMN_NAMES and not (
@@ -227,6 +234,8 @@ class FunctionParser(TypeParser):
         return frame
 
     def check_frame(self, start: syntax.FrameBound, end: syntax.FrameBound | None, position: int) -> None:
+        """Raise 42P20 if the bounds do not form a valid window frame."""
+
         def wrong(message: str, where: int) -> SqlError:
             return SqlError("42P20", message, position=where)
 
@@ -261,10 +270,11 @@ class FunctionParser(TypeParser):
     # --------------------------------------------------------------------------------------------- special functions
 
     def special_call(self, function: str, arguments: list[Expression], position: int, form: str) -> FunctionCall:
+        """Build a call of `pg_catalog.function` that records the special syntax `form` it was written in."""
         return FunctionCall(["pg_catalog", function], arguments, syntax=form, position=position)
 
     def empty_call(self, function: str, position: int) -> Expression:
-        """`function()` for a special name; at the closing parenthesis."""
+        """Consume the closing parenthesis of an empty call to a function that also has special syntax."""
         self.expect(")")
         return FunctionCall([function], position=position)
 
@@ -384,6 +394,7 @@ class FunctionParser(TypeParser):
         return self.rest_of_plain_call("overlay", first, position)
 
     def rest_of_plain_call(self, function: str, first: Expression, position: int) -> Expression:
+        """Parse the remaining arguments of a special-syntax function that is called with ordinary syntax."""
         arguments = [first]
         while self.accept(","):
             arguments.append(self.argument())
@@ -416,7 +427,8 @@ class FunctionParser(TypeParser):
                 self.advance()
                 arguments = [first, self.expression(), length]
             else:
-                # FOR alone starts at 1; the cast makes bit strings and unknowns choose the integer variant
+                # FOR without FROM starts at 1. The cast selects the integer overload for bit strings and unknown
+                # literals.
                 integer = TypeName(["pg_catalog", "int4"])
                 arguments = [first, Constant("integer", "1"), syntax.Cast(length, integer)]
             form = "substring"

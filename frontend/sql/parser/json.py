@@ -1,4 +1,7 @@
-"""SQL/JSON's constructors: JSON_OBJECT, JSON_ARRAY, JSON_OBJECTAGG and JSON_ARRAYAGG, with clauses of their own inside the parentheses."""
+"""Parser for the SQL/JSON constructors JSON_OBJECT, JSON_ARRAY, JSON_OBJECTAGG and JSON_ARRAYAGG.
+
+They have special clauses inside their parentheses, so they cannot be parsed as ordinary calls.
+"""
 
 from __future__ import annotations
 
@@ -11,12 +14,15 @@ JSON_CONSTRUCTORS = frozenset(("json_object", "json_array", "json_objectagg", "j
 
 
 class JsonParser(FunctionParser):
-    """Constructors of JSON."""
+    """Productions for SQL/JSON constructors."""
 
     __slots__ = ()
 
     def json_constructor(self, position: int) -> Expression:
-        """One of `JSON_CONSTRUCTORS`; json_object(text[]) and json_object(text[], text[]) are plain functions."""
+        """Parse a call of one of `JSON_CONSTRUCTORS`.
+
+        `json_object(text[])` and `json_object(text[], text[])` are returned as ordinary function calls.
+        """
         kind = self.type
         self.advance()
         self.expect("(")
@@ -61,13 +67,14 @@ class JsonParser(FunctionParser):
         return result
 
     def json_members(self, key: Expression) -> list[Expression]:
+        """Parse the members of JSON_OBJECT after the first `key`. Return alternating keys and values."""
         result = self.json_member(key)
         while self.accept(","):
             result += self.json_member(self.expression())
         return result
 
     def json_member(self, key: Expression) -> list[Expression]:
-        """The key, and behind it `: value` or `VALUE value`."""
+        """Parse `: value` or `VALUE value` after `key` and return [key, value]."""
         if not self.accept(":"):
             self.expect("value")
         return [key, self.json_value()]
@@ -78,7 +85,10 @@ class JsonParser(FunctionParser):
         return syntax.JsonFormat(value, position=position) if self.json_format() else value
 
     def json_format(self) -> bool:
-        """[FORMAT JSON [ENCODING UTF8]]"""
+        """Consume an optional `FORMAT JSON [ENCODING UTF8]` and return whether it was present.
+
+        Raise 0A000 for UTF16 and UTF32, and 22023 for an unknown encoding.
+        """
         if self.type != "format":
             return False
         self.expect("format", "json")
@@ -97,7 +107,10 @@ class JsonParser(FunctionParser):
         return True
 
     def json_nulls(self, node: syntax.JsonConstructor) -> bool:
-        """[NULL | ABSENT] ON NULL: whether NULLs are left out. By themselves arrays leave them out, objects do not."""
+        """Parse an optional `{NULL | ABSENT} ON NULL` and return whether NULLs are omitted.
+
+        By default, arrays omit NULLs and objects keep them.
+        """
         if node.arguments and self.type in ("null", "absent"):
             absent = self.type == "absent"
             self.advance()
@@ -106,7 +119,7 @@ class JsonParser(FunctionParser):
         return node.kind in ("json_array", "json_arrayagg")
 
     def unique_keys(self) -> bool:
-        """[WITH | WITHOUT UNIQUE [KEYS]]."""
+        """Parse an optional `{WITH | WITHOUT} UNIQUE [KEYS]` and return whether keys must be unique."""
         if self.type in ("with", "without"):
             unique = self.type == "with"
             self.advance()

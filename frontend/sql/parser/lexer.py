@@ -1,22 +1,23 @@
-"""PostgreSQL's lexical rules: text → tokens.
+"""The lexer: converts SQL text to tokens by PostgreSQL's lexical rules.
 
-sqlglot's compiled tokenizer cuts the text; this module turns its pieces into PostgreSQL's tokens. The dialect is a
-subclass of sqlglot's Postgres dialect with the keyword table emptied and every punctuation character on its own, so that
-a piece is one of: a run of word characters, a quoted string or identifier with its quotes, a dollar-quoted string, a run
-of digits, one punctuation character. Comments (nested ones too) are gone. What sqlglot does beyond that (canonical
-keywords, merged words, decoded escapes) would lose what was written. Then, by PostgreSQL's scan.l:
+sqlglot's compiled tokenizer splits the text into raw tokens, and this module combines them into PostgreSQL's tokens.
+The sqlglot dialect is a subclass of its Postgres dialect with an empty keyword table and one token per punctuation
+character. A raw token is therefore a run of word characters, a quoted string or identifier with its quotes, a
+dollar-quoted string, a run of digits, or one punctuation character. Comments, including nested ones, are dropped.
+sqlglot's other processing (canonical keywords, merged words, decoded escapes) is not used because it would lose the
+original spelling. The raw tokens are then combined as in PostgreSQL's scan.l:
 
-    pieces   select   E'a\\n'   1 . 5e3    <  @  >   ::   "Int4"
+    raw      select   E'a\\n'   1 . 5e3    <  @  >   ::   "Int4"
     tokens   select   STRING   DECIMAL    OP        ::   IDENT
 
-- adjacent operator characters form the longest operator, minus a trailing + or - unless the operator has one of
-  ~ ! @ # ^ & | ` ? %;
-- numbers take their point and exponent, hexadecimal, octal, binary and underscored forms; `1a` is an error;
-- prefixes b, x, n, e, u& belong to the string that follows directly, strings on consecutive lines are one;
-- unquoted names are folded to lower case (ASCII only) and cut to 63 bytes.
+- Adjacent operator characters form the longest operator. A trailing + or - is split off unless the operator
+  contains one of ~ ! @ # ^ & | ` ? %.
+- Numbers include their point and exponent. Hexadecimal, octal, binary and underscores work; `1a` is an error.
+- The prefixes b, x, n, e and u& belong to the adjacent string. Strings on consecutive lines are concatenated.
+- Unquoted names are folded to lower case (ASCII only) and truncated to 63 bytes.
 
-A token's type is a string: the keyword itself for an unquoted keyword, IDENT, STRING, INTEGER, DECIMAL, BIT, PARAMETER,
-OP, EOF, or the punctuation itself. Cost: about 0.6 µs a token, two thirds of it in sqlglot.
+A token's type is a string: the keyword itself for an unquoted keyword, the punctuation itself, or one of IDENT, STRING,
+INTEGER, DECIMAL, BIT, PARAMETER, OP and EOF. Lexing costs about 0.6 µs per token, two thirds of it in sqlglot.
 """
 
 from __future__ import annotations
@@ -34,21 +35,23 @@ from frontend.errors import SqlError
 
 IDENTIFIER_BYTES_MAX = 63
 DIGITS_MAX = 3000
-"""Longest hexadecimal, octal or binary integer and parameter number; Python converts no longer ones."""
-CUT_AT_ONCE = 8192
-"""Characters that sqlglot gets in one call, some milliseconds: nothing else in the process runs meanwhile."""
-_UNSURE = 8
-"""Where a portion ends in the middle of something, no more than its last pieces may be others than in the whole text."""
+"""Maximum length of a hexadecimal, octal or binary integer, or of a parameter number. Python limits the length of the
+integers that it converts to and from text.
+"""
+CHUNK_CHARACTERS = 8192
+"""Number of characters passed to sqlglot per call. A call takes a few milliseconds and blocks the whole process."""
+_CHUNK_OVERLAP_TOKENS = 8
+"""Number of raw tokens at the end of a chunk that may be wrong because the chunk ends in the middle of a token."""
 LOOKAHEAD_MAX = 4
-"""How many EOF tokens end a text, so that the parser may look this far ahead unchecked."""
+"""Number of EOF tokens appended to the token list, so that the parser can look this far ahead without bounds checks."""
 OPERATOR_CHARACTERS = frozenset("~!@#^&|`?+-*/%<>=")
 _KEEPS_TRAILING_SIGN = frozenset("~!@#^&|`?%")
 _PUNCTUATION = "!\"#%&'()*+,-./:;<=>?@[\\]^`{|}~\x7f"
 _OWN_TYPE = frozenset(("+", "-", "*", "/", "%", "^", "<", ">", "=", "<=", ">=", "<>", "=>"))
 
 
-class _Pieces(sqlglot_tokens.Tokenizer):
-    """sqlglot's tokenizer without keywords; dollar signs are word characters."""
+class _RawTokenizer(sqlglot_tokens.Tokenizer):
+    """The sqlglot tokenizer configured without keywords. Dollar signs are word characters."""
 
     KEYWORDS = {}
     SINGLE_TOKENS = dict.fromkeys(_PUNCTUATION, TokenType.UNKNOWN)
@@ -66,33 +69,36 @@ class _Pieces(sqlglot_tokens.Tokenizer):
     NUMBERS_CAN_HAVE_DECIMALS = False
 
 
-class _PiecesWithDollarQuotes(_Pieces):
-    """The same, where `$tag$` begins a string; looking for a tag is slow when there are only parameters."""
+class _RawTokenizerWithDollarQuotes(_RawTokenizer):
+    """A raw tokenizer in which `$tag$` begins a string.
+
+    It is a separate class because searching for a tag is slow in texts whose only dollar signs are parameters.
+    """
 
     HEREDOC_STRINGS = ["$"]
     HEREDOC_TAG_IS_IDENTIFIER = True
     HEREDOC_STRING_ALTERNATIVE = TokenType.PARAMETER
-    SINGLE_TOKENS = {**_Pieces.SINGLE_TOKENS, "$": TokenType.UNKNOWN}
+    SINGLE_TOKENS = {**_RawTokenizer.SINGLE_TOKENS, "$": TokenType.UNKNOWN}
     VAR_SINGLE_TOKENS = {"$"}
 
 
-for _tokenizer in (_Pieces, _PiecesWithDollarQuotes):
+for _tokenizer in (_RawTokenizer, _RawTokenizerWithDollarQuotes):
     _tokenizer._COMMENTS = {"--": None, "/*": "*/"}  # sqlglot adds Jinja's {# #} to every dialect
 
 
 class Boreal(Postgres):
-    """The dialect: sqlglot's PostgreSQL, with the tokenizer above."""
+    """The sqlglot dialect: sqlglot's PostgreSQL dialect with the raw tokenizer."""
 
     IDENTIFIERS_CAN_START_WITH_DIGIT = True
     NUMBERS_CAN_BE_UNDERSCORE_SEPARATED = True
     UNESCAPED_SEQUENCES: dict[str, str] = {}
 
-    class Tokenizer(_Pieces):
-        """The name by which sqlglot's Dialect finds it."""
+    class Tokenizer(_RawTokenizer):
+        """The raw tokenizer, under the name that sqlglot's `Dialect` looks up."""
 
 
-_PIECES = _Pieces(dialect=Boreal)
-_PIECES_WITH_DOLLAR_QUOTES = _PiecesWithDollarQuotes(dialect=Boreal)
+_RAW_TOKENIZER = _RawTokenizer(dialect=Boreal)
+_RAW_TOKENIZER_WITH_DOLLAR_QUOTES = _RawTokenizerWithDollarQuotes(dialect=Boreal)
 
 _NUMBER = re.compile(
     r"0[xX](?:_?[0-9A-Fa-f])+|0[oO](?:_?[0-7])+|0[bB](?:_?[01])+"
@@ -102,9 +108,9 @@ _NUMBER = re.compile(
 _WORD_CHARACTERS = re.compile(r"[\w$\x80-\U0010ffff]*")
 _DOLLAR_QUOTE = re.compile(r"\$(?:[^\W\d][\w]*)?\$")
 _NO_DOLLAR_QUOTE = re.compile(r"(?<![\w$])\$(?![A-Za-z_$])")
-# what sqlglot must not see: characters that only Python takes for white space, digits or control
+# Characters hidden from sqlglot, because Python, unlike PostgreSQL, treats them as white space, digits or controls.
 _MASKED = re.compile(r"[^\x00-\x7f]|[\x00-\x08\x0b\x0e-\x1f]")
-# an exponent in which sqlglot would take the next operator for the sign: 1e0+1
+# An exponent after which sqlglot would mistake the next operator for the exponent's sign, as in 1e0+1.
 _EXPONENT = re.compile(r"[0-9][eE](?=[0-9_]+[+-])")
 _CONTINUATION = re.compile(r"[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:[ \t\n\r\f]|--[^\n\r]*[\n\r])*")
 _ESCAPE = re.compile(r"''|\\(?:([0-7]{1,3})|x([0-9A-Fa-f]{1,2})|u([0-9A-Fa-f]{4})|U([0-9A-Fa-f]{8})|(.))", re.DOTALL)
@@ -114,7 +120,10 @@ _UPPER_TO_LOWER = {upper: upper + 32 for upper in range(ord("A"), ord("Z") + 1)}
 
 
 class Tokens:
-    """The tokens of a text as parallel lists, ended by some of type EOF; `starts` and `ends` are 0-based offsets."""
+    """The tokens of an SQL text as parallel lists, ending with `LOOKAHEAD_MAX` EOF tokens.
+
+    `starts` and `ends` are 0-based character offsets.
+    """
 
     __slots__ = ("ends", "failure", "starts", "text", "types", "values")
 
@@ -134,40 +143,40 @@ class Tokens:
 
 
 def error_at(message: str, near: str, start: int, *, sqlstate: str = "42601", hint: str | None = None) -> SqlError:
-    """PostgreSQL's scanner error: `message at or near "near"` at the 0-based offset."""
+    """Build a lexer error in PostgreSQL's format, `message at or near "near"`. `start` is 0-based."""
     where = f'at or near "{near}"' if near else "at end of input"
     return SqlError(sqlstate, f"{message} {where}", position=start + 1, hint=hint)
 
 
 def truncate(name: str) -> str:
-    """A name cut to 63 bytes of UTF-8 at a character boundary."""
+    """Truncate an identifier to 63 bytes of UTF-8, at a character boundary."""
     if len(name) * 4 <= IDENTIFIER_BYTES_MAX or len(encoded := name.encode()) <= IDENTIFIER_BYTES_MAX:
         return name
     return encoded[:IDENTIFIER_BYTES_MAX].decode(errors="ignore")
 
 
 def tokenize(text: str) -> Tokens:
-    """Cut `text` into PostgreSQL's tokens.
+    """Split `text` into PostgreSQL's tokens.
 
-    Text that is no token (quotes and comments without end, bad numbers and escapes) becomes one token of type ERROR, after
-    which there are no more, and `failure` says what is wrong: PostgreSQL reads no further than its parser needs, so an
-    error of syntax before it is reported first.
+    Invalid text (an unterminated quote or comment, a malformed number or escape) does not raise. It becomes a last
+    token of type ERROR, and the error is stored in the result's `failure`. This lets the parser report an earlier
+    syntax error first, as PostgreSQL does, whose lexer reads only as far as its parser needs.
     """
     masked = text
     if not text.isascii() or _MASKED.search(text):
         masked = _MASKED.sub(lambda match: "_" if match[0] > "\x7f" else "\x7f", text)
     if _EXPONENT.search(masked):
         masked = _EXPONENT.sub("0f", masked)
-    tokenizer: sqlglot_tokens.Tokenizer = _PIECES
+    tokenizer: sqlglot_tokens.Tokenizer = _RAW_TOKENIZER
     if "$" in text and _DOLLAR_QUOTE.search(text):
-        tokenizer = _PIECES_WITH_DOLLAR_QUOTES
-        masked = _NO_DOLLAR_QUOTE.sub("_", masked)  # sqlglot would look for a tag behind a parameter's dollar sign
+        tokenizer = _RAW_TOKENIZER_WITH_DOLLAR_QUOTES
+        masked = _NO_DOLLAR_QUOTE.sub("_", masked)  # sqlglot would search for a tag after a parameter's $
     failure = None
-    spans, is_whole = _cut(tokenizer, masked)
+    spans, is_whole = _raw_token_spans(tokenizer, masked)
     if not is_whole:
         failure = _unterminated(text, spans[-1][1] if spans else 0)
     else:
-        # sqlglot takes a comment without end for one that ends with the text; that can only be after the last piece
+        # sqlglot silently ends an unterminated comment at the end of the text, so check after the last raw token.
         last = spans[-1][1] if spans else 0
         if text.find("/*", last) >= 0:
             failure = _unterminated_comment(text, last)
@@ -176,10 +185,13 @@ def tokenize(text: str) -> Tokens:
     return _assemble(text, spans, failure)
 
 
-def _cut(tokenizer: sqlglot_tokens.Tokenizer, text: str) -> tuple[list[tuple[int, int]], bool]:
-    """Where each piece begins and ends, up to what does not end; and whether that was all."""
+def _raw_token_spans(tokenizer: sqlglot_tokens.Tokenizer, text: str) -> tuple[list[tuple[int, int]], bool]:
+    """Return the (start, end) offsets of the raw tokens, and whether the whole text was tokenized.
+
+    Tokenizing stops at an unterminated quote or comment.
+    """
     spans: list[tuple[int, int]] = []
-    start, size = 0, CUT_AT_ONCE
+    start, size = 0, CHUNK_CHARACTERS
     while True:
         is_whole = True
         try:
@@ -190,17 +202,17 @@ def _cut(tokenizer: sqlglot_tokens.Tokenizer, text: str) -> tuple[list[tuple[int
         if start + size >= len(text):
             spans.extend((start + piece.start, start + piece.end + 1) for piece in pieces)
             return spans, is_whole
-        sure = len(pieces) - _UNSURE
-        if sure <= 0:  # something long: a string or a comment
+        sure = len(pieces) - _CHUNK_OVERLAP_TOKENS
+        if sure <= 0:  # the chunk ends inside a long string or comment
             size *= 2
             continue
         spans.extend((start + piece.start, start + piece.end + 1) for piece in pieces[:sure])
         start += pieces[sure].start
-        size = CUT_AT_ONCE
+        size = CHUNK_CHARACTERS
 
 
 def _skip_blank(text: str, offset: int) -> int:
-    """The offset after white space and comments; raises for a comment without end."""
+    """Return the offset after white space and comments. Raise 42601 for an unterminated comment."""
     size = len(text)
     while offset < size:
         if text[offset] in " \t\n\r\f":
@@ -233,17 +245,17 @@ def _unterminated_comment(text: str, offset: int) -> SqlError | None:
 
 
 def _unterminated(text: str, offset: int) -> SqlError:
-    """Name what begins after `offset` and does not end."""
+    """Build the error for the unterminated string, identifier or comment that begins after `offset`."""
     comment = _unterminated_comment(text, offset)
     if comment is not None:
         return comment
     start = _skip_blank(text, offset)
     if text[start : start + 2] in ("n'", "N'"):
-        start += 1  # NCHAR is a token of its own
+        start += 1  # the N prefix is a separate NCHAR token
     quote = text[start : start + 1]
     prefix = _STRING_PREFIX.search(text, 0, start)
     if prefix is not None and (quote == "'" or (quote == '"' and prefix[0][-1] == "&")):
-        start = prefix.start()  # the prefix was a whole piece of its own
+        start = prefix.start()  # the prefix was a separate raw token
     near = text[start:]
     if quote == '"':
         kind = "zero-length delimited identifier" if near.startswith('""') else "unterminated quoted identifier"
@@ -331,7 +343,7 @@ def _add_tokens(text: str, spans: list[tuple[int, int]], result: Tokens) -> None
 def _number(text: str, spans: list[tuple[int, int]], index: int, result: Tokens) -> int:
     start = spans[index][0]
     match = _NUMBER.match(text, start)
-    if match is None:  # a digit outside ASCII is no digit to PostgreSQL; it is masked as a word, so this is unreachable
+    if match is None:  # unreachable: non-ASCII digits, which PostgreSQL treats as letters, are masked as letters
         raise error_at("syntax error", text[start : spans[index][1]], start)
     end = match.end()
     rest = _WORD_CHARACTERS.match(text, end)
@@ -351,7 +363,7 @@ def _number(text: str, spans: list[tuple[int, int]], index: int, result: Tokens)
 
 
 def _trailing_junk(text: str, start: int, end: int) -> NoReturn:
-    """123abc: the scanner names the number with the word that follows it."""
+    """Raise the error for a number directly followed by a word, such as `123abc`, quoting both."""
     rest = _WORD_CHARACTERS.match(text, end)
     stop = end if rest is None else rest.end()
     word = text[end:stop].lower()
@@ -359,7 +371,7 @@ def _trailing_junk(text: str, start: int, end: int) -> NoReturn:
         kind = {"x": "hexadecimal", "o": "octal", "b": "binary"}[word[0]]
         raise error_at(f"invalid {kind} integer", text[start:stop], start)
     if word == "e" and text[stop : stop + 1] in ("+", "-"):
-        stop += 1  # an exponent that lacks its digits
+        stop += 1  # an exponent without digits
     raise error_at("trailing junk after numeric literal", text[start:stop], start)
 
 
@@ -370,7 +382,10 @@ def _span_after(spans: list[tuple[int, int]], index: int, end: int) -> int:
 
 
 def _continued(text: str, spans: list[tuple[int, int]], index: int, *, escapes: bool) -> tuple[int, str]:
-    """The value of the quoted string at a piece (which may carry a one-letter prefix) and its continuation lines."""
+    """Return (next raw token index, value) for the string at `index` and its continuation lines.
+
+    The string may have a one-letter prefix.
+    """
     parts = []
     start, end = spans[index]
     while True:
@@ -387,10 +402,13 @@ def _continued(text: str, spans: list[tuple[int, int]], index: int, *, escapes: 
 
 
 def _prefixed(text: str, spans: list[tuple[int, int]], index: int, result: Tokens) -> int | None:
-    """A string with a prefix letter, or U&'…' or U&"…": the index after it; None when the piece is just a word."""
+    """Add the token for a string with a prefix letter, `U&'...'` or `U&"..."`.
+
+    Return the index of the next raw token, or None if the raw token at `index` is an ordinary word.
+    """
     start, end = spans[index]
     prefix = text[start].lower()
-    if text[end - 1] == "'":  # e'…' and n'…' come as one piece
+    if text[end - 1] == "'":  # e'...' and n'...' are a single raw token
         after, value = _continued(text, spans, index, escapes=prefix == "e")
         if prefix == "n":
             result.add("nchar", "nchar", start, start + 1)
@@ -448,7 +466,7 @@ def _quoted_identifier(text: str, spans: list[tuple[int, int]], index: int, resu
 
 
 def _dollar(text: str, spans: list[tuple[int, int]], index: int, result: Tokens) -> int:
-    """A parameter or a dollar-quoted string."""
+    """Add the token for a parameter or dollar-quoted string and return the next raw token index."""
     start, end = spans[index]
     opening = _DOLLAR_QUOTE.match(text, start)
     if opening is not None and opening.end() <= end:
@@ -470,7 +488,7 @@ def _dollar(text: str, spans: list[tuple[int, int]], index: int, result: Tokens)
 
 
 def _unescape(body: str, start: int) -> str:
-    """The value of an E'' string's body. Bytes written in octal or hexadecimal are UTF-8."""
+    """Decode the body of an E'' string. Octal and hexadecimal byte escapes are interpreted as UTF-8."""
     if "\\" not in body:
         return body.replace("''", "'")
     parts: list[bytes] = []
@@ -526,7 +544,7 @@ def _unescape(body: str, start: int) -> str:
 
 
 def _unicode_unescape(body: str, escape: str, start: int) -> str:
-    """The value of a U& string or identifier."""
+    """Decode the Unicode escapes in the body of a U& string or identifier."""
     if escape not in body:
         return body
     form = re.compile(re.escape(escape) + r"(?:([0-9A-Fa-f]{4})|\+([0-9A-Fa-f]{6})|(" + re.escape(escape) + r")|)")

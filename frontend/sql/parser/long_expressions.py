@@ -1,16 +1,19 @@
-"""Thousands of rows in VALUES that compute something, each in the same way.
+"""Fast path for long VALUES lists in which every row computes the same expressions.
 
     INSERT INTO t VALUES (1, lower('A'), now()), (2, lower('B'), now()), …
       ──▶ template   INSERT INTO t VALUES ($1, lower($2), now())
       ──▶ columns    [1, 2, …], ['A', 'B', …]
 
-As `long_values`, which has the lists of plain literals, and for the same reason: a syntax tree and a plan for each row cost a hundred times what the row does.
+This is the counterpart of `frontend.sql.parser.bulk_values`, which handles lists of plain literals, and it exists for
+the same reason: parsing and planning each row costs a hundred times more than processing it.
 
-What stands between the literals tells where a row and each of its columns end. A column may be a literal in every row, of whatever kind; or the same expression in every row,
-whose literals have one type each, since another type may mean another function. All else gives None, and so does text in which a quote may not be what it seems
-(`fingerprint.is_unusual`). What the template means is the parser's to say, as ever.
+Row and column boundaries are found in the text between the literals. A column must be either a literal of any kind in
+every row, or the same expression in every row. In an expression, each literal must have the same type in all rows,
+because a different type could select a different function. Any other list is not recognized (the result is None), nor
+is a text in which a quote could be misread (`fingerprint.is_unusual`). The template is then interpreted by the normal
+parser.
 
-HOT: about 5 µs a row.
+Hot path: about 5 µs per row.
 """
 
 from __future__ import annotations
@@ -23,8 +26,8 @@ from frontend.errors import SqlError
 from frontend.sql.parser.bulk_values import (
     BEGINNING,
     BEGINNING_MAX,
-    CUT_AT_ONCE,
-    CUT_AT_ONCE_MAX,
+    CHUNK_CHARACTERS,
+    CHUNK_CHARACTERS_MAX,
     ROWS_MIN,
     Column,
     LongValues,
@@ -34,9 +37,9 @@ from frontend.sql.parser.fingerprint import INTEGER_MAX, is_unusual
 from frontend.types import oids
 
 SHAPES_MAX = 64
-"""So many kinds of rows there may be: each column that may be NULL, or negative, doubles them."""
+"""Maximum number of distinct row shapes. Each column that can be NULL or negative doubles the count."""
 
-# As in `long_values`: it begins with one set of characters and tells by looking back which it was.
+# For speed, the pattern starts with one character class and uses lookbehind to determine which character matched.
 _LITERAL = re.compile(
     r"""(['"0-9$\-](?:(?<=')[^']*+(?:''[^']*+)*+'|(?<=")[^"]*+"|(?<=\$)(?<![\w$]\$)[0-9]++(?![\w$])|"""
     r"""(?<=[0-9])(?<![\w$.].)[0-9]*+(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?(?![\w.$])|"""
@@ -46,36 +49,39 @@ _STRING, _PARAMETER, _NUMBER = "\0s", "\0p", "\0i"
 _MARK = re.compile(r"\0[sip]")
 _BRACKET_OR_COMMA = re.compile(r"[][(),]")
 _NEXT_ROW = re.compile(r"\s*,\s*(?=\()", re.ASCII)
-_MAY_GO_ON = re.compile(r"\s*(?:,\s*)?\Z", re.ASCII)
+_MAY_CONTINUE = re.compile(r"\s*(?:,\s*)?\Z", re.ASCII)
 _PLAIN = re.compile(r"\s*(\0[sip]|null|true|false)\s*", re.ASCII | re.IGNORECASE)
 _TYPED = re.compile(r"\b(interval|date|time|timestamp|timestamptz)\s*\Z", re.ASCII | re.IGNORECASE)
-"""What makes a string behind it a constant of that type. A parameter takes a cast for that."""
+"""Type names that make the following string a typed literal. A parameter in its place needs a cast instead."""
 
 
 class _Row(NamedTuple):
-    shape: str  # its text, with a mark for each literal
+    shape: str  # the row's text, with each literal replaced by a marker
     literals: list[str]
 
 
 _Known = dict[tuple[str, int], tuple[int, int]]
-"""What `_closing` has found: the same text stands between the same literals of each row."""
+"""Cache of `_closing` results. It is effective because every row repeats the same text between its literals."""
 
 
 class _Field(NamedTuple):
-    """One column of all rows that have the same shape."""
+    """One column of the rows that share a shape."""
 
     text: str
-    first: int  # of the row's literals
+    first: int  # index of the column's first literal among the row's literals
     literals_count: int
 
 
 def read_expressions(text: str) -> LongValues | None:
-    """The long list of rows in a text; None where it has none that could be read in this way."""
+    """Convert a long VALUES list of expressions into a one-row template and columns of values.
+
+    Return None if the text has no list that this fast path can handle.
+    """
     beginning = BEGINNING.search(text, 0, BEGINNING_MAX)
     if beginning is None:
         return None
     start = beginning.end()
-    cut = _cut(text, start)
+    cut = _split_rows(text, start)
     if cut is None:
         return None
     rows, end = cut
@@ -92,11 +98,11 @@ def read_expressions(text: str) -> LongValues | None:
     made: list[str] = []
     try:
         for place in range(widths.pop()):
-            found = _place(rows, {shape: found[place] for shape, found in fields.items()}, columns)
+            found = _column_template(rows, {shape: found[place] for shape, found in fields.items()}, columns)
             if found is None:
                 return None
             made.append(found)
-    except SqlError:  # a number that is wrong: who reads it as SQL says where
+    except SqlError:  # invalid number: the normal parser reports it with its position
         return None
     template = f"{text[:start]}({','.join(made)}){text[end:]}"
     return LongValues(template, beginning.start(), tuple(columns), len(rows))
@@ -105,27 +111,31 @@ def read_expressions(text: str) -> LongValues | None:
 # ── rows ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _cut(text: str, start: int) -> tuple[list[_Row], int] | None:
-    """The rows of a list that begins at `start`, and where the last one ends."""
+def _split_rows(text: str, start: int) -> tuple[list[_Row], int] | None:
+    """Return the rows of the list at `start` and the offset of its end, or None if it cannot be split."""
     rows: list[_Row] = []
     known: _Known = {}
-    size = CUT_AT_ONCE
+    size = CHUNK_CHARACTERS
     while True:
         is_last = start + size >= len(text)
-        length, is_end = _cut_portion(text[start : start + size], rows, known, is_last=is_last)
+        length, is_end = _split_chunk(text[start : start + size], rows, known, is_last=is_last)
         start += length
         if is_end:
             return rows, start
         if length:
-            size = CUT_AT_ONCE
+            size = CHUNK_CHARACTERS
         else:
             size *= 2
-        if size > CUT_AT_ONCE_MAX or is_last:
+        if size > CHUNK_CHARACTERS_MAX or is_last:
             return None
 
 
-def _cut_portion(portion: str, rows: list[_Row], known: _Known, *, is_last: bool) -> tuple[int, bool]:
-    """Add the rows that end in a portion, which begins with one. The place of the first that does not, or of the list's end; and which it is."""
+def _split_chunk(portion: str, rows: list[_Row], known: _Known, *, is_last: bool) -> tuple[int, bool]:
+    """Append to `rows` the complete rows in `portion`, a chunk of text that starts with a row.
+
+    Return (offset, True) if the list ends at that offset, or (offset, False) with the offset of the first incomplete
+    row.
+    """
     pieces = _LITERAL.split(portion)
     shape: list[str] = []
     literals: list[str] = []
@@ -150,7 +160,7 @@ def _cut_portion(portion: str, rows: list[_Row], known: _Known, *, is_last: bool
             shape.append(code[:length])
             code = code[length:]
             following = _NEXT_ROW.match(code)
-            if following is None and not is_last and number + 1 == len(pieces) and _MAY_GO_ON.match(code):
+            if following is None and not is_last and number + 1 == len(pieces) and _MAY_CONTINUE.match(code):
                 return begun, False
             rows.append(_Row("".join(shape), literals))
             if following is None:
@@ -166,11 +176,15 @@ def _cut_portion(portion: str, rows: list[_Row], known: _Known, *, is_last: bool
 
 
 def _closing(code: str, depth: int) -> tuple[int, int]:
-    """How many parentheses are open behind a piece of text, and the length of its part up to where the last one closes; 0 if it does not."""
+    """Track parenthesis depth through `code`, the text between two literals.
+
+    Return (0, length) if the row's outermost parenthesis closes after `length` characters. Otherwise return (depth
+    after `code`, 0).
+    """
     if ")" not in code:
         return depth + code.count("("), 0
     if "'" in code or '"' in code:
-        return depth, 0  # a quote without its partner, which is in the next portion: nothing behind it is what it seems
+        return depth, 0  # the closing quote is in the next chunk, so the rest may be quoted text
     for found in _BRACKET_OR_COMMA.finditer(code):
         if found[0] == "(":
             depth += 1
@@ -185,7 +199,7 @@ def _closing(code: str, depth: int) -> tuple[int, int]:
 
 
 def _fields(shape: str) -> list[_Field]:
-    """A row's columns."""
+    """Split a row shape into its columns."""
     found: list[_Field] = []
     depth = first = 0
     begun = 1
@@ -203,8 +217,11 @@ def _fields(shape: str) -> list[_Field]:
     return found
 
 
-def _place(rows: Sequence[_Row], fields: dict[str, _Field], columns: list[Column]) -> str | None:
-    """What stands for one column of all rows in the template; its parameters are added to `columns`. None where the rows differ in it."""
+def _column_template(rows: Sequence[_Row], fields: dict[str, _Field], columns: list[Column]) -> str | None:
+    """Return the template text for one column, and append the values of its parameters to `columns`.
+
+    Return None if the rows do not have the same form in this column.
+    """
     texts = {field.text for field in fields.values()}
     if all(_PLAIN.fullmatch(text) for text in texts):
         values = []
@@ -226,7 +243,7 @@ def _place(rows: Sequence[_Row], fields: dict[str, _Field], columns: list[Column
         if values[0][0] != "$" and values.count(values[0]) == len(values):
             made += values[0]
             continue
-        column = _exact(values)
+        column = _exact_column(values)
         if column is None:
             return None
         columns.append(column)
@@ -235,8 +252,8 @@ def _place(rows: Sequence[_Row], fields: dict[str, _Field], columns: list[Column
     return made + rest[-1]
 
 
-def _exact(values: Sequence[str]) -> Column | None:
-    """What is part of an expression; None where it has several types."""
+def _exact_column(values: Sequence[str]) -> Column | None:
+    """Build the column for a literal inside an expression, or return None if its type varies by row."""
     column = column_of(values, is_cast=False)
     if column is None:
         return None

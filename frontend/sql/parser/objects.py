@@ -1,7 +1,7 @@
-"""Views, schemas and other objects: CREATE, ALTER, DROP, COMMENT; and the statements that Boreal knows but does not run.
+"""Parser for CREATE, ALTER, DROP and COMMENT on views, schemas and other objects.
 
-A statement that is refused whole (CREATE FUNCTION, ALTER OPERATOR …) becomes an UnsupportedStatement; its text up to the
-semicolon is passed over unread, so a syntax error inside it is not reported.
+Statements that Boreal recognizes but does not support, such as CREATE FUNCTION and ALTER OPERATOR, become an
+`UnsupportedStatement`. Their text is skipped up to the semicolon, so syntax errors inside them are not reported.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from frontend.sql.parser.alter import AlterParser
 from frontend.sql.parser.tables import RELATION_KINDS
 from frontend.sql.parser.token_stream import COLUMN_NAMES, TYPE_FUNCTION_NAMES
 
-# first words after CREATE or ALTER → the words that name the refused statement
-REFUSED_KINDS = (
+# The keywords after CREATE, ALTER or DROP that identify an unsupported statement.
+UNSUPPORTED_KINDS = (
     ("access", "method"),
     ("aggregate",),
     ("cast",),
@@ -57,7 +57,7 @@ REPLACEABLE = frozenset(
 )
 REPLACEABLE |= {"trigger", "constraint"}
 
-# DROP and COMMENT: words → kind; how their objects are named
+# Keywords → object kind for DROP and COMMENT, in separate tables for simple and schema-qualified names.
 SIMPLE_DROPS = {
     ("schema",): "schema",
     ("extension",): "extension",
@@ -89,7 +89,7 @@ FUNCTION_KINDS = ("function", "procedure", "routine", "aggregate")
 
 
 class ObjectParser(AlterParser):
-    """CREATE, ALTER, DROP and COMMENT."""
+    """Productions for CREATE, ALTER, DROP and COMMENT."""
 
     __slots__ = ()
 
@@ -115,7 +115,7 @@ class ObjectParser(AlterParser):
                 return self.create_sequence(position, persistence)
             raise self.error()
         if replace:
-            if kind in REPLACEABLE and (refused := self.refused("CREATE", position)) is not None:
+            if kind in REPLACEABLE and (refused := self.unsupported_statement("CREATE", position)) is not None:
                 return refused
             raise self.error()
         if kind in ("index", "unique"):
@@ -138,7 +138,7 @@ class ObjectParser(AlterParser):
             return self.create_extension(position)
         if kind == "database":
             return self.create_database(position)
-        refused = self.refused("CREATE", position)
+        refused = self.unsupported_statement("CREATE", position)
         if refused is None:
             raise self.error()
         return refused
@@ -185,10 +185,14 @@ class ObjectParser(AlterParser):
     def drop_database(self, position: int) -> syntax.Statement:
         raise NotImplementedError
 
-    def refused(self, verb: str, position: int) -> commands.UnsupportedStatement | None:
-        """A statement that is refused by its first words, passed over to its end."""
+    def unsupported_statement(self, verb: str, position: int) -> commands.UnsupportedStatement | None:
+        """Skip the statement and return an `UnsupportedStatement` if it is one of `UNSUPPORTED_KINDS`.
+
+        Return None if the current token starts none of them. Raise a syntax error if only the first keywords of one
+        match.
+        """
         furthest = 0
-        for words in REFUSED_KINDS:
+        for words in UNSUPPORTED_KINDS:
             if verb != "CREATE" and words[0] in ("default", "constraint"):
                 continue
             furthest = max(furthest, self.words_matching(words))
@@ -200,7 +204,7 @@ class ObjectParser(AlterParser):
         return None
 
     def skip_statement(self) -> None:
-        """Over everything up to the semicolon or the end; BEGIN ATOMIC … END has semicolons of its own."""
+        """Skip tokens up to the semicolon or end of input, ignoring semicolons in BEGIN ATOMIC ... END."""
         depth = 0
         while self.type != "EOF" and (self.type != ";" or depth):
             if self.type == "begin" and self.ahead() == "atomic" or depth and self.type == "case":
@@ -310,7 +314,7 @@ class ObjectParser(AlterParser):
             return self.alter_extension(position)
         if kind == "database":
             return self.alter_database(position)
-        refused = self.refused("ALTER", position)
+        refused = self.unsupported_statement("ALTER", position)
         if refused is None:
             raise self.error()
         return refused
@@ -319,7 +323,7 @@ class ObjectParser(AlterParser):
         raise NotImplementedError
 
     def alter_named(self, kind: str, names: list[str], position: int) -> syntax.Statement:
-        """… RENAME TO name, OWNER TO role."""
+        """Parse `RENAME TO name` or `OWNER TO role` for the object `names`."""
         if self.accept("rename"):
             self.expect("to")
             return commands.Rename(kind, self.name(), names=names, position=position)
@@ -335,9 +339,9 @@ class ObjectParser(AlterParser):
     # ---------------------------------------------------------------------------------------------------------- DROP
 
     def words(self, table: dict[tuple[str, ...], str], *, strict: bool = True) -> str | None:
-        """The kind of the row of `table` whose words come next; they are taken.
+        """Consume the keyword sequence that matches a key of `table` and return its value, or None.
 
-        With `strict`, only some of the words of a row are a syntax error at the first that is missing.
+        With `strict`, a partial match raises a syntax error at the first token that does not match.
         """
         furthest = 0
         for words, kind in table.items():
@@ -349,7 +353,7 @@ class ObjectParser(AlterParser):
         return None
 
     def words_matching(self, words: tuple[str, ...]) -> int:
-        """How many of these words come next."""
+        """Return how many of the leading `words` match the next tokens, without consuming any."""
         count = 0
         while count < len(words) and self.ahead(count) == words[count]:
             count += 1
@@ -412,14 +416,14 @@ class ObjectParser(AlterParser):
             result.objects = self.qualified_names()
             result.cascade = self.cascade()
             return result
-        refused = self.refused("DROP", position)
+        refused = self.unsupported_statement("DROP", position)
         if refused is None:
             self.words({**SIMPLE_DROPS, **QUALIFIED_DROPS})
             raise self.error()
         return refused
 
     def function_signature(self, *, aggregate: bool = False) -> commands.FunctionSignature:
-        """name [( [mode] [name] type, … )]; `*` for an aggregate of nothing."""
+        """Parse `name [([mode] [name] type, ...)]`. An aggregate without arguments is written `name(*)`."""
         position = self.position
         named_as_function = self.type in TYPE_FUNCTION_NAMES or self.ahead() == "."
         names = self.qualified_name() if self.type in COLUMN_NAMES else [self.type_function_name()]
@@ -443,7 +447,7 @@ class ObjectParser(AlterParser):
         return result
 
     def function_argument(self) -> syntax.TypeName | None:
-        """[mode] [name] type; None for an OUT argument, which takes no part in the signature."""
+        """Parse `[mode] [name] type`. Return None for an OUT argument, which is not part of the signature."""
         mode = self.type if self.type in ("in", "out", "inout", "variadic") else ""
         if mode:
             self.advance()
@@ -527,7 +531,7 @@ class ObjectParser(AlterParser):
     # --------------------------------------------------------------------------------------------- transaction modes
 
     def transaction_modes(self) -> commands.TransactionModes | None:
-        """Modes separated by commas or nothing; None where there are none."""
+        """Parse transaction modes, optionally separated by commas. Return None if there are none."""
         result: commands.TransactionModes | None = None
         while True:
             position = self.position
@@ -549,7 +553,7 @@ class ObjectParser(AlterParser):
             if result is None:
                 result = mode
             else:
-                # the last one said wins, as when PostgreSQL sets them one after the other
+                # The last occurrence wins, as in PostgreSQL, which applies the modes in order.
                 for field in ("isolation", "read_only", "deferrable", "as_of"):
                     if getattr(mode, field) is not None:
                         setattr(result, field, getattr(mode, field))

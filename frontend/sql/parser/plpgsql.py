@@ -1,9 +1,10 @@
-"""What DO runs: the part of PL/pgSQL that migrations are written in.
+"""Parser for the body of a DO block: the subset of PL/pgSQL that schema migrations use.
 
     [DECLARE] BEGIN statement; … [EXCEPTION WHEN condition [OR …] THEN statement; …] END
 
-As in PostgreSQL, this grammar reads no SQL. It takes the tokens up to the semicolon, or to THEN, that is in no parentheses, and gives them to SQL's
-parser; so all of a body is checked before any of it runs. What keeps a value (variables, INTO, loops) is refused by name.
+As in PostgreSQL, this grammar does not parse SQL itself. It collects the tokens up to the next semicolon or THEN
+outside parentheses and passes that text to the SQL parser. The syntax of the whole body is therefore checked before any
+of it runs. Constructs that need variables (declarations, INTO, loops) are rejected with an error that names them.
 """
 
 from __future__ import annotations
@@ -27,44 +28,44 @@ LEVELS = {
     "warning": "WARNING",
     "exception": "ERROR",
 }
-_REFUSED = frozenset(
+_UNSUPPORTED = frozenset(
     ("declare", "for", "foreach", "while", "loop", "case", "return", "exit", "continue", "open", "get", "assert")
 )
 _OPENING, _CLOSING = frozenset("(["), frozenset(")]")
 
 
 class Statement(msgspec.Struct, frozen=True, tag=True):
-    """Of PL/pgSQL; `line` counts from the beginning of the body."""
+    """A PL/pgSQL statement. `line` is its line number within the body."""
 
     line: int
 
 
 class Nothing(Statement, frozen=True):
-    """NULL;"""
+    """The `NULL;` statement, which does nothing."""
 
 
 class Run(Statement, frozen=True):
-    """A statement of SQL. `discards`: PERFORM, which wants no rows."""
+    """An SQL statement. `discards` is set for PERFORM, which discards the result rows."""
 
     parsed: Parsed
     discards: bool = False
 
 
 class Execute(Statement, frozen=True):
-    """EXECUTE: runs the text that a query of one value gives."""
+    """EXECUTE: runs the SQL string returned by the single-value query `text`."""
 
     text: Parsed
 
 
 class If(Statement, frozen=True):
-    """The first branch whose query says true, else `otherwise`."""
+    """IF: runs the first branch whose condition query returns true, or `otherwise` if none does."""
 
     branches: list[tuple[Parsed, list[Statement]]]
     otherwise: list[Statement]
 
 
 class Raise(Statement, frozen=True):
-    """RAISE: `message` has a % for each argument, and %% for a percent sign."""
+    """RAISE. `message` contains one % for each argument, and %% for a literal percent sign."""
 
     severity: str
     message: str
@@ -76,14 +77,14 @@ class Reraise(Statement, frozen=True):
 
 
 class Handler(msgspec.Struct, frozen=True):
-    """`sqlstates` None: OTHERS."""
+    """One WHEN clause of an EXCEPTION section. `sqlstates` is None for OTHERS."""
 
     sqlstates: frozenset[str] | None
     statements: list[Statement]
 
 
 class Block(Statement, frozen=True):
-    """BEGIN … END. With handlers it is a subtransaction."""
+    """BEGIN ... END. A block with exception handlers runs as a subtransaction."""
 
     statements: list[Statement]
     handlers: list[Handler]
@@ -96,17 +97,18 @@ def _conditions() -> dict[str, list[str]]:
 
 
 class _Body(Cursor):
-    """Cursor over a body's tokens. Words that SQL does not know are names to it."""
+    """Parser for a PL/pgSQL body. PL/pgSQL keywords that are not SQL keywords arrive as IDENT tokens."""
 
     __slots__ = ()
 
     @property
     def word(self) -> str:
-        """The current token as a keyword of PL/pgSQL."""
+        """Return the current token as a PL/pgSQL keyword: an unquoted identifier's text, else its type."""
         quoted = self.text[self.starts[self.index] :].startswith('"')
         return self.values[self.index] if self.type == "IDENT" and not quoted else self.type
 
     def take(self, word: str) -> bool:
+        """Consume the PL/pgSQL keyword `word` if it is next, and return whether it was."""
         found = self.word == word
         if found:
             self.advance()
@@ -122,7 +124,10 @@ class _Body(Cursor):
         return self.text.count("\n", 0, self.starts[self.index]) + 1
 
     def sql(self, *ends: str, before: str = "") -> tuple[Parsed, str]:
-        """The statement up to one of these tokens, with `before` in front; and that token, which is taken."""
+        """Parse the text up to one of the tokens `ends` as an SQL statement, prefixed with `before`.
+
+        Return the statement and the terminating token, which is consumed.
+        """
         first, depth = self.index, 0
         while depth or self.word not in ends:
             if self.type in ("EOF", "ERROR") or (self.type == ";" and not depth):
@@ -161,7 +166,7 @@ class _Body(Cursor):
         return Block(line, statements, handlers)
 
     def conditions(self) -> frozenset[str] | None:
-        """condition [OR condition …] THEN."""
+        """Parse `condition [OR condition ...] THEN` and return the SQLSTATEs, or None for OTHERS."""
         found: set[str] = set()
         others = False
         while True:
@@ -181,19 +186,20 @@ class _Body(Cursor):
         return None if others else frozenset(found)
 
     def statements(self, *ends: str) -> list[Statement]:
-        """Up to one of these words, which is left."""
+        """Parse statements up to one of the keywords `ends`, which is not consumed."""
         found: list[Statement] = []
         while self.word not in ends:
             found.append(self.step())
         return found
 
     def step(self) -> Statement:
+        """Parse one PL/pgSQL statement, including its semicolon."""
         word, line, first = self.word, self.line, self.index
         if word in ("begin", "declare"):
             block = self.block()
             self.require(";")
             return block
-        if word in _REFUSED:
+        if word in _UNSUPPORTED:
             raise unsupported(f"{word.upper()} in DO")
         if self.ahead() in (":=", "=", "<<") or word == "<<":
             raise unsupported("a variable or label in DO")
@@ -222,7 +228,7 @@ class _Body(Cursor):
         return any(word == "into" and before not in ("insert", "merge") for before, word in pairwise(types))
 
     def branches(self, line: int) -> If:
-        """IF … THEN … [ELSIF … THEN …] [ELSE …] END IF."""
+        """Parse `IF ... THEN ... [ELSIF ... THEN ...] [ELSE ...] END IF;`."""
         branches: list[tuple[Parsed, list[Statement]]] = []
         while self.word in ("if", "elsif", "elseif"):
             self.advance()
@@ -233,7 +239,7 @@ class _Body(Cursor):
         return If(line, branches, otherwise)
 
     def raising(self, line: int) -> Raise:
-        """RAISE [level] 'format' [, expression …]."""
+        """Parse `[level] 'format' [, expression ...];` after RAISE."""
         severity = LEVELS.get(self.word)
         if severity is not None:
             self.advance()
@@ -258,10 +264,12 @@ class _Body(Cursor):
 
 
 def parse_body(text: str) -> Block:
-    """The body of DO.
+    """Parse the body of a DO block.
 
     Raises:
-        SqlError: 42601, here or in a statement of it; 42704; 0A000. Positions are not told: they would be the body's.
+        SqlError: 42601 for a syntax error in the body or one of its SQL statements, 42704 for an unknown exception
+            condition, 0A000 for unsupported syntax. The error has no position, because it would be relative to the body
+            and not to the client's query.
     """
     body = _Body(tokenize(text))
     try:

@@ -1,4 +1,4 @@
-"""Row level security policies: CREATE, ALTER and DROP POLICY."""
+"""Parser for CREATE POLICY and ALTER POLICY (row-level security)."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ COMMANDS = ("all", "select", "insert", "update", "delete")
 
 
 class PolicyParser(DatabaseParser):
-    """Statements about policies."""
+    """Productions for row-level security policies."""
 
     __slots__ = ()
 
     def create_policy(self, position: int) -> syntax.Statement:
-        """CREATE POLICY, from the word POLICY on."""
+        """Parse CREATE POLICY, starting at the keyword POLICY."""
         self.expect("policy")
         name = self.name()
         self.expect("on")
@@ -42,7 +42,7 @@ class PolicyParser(DatabaseParser):
         return result
 
     def alter_policy(self, position: int) -> syntax.Statement:
-        """ALTER POLICY, from the word POLICY on."""
+        """Parse ALTER POLICY, starting at the keyword POLICY."""
         self.expect("policy")
         if_exists = self.if_exists()
         name = self.name()
@@ -58,7 +58,7 @@ class PolicyParser(DatabaseParser):
         return result
 
     def policy_expressions(self) -> tuple[syntax.Expression | None, syntax.Expression | None]:
-        """[USING (…)] [WITH CHECK (…)]"""
+        """Parse `[USING (...)] [WITH CHECK (...)]` and return (using, check), with None for an absent clause."""
         found: list[syntax.Expression | None] = []
         for words in (("using",), ("with", "check")):
             expression = None

@@ -1,4 +1,4 @@
-"""CREATE and ALTER PUBLICATION."""
+"""Parser for CREATE PUBLICATION and ALTER PUBLICATION."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from frontend.sql.parser.policies import PolicyParser
 
 
 class _Item(NamedTuple):
-    """One element of the list as it is written.
+    """One element of a publication's object list, as written.
 
     Attributes:
-        kind: what its own keywords say: "table", "schema" or "" where it has none and is what the one before it is.
-        table: None for CURRENT_SCHEMA.
-        plain: a name alone, which may be a schema's.
+        kind: "table" or "schema" if the element has such a keyword; "" if it inherits the previous element's kind.
+        table: The name with its column list and row filter, or None for CURRENT_SCHEMA.
+        plain: True if the element is a single unqualified name, which could be a schema name.
     """
 
     kind: str
@@ -26,12 +26,12 @@ class _Item(NamedTuple):
 
 
 class PublicationParser(PolicyParser):
-    """Statements about publications."""
+    """Productions for publication DDL."""
 
     __slots__ = ()
 
     def create_publication(self, position: int) -> syntax.Statement:
-        """CREATE PUBLICATION, from the word PUBLICATION on."""
+        """Parse CREATE PUBLICATION, starting at the keyword PUBLICATION."""
         self.expect("publication")
         result = commands.CreatePublication(self.name(), position=position)
         items = []
@@ -47,7 +47,7 @@ class PublicationParser(PolicyParser):
         return result
 
     def alter_publication(self, position: int) -> syntax.Statement:
-        """ALTER PUBLICATION, from the word PUBLICATION on."""
+        """Parse ALTER PUBLICATION, starting at the keyword PUBLICATION."""
         self.expect("publication")
         name = self.name()
         if self.type in ("rename", "owner"):
@@ -65,7 +65,11 @@ class PublicationParser(PolicyParser):
         return result
 
     def publication_items(self) -> list[_Item]:
-        """pub_obj_list: TABLE t [(columns)] [WHERE (…)], TABLES IN SCHEMA s, and more of each without the keywords."""
+        """Parse a publication's list of tables and schemas (`pub_obj_list` in gram.y).
+
+        An element is `TABLE t [(columns)] [WHERE (...)]` or `TABLES IN SCHEMA s`. Following elements of the same kind
+        can omit the keywords.
+        """
         items = [self.publication_item()]
         while self.accept(","):
             items.append(self.publication_item())
@@ -97,7 +101,10 @@ class PublicationParser(PolicyParser):
 
 
 def _by_kind(items: list[_Item]) -> tuple[list[commands.PublicationTable], list[str | None]]:
-    """The tables and the schemas (None: the current one) of a list. 42601 for what cannot be what its place says."""
+    """Split a publication's object list into (tables, schemas), where None is the current schema.
+
+    Raise 42601 if an element has no kind or is not valid for its kind.
+    """
     tables: list[commands.PublicationTable] = []
     schemas: list[str | None] = []
     kind = ""

@@ -1,8 +1,8 @@
-"""Queries: SELECT in all its forms, VALUES, WITH, FROM.
+"""Parser for queries: all forms of SELECT, VALUES, WITH and FROM.
 
-Set operations associate to the left, INTERSECT binds tighter than UNION and EXCEPT. A parenthesised query keeps its own
-ORDER BY, LIMIT, FOR and WITH; the same clause may not be given twice to one query. Joins nest as PostgreSQL's grammar
-nests them: `a JOIN b JOIN c ON … ON …` gives the inner ON to b and c.
+Set operations are left-associative, and INTERSECT binds tighter than UNION and EXCEPT. A parenthesized query keeps its
+own ORDER BY, LIMIT, FOR and WITH clauses, and one query cannot have the same clause twice. Joins nest as in
+PostgreSQL's grammar: in `a JOIN b JOIN c ON ... ON ...`, the first ON joins b and c.
 """
 
 from __future__ import annotations
@@ -18,25 +18,26 @@ from frontend.sql.parser.token_stream import BARE, COLUMN_NAMES, LABELS, TYPE_FU
 AnyStatement = TypeVar("AnyStatement", bound=syntax.Statement)
 
 JOIN_START = frozenset(("join", "cross", "left", "right", "full", "inner", "natural"))
-# what can follow a target; there `and`, `is` … are labels and not operators: SELECT 1 and FROM t
+# Tokens that can follow a select list item. Before them, `and`, `is` etc. are column aliases and not operators, as in
+# `SELECT 1 and FROM t`.
 AFTER_TARGET = frozenset(
     ("EOF", ";", ",", ")", "from", "into", "where", "group", "having", "window", "union", "intersect", "except")
 ) | {"order", "limit", "offset", "fetch", "for", "with", "on", "returning"}
 
 
 class QueryParser(ExpressionParser):
-    """SELECT, VALUES, TABLE, WITH and FROM."""
+    """Productions for SELECT, VALUES, TABLE, WITH and FROM."""
 
     __slots__ = ()
 
     # ------------------------------------------------------------------------------------------------------- queries
 
     def query(self) -> Select:
-        """SelectStmt without the outermost parentheses being required."""
+        """Parse a query, with or without enclosing parentheses (`SelectStmt` in gram.y)."""
         return self.query_body(self.with_clause() if self.type == "with" else None)
 
     def query_body(self, with_: syntax.With | None) -> Select:
-        """What follows WITH."""
+        """Parse the rest of a query after its optional WITH clause, and attach `with_` to it."""
         result = self.set_operations(0)
         if with_ is not None:
             if result.with_ is not None:
@@ -46,7 +47,7 @@ class QueryParser(ExpressionParser):
         return result
 
     def query_in_parentheses(self) -> Select:
-        """select_with_parens."""
+        """Parse a query in parentheses (`select_with_parens` in gram.y)."""
         self.expect("(")
         if self.type not in QUERY_START and self.type != "(":
             raise self.error()
@@ -55,6 +56,10 @@ class QueryParser(ExpressionParser):
         return result
 
     def set_operations(self, least: int) -> Select:
+        """Parse a query whose set operators have a precedence above `least`.
+
+        UNION and EXCEPT have precedence 1, and INTERSECT has 2.
+        """
         left = self.simple_query()
         while self.type in ("union", "except", "intersect"):
             kind: Literal["union", "except", "intersect"] = (
@@ -73,7 +78,11 @@ class QueryParser(ExpressionParser):
         return left
 
     def query_tail(self, result: Select) -> None:
-        """[ORDER BY] [LIMIT, OFFSET, FETCH] [FOR …], the latter two in either order."""
+        """Parse the clauses at the end of a query into `result`.
+
+        These are ORDER BY, then LIMIT/OFFSET/FETCH and the locking clauses in either order. A final AS OF is recorded
+        in `as_of_clauses`.
+        """
         if self.type == "order":
             position = self.position
             items = self.order_by()
@@ -102,9 +111,10 @@ class QueryParser(ExpressionParser):
 
     # ---------------------------------------------------------------------------------------------------- AS OF
     #
-    # Any query may end with AS OF as far as the grammar goes, because only what follows tells whether it is a whole one:
-    # (SELECT … AS OF …) and (SELECT … AS OF …) UNION … begin alike. So clauses are noted, by the token at which they begin (what
-    # is tried and given up is read twice), and `whole_query` looks whether the one there is belongs to the whole.
+    # The grammar accepts AS OF at the end of any query, because only the following text shows whether that query is the
+    # whole statement: (SELECT ... AS OF ...) and (SELECT ... AS OF ...) UNION ... begin alike. Each clause is recorded
+    # under its first token, since backtracking can parse it twice. `whole_query` then checks that there is only one
+    # clause and that it belongs to the top-level query.
 
     def as_of(self) -> syntax.AsOf:
         position = self.position
@@ -118,12 +128,13 @@ class QueryParser(ExpressionParser):
         return syntax.AsOf(kind, self.expression(), position=position)
 
     def whole_query(self, statement: AnyStatement, start: int) -> AnyStatement | syntax.AsOfQuery:
-        """A statement that may read in the past, with the clause that says so.
+        """Wrap a top-level statement in an `AsOfQuery` if it ends with AS OF; otherwise return it unchanged.
 
         Args:
-            start: the statement's first token.
+            start: Index of the statement's first token.
 
-        Raises: SqlError 0A000 where a part of it has an AS OF of its own.
+        Raises:
+            SqlError: 0A000 if a nested query has its own AS OF clause.
         """
         if not self.as_of_clauses:
             return statement
@@ -139,7 +150,7 @@ class QueryParser(ExpressionParser):
         return syntax.AsOfQuery(statement, clause, source.rstrip(), position=statement.position)
 
     def reading_statement(self) -> syntax.Statement:
-        """A query or a data modification; a query may end with AS OF."""
+        """Parse a top-level query or DML statement. A query can end with AS OF."""
         start = self.index
         return self.whole_query(self.row_statement(), start)
 
@@ -203,7 +214,10 @@ class QueryParser(ExpressionParser):
             result.with_ties = True
 
     def fetch_count(self) -> Expression:
-        """select_fetch_first_value: c_expr or a signed number."""
+        """Parse the count of FETCH FIRST: a primary expression or a signed number.
+
+        This is `select_fetch_first_value` in gram.y.
+        """
         if self.type in ("+", "-"):
             position = self.position
             sign = self.type
@@ -238,7 +252,7 @@ class QueryParser(ExpressionParser):
         return result
 
     def simple_query(self) -> Select:
-        """One SELECT, VALUES or TABLE, or a parenthesised query."""
+        """Parse one SELECT, VALUES or TABLE, or a parenthesized query."""
         kind = self.type
         if kind == "select":
             return self.select()
@@ -312,7 +326,10 @@ class QueryParser(ExpressionParser):
         return syntax.IntoTable(self.relation(), persistence, position=position)
 
     def persistence(self, *, for_into: bool = False) -> tuple[Literal["permanent", "temporary", "unlogged"], bool]:
-        """[LOCAL | GLOBAL] TEMP[ORARY] | UNLOGGED: what it says, and whether anything was written."""
+        """Parse an optional `[LOCAL | GLOBAL] TEMP[ORARY]` or `UNLOGGED`.
+
+        Return (persistence, whether a keyword was present).
+        """
         if self.type in ("local", "global") and (not for_into or self.ahead() in ("temp", "temporary")):
             self.advance()
             if self.type not in ("temp", "temporary"):
@@ -355,7 +372,7 @@ class QueryParser(ExpressionParser):
             items = self.grouping_items()
             self.expect(")")
             return syntax.GroupingSet("sets", items, position=position)
-        return self.expression_or_place()
+        return self.expression_or_ordinal()
 
     def targets(self) -> list[Target]:
         result = [self.target()]
@@ -373,7 +390,7 @@ class QueryParser(ExpressionParser):
         try:
             expression = self.expression()
         except SqlError as error:
-            # `SELECT 1 and FROM t`: an operator word that nothing follows is a label
+            # In `SELECT 1 and FROM t`, a keyword operator without a right operand is a column alias.
             word = self.index - 1
             if (
                 error.sqlstate != "42601"
@@ -384,7 +401,7 @@ class QueryParser(ExpressionParser):
                 or self.word_least
             ):
                 raise
-            return self.target_labelled(start, word, error)
+            return self.target_with_keyword_alias(start, word, error)
         alias = None
         if self.type == "as":
             if not self.at_as_of():
@@ -394,8 +411,11 @@ class QueryParser(ExpressionParser):
             alias = self.label()
         return Target(expression, alias, position=position)
 
-    def target_labelled(self, start: int, word: int, error: SqlError) -> Target:
-        """The target at `start` where the token at `word` is the label."""
+    def target_with_keyword_alias(self, start: int, word: int, error: SqlError) -> Target:
+        """Reparse the select list item at token `start`, treating the token at `word` as its alias.
+
+        Raise the original `error` if that fails too.
+        """
         kind, self.types[word] = self.types[word], "IDENT"
         self.move(start)
         try:
@@ -441,7 +461,7 @@ class QueryParser(ExpressionParser):
         return syntax.CommonTable(name, columns, query, materialized, position=position)
 
     def row_statement(self) -> syntax.Statement:
-        """PreparableStmt: a query or a data modification, each with its own WITH."""
+        """Parse a query or DML statement with its optional WITH clause (`PreparableStmt` in gram.y)."""
         kind = self.type
         if kind == "with":
             with_ = self.with_clause()
@@ -473,7 +493,7 @@ class QueryParser(ExpressionParser):
         return result
 
     def from_item(self) -> FromItem:
-        """table_ref with the joins that follow it."""
+        """Parse one FROM item and the joins that follow it (`table_ref` in gram.y)."""
         left = self.from_primary()
         while self.type in JOIN_START:
             left = self.join(left)
@@ -521,24 +541,24 @@ class QueryParser(ExpressionParser):
             item.lateral = True
             return item
         if kind == "(":
-            return self.parenthesised_from(position)
+            return self.parenthesized_from(position)
         if kind == "only":
             return self.table_item()
         if kind == "rows" and self.ahead() == "from":
             return self.function_item(position)
         if kind in ("xmltable", "json_table") and self.ahead() == "(":
             raise unsupported(kind.upper(), position=position)
-        # a relation's name, or a function's: the parenthesis tells
+        # A parenthesis after the name distinguishes a function from a relation.
         probe = self.index + 1
         types = self.types
         while types[probe] == "." and types[probe + 1] in LABELS:
             probe += 2
-        if types[probe] == "(" or kind not in COLUMN_NAMES:  # function_without_window judges the name
+        if types[probe] == "(" or kind not in COLUMN_NAMES:  # function_without_window validates the name
             return self.function_item(position)
         return self.table_item()
 
-    def parenthesised_from(self, position: int) -> FromItem:
-        """( query ) or ( joined tables )."""
+    def parenthesized_from(self, position: int) -> FromItem:
+        """Parse `(query)` or `(joined tables)` in FROM."""
         probe = self.index
         while self.types[probe] == "(":
             probe += 1
@@ -556,6 +576,7 @@ class QueryParser(ExpressionParser):
         return item
 
     def is_query_in_parentheses(self) -> bool:
+        """Check whether the parentheses at the current token hold a query and not a join. Consume nothing."""
         start = self.index
         self.advance()
         query = self.try_query()
@@ -567,7 +588,7 @@ class QueryParser(ExpressionParser):
         return syntax.SubqueryItem(query, self.alias(), lateral, position=position)
 
     def alias(self) -> syntax.Alias | None:
-        """[AS] name [(columns)]."""
+        """Parse `[AS] name [(columns)]`. Return None if there is no alias."""
         position = self.position
         if self.type == "as" and self.at_as_of():
             return None
@@ -580,7 +601,7 @@ class QueryParser(ExpressionParser):
         return result
 
     def table_item_bare(self) -> syntax.TableItem:
-        """relation_expr: name [*], ONLY name, ONLY (name)."""
+        """Parse `name [*]`, `ONLY name` or `ONLY (name)`, without an alias (`relation_expr` in gram.y)."""
         position = self.position
         if self.accept("only"):
             if self.accept("("):
@@ -659,7 +680,10 @@ class QueryParser(ExpressionParser):
         return result
 
     def function_without_window(self) -> Expression:
-        """func_expr_windowless: a call, or a special function, but no other expression."""
+        """Parse a function call, ordinary or special, without OVER, FILTER or WITHIN GROUP.
+
+        Any other expression is a syntax error (`func_expr_windowless` in gram.y).
+        """
         kind = self.type
         if kind not in SQL_VALUES and (kind not in CALLS or self.ahead() != "("):
             if kind not in COLUMN_NAMES and kind not in TYPE_FUNCTION_NAMES and kind not in CALLS:

@@ -1,4 +1,4 @@
-"""Statements as logs and statistics show them: of bounded length, on one line, and without what may be a secret."""
+"""Formats statement text for logs and statistics: truncated, on one line, and with possible secrets redacted."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from frontend.access.audit import one_line
 TEXT_CHARACTERS_MAX = 4000
 
 _SECRETS = ("password", "secret", "token", "webhook", "crypt", "hmac", "digest")
-"""Parts of words near which a literal may be a secret. "crypt" stands for all of pgcrypto's ciphers, too."""
+"""Substrings that suggest that a statement's literals are secret. "crypt" also covers all of pgcrypto's ciphers."""
 
 _MARK = re.compile(r"\0.")
 _EXECUTE = re.compile(r"\bexecute\s++[^\s(]++\s*+\(", re.IGNORECASE)
@@ -23,41 +23,47 @@ _TOKEN = re.compile(
 )
 _COMMENT_MARK = re.compile(r"/\*|\*/")
 _STEPS_MAX = 20_000
-"""Tokens and comment marks that are read of one text, which takes a few milliseconds."""
+"""Maximum number of tokens and comment delimiters scanned per text, which limits a scan to a few milliseconds."""
 
 
 def shown(sql: str) -> str:
     """Format a statement for logs, on one line.
 
-    Literals and comments are left out if it may hold a secret, as the arguments of an EXECUTE may. A text that is too
-    long loses its comments and spacing first, so that padding cannot push the statement out of the log.
+    Literals and comments are redacted if the statement may contain a secret, which includes any EXECUTE with arguments.
+    If the text is too long, comments and extra white space are removed before it is truncated, so that padding cannot
+    push the statement out of the log.
     """
-    if _speaks_of_secrets(sql) or _EXECUTE.search(sql, 0, TEXT_CHARACTERS_MAX):
-        sql = "".join(_pieces(sql, keeps_literals=False))
+    if _may_contain_secret(sql) or _EXECUTE.search(sql, 0, TEXT_CHARACTERS_MAX):
+        sql = "".join(_tokens(sql, keeps_literals=False))
     elif len(sql) > TEXT_CHARACTERS_MAX:
-        sql = "".join(_pieces(sql, keeps_literals=True))
-    return _cut(one_line(sql.strip()))
+        sql = "".join(_tokens(sql, keeps_literals=True))
+    return _truncate(one_line(sql.strip()))
 
 
 def normalized(sql: str, key: str) -> str:
-    """For statistics: with numbers in place of its literals, as far as they can be told from the rest.
+    """Format a statement for statistics, with $1, $2, ... in place of the literals that were lifted.
+
+    If the statement may contain a secret, all literals and comments are redacted instead.
 
     Args:
-        key: what `fingerprint` gives.
+        key: The key that `fingerprint` returned for `sql`.
     """
-    if _speaks_of_secrets(sql):
-        return _cut("".join(_pieces(sql, keeps_literals=False)))
+    if _may_contain_secret(sql):
+        return _truncate("".join(_tokens(sql, keeps_literals=False)))
     numbers = count(1)
-    return _cut(_MARK.sub(lambda _: f"${next(numbers)}", key))
+    return _truncate(_MARK.sub(lambda _: f"${next(numbers)}", key))
 
 
-def _speaks_of_secrets(sql: str) -> bool:
+def _may_contain_secret(sql: str) -> bool:
     lowered = sql.lower()
     return any(word in lowered for word in _SECRETS)
 
 
-def _pieces(sql: str, *, keeps_literals: bool) -> Iterator[str]:
-    """Yield the tokens of a text, with one space for each run of white space and comments. It need not be valid SQL."""
+def _tokens(sql: str, *, keeps_literals: bool) -> Iterator[str]:
+    """Yield the tokens of a text, with one space for each run of white space and comments.
+
+    The text need not be valid SQL. Unless `keeps_literals` is set, each literal is replaced by an ellipsis.
+    """
     offset = depth = 0
     is_blank = False
     for _ in range(_STEPS_MAX):
@@ -78,6 +84,6 @@ def _pieces(sql: str, *, keeps_literals: bool) -> Iterator[str]:
     yield f" … (and {len(sql) - offset} more characters)"
 
 
-def _cut(text: str) -> str:
+def _truncate(text: str) -> str:
     rest = len(text) - TEXT_CHARACTERS_MAX
     return f"{text[:TEXT_CHARACTERS_MAX]} … (and {rest} more characters)" if rest > 0 else text

@@ -1,4 +1,4 @@
-"""Roles and privileges: CREATE, ALTER and DROP ROLE, GRANT, REVOKE, default privileges, ownership."""
+"""Parser for roles and privileges: CREATE ROLE, ALTER ROLE, GRANT, REVOKE, default privileges and REASSIGN OWNED."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ROLE_FLAGS = {
     "nobypassrls": ("bypassrls", "false"),
     "noinherit": ("inherit", "false"),
 }
-# object kinds of GRANT … ON: words → kind, and how the objects are named
+# Keywords after GRANT ... ON → object kind.
 GRANT_KINDS = {
     ("table",): "table",
     ("sequence",): "sequence",
@@ -43,7 +43,7 @@ GRANT_KINDS = {
     ("tablespace",): "tablespace",
     ("type",): "type",
 }
-RESERVED_AFTER_OBJECTS = {"to", "from"}  # GRANT … ON sequence TO …: a table of that name
+RESERVED_AFTER_OBJECTS = {"to", "from"}  # in GRANT ... ON sequence TO ..., "sequence" is a table name
 ALL_IN_SCHEMA = {
     "tables": "table",
     "sequences": "sequence",
@@ -54,7 +54,7 @@ ALL_IN_SCHEMA = {
 
 
 class RoleParser(UserTypeParser):
-    """Statements about roles."""
+    """Productions for statements about roles and privileges."""
 
     __slots__ = ()
 
@@ -76,6 +76,7 @@ class RoleParser(UserTypeParser):
         return result
 
     def role_option(self, *, creating: bool) -> syntax.Option | None:
+        """Parse one option of CREATE ROLE or ALTER ROLE. Return None if no option follows."""
         position = self.position
         word = self.type
         if word == "password":
@@ -154,6 +155,7 @@ class RoleParser(UserTypeParser):
         return result
 
     def role_setting(self, role: commands.RoleName | None, position: int) -> commands.AlterRoleSetting:
+        """Parse `[IN DATABASE name] {SET | RESET} ...` of ALTER ROLE. `role` is None for ALL."""
         database = None
         if self.accept("in"):
             self.expect("database")
@@ -235,7 +237,7 @@ class RoleParser(UserTypeParser):
         return role_grant
 
     def privileges(self) -> list[commands.Privilege]:
-        """ALL [PRIVILEGES] [(columns)], or a list; [] is ALL without columns."""
+        """Parse `ALL [PRIVILEGES] [(columns)]` or a privilege list. Return [] for ALL without columns."""
         position = self.position
         if self.accept("all"):
             self.accept("privileges")
@@ -261,7 +263,10 @@ class RoleParser(UserTypeParser):
         return commands.Privilege(name, columns, position=position)
 
     def role_privileges(self, privileges: list[commands.Privilege]) -> list[str]:
-        """The names of GRANT role TO …"""
+        """Return the role names of `GRANT role TO ...`, which were parsed as a privilege list.
+
+        Raise 0LP01 if one of them has a column list.
+        """
         names = []
         for privilege in privileges:
             if privilege.columns or privilege.name is None:
@@ -272,6 +277,7 @@ class RoleParser(UserTypeParser):
         return names
 
     def grant_on(self, grant: bool, privileges: list[commands.Privilege], position: int) -> commands.Grant:
+        """Parse the ON clause of GRANT (if `grant` is true) or REVOKE."""
         self.expect("on")
         result = commands.Grant(grant, privileges, "table", [], position=position)
         if self.accept("all"):

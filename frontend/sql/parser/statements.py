@@ -1,14 +1,15 @@
-"""SQL text → syntax trees.
+"""Entry points of the parser, which converts SQL text to syntax trees.
 
-    parse(text)                      every statement of the text, each with its own part of it
-    parse(text, lift=True)           the same of one statement, with literals as parameters (see fingerprint.py)
-    parse_expression(text)           an expression alone, as the catalogue stores defaults, checks and index expressions
-    parse_type(text)                 a type's name alone, as in '…'::regtype
+    parse(text)               all statements of the text, each with its source text
+    parse(text, lift=True)    one statement, with its literals as parameters (see `fingerprint`)
+    parse_expression(text)    one expression, as the catalog stores defaults, checks and index expressions
+    parse_type(text)          one type name, as in '…'::regtype
 
-Positions in the trees and in errors count from the start of the whole text, as the protocol reports them. A syntax error
-anywhere in the text refuses all of it before anything runs, as in PostgreSQL.
+Positions in trees and errors are character offsets from the start of the whole text, as the protocol reports them. As
+in PostgreSQL, a syntax error anywhere rejects the whole text before any statement runs.
 
-The cost of a point SELECT is about 40 µs, of which the tokens are 12; plans are cached, so this is off the hot path.
+Parsing a point SELECT takes about 40 µs, including 12 µs for the lexer. Plans are cached, so this is not on the hot
+path.
 """
 
 from __future__ import annotations
@@ -27,15 +28,15 @@ from frontend.sql.parser.utility import CommandParser
 
 
 class Parsed(msgspec.Struct):
-    """One statement of a text.
+    """One parsed statement of an SQL text.
 
-    Args:
-        source: the statement's own text, without the semicolon and the blanks around it.
+    Attributes:
+        source: The statement's text, without the semicolon and surrounding white space.
         position: 1-based offset of `source` in the whole text.
-        lifted: kinds of the literals that `fingerprint` lifted, in order; None when nothing was lifted by request or
-            because the text is not liftable.
-        fixed: 0-based indexes into `lifted` (and into fingerprint's literals) whose values the tree depends on: they stand
-            in it as constants, and a plan made from it may be used only for the same values. Always sorted.
+        lifted: Kinds of the literals that `fingerprint` lifted, in order. None if lifting was not requested or the text
+            cannot be lifted.
+        fixed: Sorted 0-based indexes into `lifted` (and into `fingerprint`'s values) of the literals that remain
+            constants in the tree. A plan built from the tree is valid only for the same values of these literals.
     """
 
     statement: Statement
@@ -46,7 +47,7 @@ class Parsed(msgspec.Struct):
 
 
 class Parser(CommandParser):
-    """The whole grammar: what a statement's first word decides."""
+    """The complete grammar. It dispatches on the first token of a statement."""
 
     __slots__ = ()
 
@@ -93,17 +94,19 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "do": Parser.do,
     "reindex": Parser.reindex,
     "cluster": Parser.cluster,
-    **dict.fromkeys(("load", "import"), Parser.refused_command),
+    **dict.fromkeys(("load", "import"), Parser.unsupported_command),
 }
 
 
 def parse(text: str, *, lift: bool = False) -> list[Parsed]:
-    """All statements of `text`; none for an empty one.
+    """Parse all statements of `text`. Return an empty list if it has none.
 
     Args:
-        lift: give the literals that `fingerprint(text)` lifts as Parameters with `lifted` set.
+        lift: Represent the literals that `fingerprint(text)` lifts as `Parameter` nodes with `lifted` set.
 
-    Raises: SqlError 42601 (and the few other errors that PostgreSQL's grammar raises), 0A000 for refused syntax.
+    Raises:
+        SqlError: 42601 for a syntax error, 0A000 for unsupported syntax, or one of the few other errors that
+            PostgreSQL's grammar raises.
     """
     if lift:
         literals = literals_of(text)
@@ -122,17 +125,17 @@ def _parse_all(text: str) -> list[Parsed]:
             parser.advance()
         if parser.type == "EOF":
             return result
-        result.append(_one(parser))
+        result.append(_parse_statement(parser))
 
 
-def _one(parser: Parser) -> Parsed:
+def _parse_statement(parser: Parser) -> Parsed:
     start = parser.starts[parser.index]
     try:
         statement = parser.statement()
         if parser.type not in (";", "EOF"):
             raise parser.error()
         statement = _into_table(statement)
-        for first in parser.as_of_clauses:  # of a query in a statement that does not read in the past
+        for first in parser.as_of_clauses:  # left by a query inside a statement that does not support AS OF
             raise parser.as_of_misplaced(first)
     except RecursionError:
         raise SqlError(
@@ -150,7 +153,7 @@ def _one(parser: Parser) -> Parsed:
 
 
 def _into_table(statement: Statement) -> Statement:
-    """SELECT … INTO is CREATE TABLE AS. In a set operation the first query names the table."""
+    """Convert SELECT ... INTO to CREATE TABLE AS. In a set operation, the first query has the INTO."""
     first = statement
     while isinstance(first, Select) and first.left is not None:
         first = first.left
@@ -161,7 +164,7 @@ def _into_table(statement: Statement) -> Statement:
 
 
 def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Parsed | None:
-    """The one statement of `text` with the literals as parameters; None when it holds none or several statements."""
+    """Parse a single statement with its literals as parameters. Return None if more statements follow."""
     tokens = tokenize(text)
     ends = dict(zip(tokens.starts, tokens.ends, strict=True))
     kinds = [kind for _, _, kind in literals]
@@ -171,13 +174,13 @@ def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Par
     parser = Parser(tokens, ordinals, kinds)
     if parser.type not in LIFTED_STATEMENTS:
         parser.lifting = False
-    parsed = _one(parser)
+    parsed = _parse_statement(parser)
     while parser.type == ";":
         parser.advance()
     if parser.type != "EOF":
         return None
-    if parser.lifting and not _separable(parsed.statement):
-        parsed = _one(Parser(tokens))
+    if parser.lifting and not _can_parameterize(parsed.statement):
+        parsed = _parse_statement(Parser(tokens))
         parsed.fixed = everything
     else:
         parsed.fixed = [index for index in everything if index + 1 not in parser.used_ordinals]
@@ -188,16 +191,17 @@ def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Par
 LIFTED_STATEMENTS = frozenset(("select", "values", "with", "(", "insert", "update", "delete"))
 
 
-def _separable(statement: Statement) -> bool:
-    """Whether the statement means the same with parameters in the place of its literals.
+def _can_parameterize(statement: Statement) -> bool:
+    """Check whether the statement keeps its meaning when its literals are replaced by parameters.
 
-    It does not where expressions are compared for being the same: GROUP BY and DISTINCT ON against the targets, ORDER BY
-    of a grouped or DISTINCT query or a set operation. (A bare number, which names a target by its place, is not lifted.)
+    It does not if a lifted literal is in an expression that is matched against the select list: in GROUP BY, in
+    DISTINCT ON, or in the ORDER BY of a grouped query, a DISTINCT query or a set operation. (A bare number there is a
+    column ordinal and is never lifted.)
     """
-    return all(_separable_query(query) for query in _queries(statement))
+    return all(_can_parameterize_query(query) for query in _queries(statement))
 
 
-def _separable_query(query: Select) -> bool:
+def _can_parameterize_query(query: Select) -> bool:
     if query.group_by or query.distinct is not None or query.operation is not None:
         compared: list[Expression] = [*query.group_by, *(query.distinct or ())]
         compared += [item.expression for item in query.order_by]
@@ -206,7 +210,7 @@ def _separable_query(query: Select) -> bool:
 
 
 def _queries(node: object) -> list[Select]:
-    """Every query inside a tree."""
+    """Return all `Select` nodes in a tree."""
     found: list[Select] = []
     waiting = [node]
     while waiting:
@@ -233,9 +237,10 @@ def _has_lifted(node: object) -> bool:
 
 
 def parse_expression(text: str) -> Expression:
-    """An expression that stands alone.
+    """Parse a text that consists of one expression.
 
-    Raises: SqlError 42601.
+    Raises:
+        SqlError: 42601 for a syntax error.
     """
     parser = Parser(tokenize(text))
     result = parser.expression()
@@ -245,9 +250,10 @@ def parse_expression(text: str) -> Expression:
 
 
 def parse_type(text: str) -> TypeName:
-    """A type's name that stands alone, e.g. "numeric(10,2)[]".
+    """Parse a text that consists of one type name, such as "numeric(10,2)[]".
 
-    Raises: SqlError 42601.
+    Raises:
+        SqlError: 42601 for a syntax error.
     """
     parser = Parser(tokenize(text))
     result = parser.type_name()

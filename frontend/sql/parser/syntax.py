@@ -1,20 +1,22 @@
-"""The syntax tree of a SQL statement: what was written, before anything is looked up.
+"""The abstract syntax tree (AST) of an SQL statement: the statement as written, before any catalog lookup.
 
-The parser builds these nodes and nothing else does (except code that rewrites a tree); the binder, the DDL executor and
-`frontend.sql.deparse` read them. The shapes follow PostgreSQL's raw parse tree, because PostgreSQL's rules for names, types,
-column labels and error positions are stated in terms of it, but the words are plain: a `ColumnReference` is a dotted
-name that may turn out to be a column, a field or a whole row; a `Constant` has no type yet. Here are expressions,
-queries and data modification; all other statements are in `syntax_commands.py`.
+Only the parser and code that rewrites trees build these nodes. The binder, the DDL executor and `frontend.sql.deparse`
+read them. The structure follows PostgreSQL's raw parse tree, because PostgreSQL's rules for names, types, column labels
+and error positions are defined on that tree, but the node names are spelled out. Nothing is resolved yet: a
+`ColumnReference` is a dotted name that can be a column, a field or a whole row, and a `Constant` has no type. This
+module has the nodes for expressions, queries and DML. Other statements are in `frontend.sql.parser.syntax_commands`.
 
-Conventions
-- `position` is the 1-based character offset of the node in the statement's text, as the protocol's ErrorResponse wants
-  it; 0 means unknown. It takes no part in `same()`, which compares two trees by meaning.
+Conventions:
+
+- `position` is the node's 1-based character offset in the statement text, as the protocol's ErrorResponse
+  requires, or 0 if unknown. `same()` ignores it when comparing trees.
 - Identifiers are already folded to lower case (unless quoted) and truncated to 63 bytes.
-- A qualified name is a list of its parts, outermost first: `pg_catalog.int4` is ["pg_catalog", "int4"]. Where the
-  grammar itself resolves a keyword (INTEGER, EXTRACT(…), TRIM(…)) the parts start with "pg_catalog", as in PostgreSQL.
-- Absent optional parts are None, absent lists are []. `None` and `[]` never mean two different things in one field
-  unless its comment says so.
-- Nodes are mutable msgspec structs: slotted, cheap to make (≈ 0.1 µs), and not hashable; use `id()` for side tables.
+- A qualified name is a list of its parts, outermost first: `pg_catalog.int4` is ["pg_catalog", "int4"]. Names
+  that the grammar resolves itself (INTEGER, EXTRACT, TRIM) start with "pg_catalog", as in PostgreSQL.
+- An absent optional part is None and an absent list is []. None and [] have different meanings in one field
+  only where that field's documentation says so.
+- Nodes are mutable msgspec structs: slotted, cheap to create (about 0.1 µs) and unhashable. Use `id()` as the
+  key of side tables.
 """
 
 from __future__ import annotations
@@ -26,25 +28,25 @@ import msgspec
 
 
 class Node(msgspec.Struct, kw_only=True):
-    """Anything in the tree."""
+    """Base class of all syntax tree nodes."""
 
     position: int = 0
 
 
 class Expression(Node):
-    """Anything that has a value."""
+    """Base class of nodes that have a value."""
 
 
 class FromItem(Node):
-    """Anything that may stand in FROM."""
+    """Base class of items in a FROM clause."""
 
 
 class Statement(Node):
-    """One statement."""
+    """Base class of statements."""
 
 
 def same(left: object, right: object) -> bool:
-    """Whether two trees (or lists of trees, or leaves) are equal but for positions."""
+    """Check whether two trees, lists of trees or leaf values are equal, ignoring positions."""
     if isinstance(left, Node):
         if type(left) is not type(right):
             return False
@@ -61,7 +63,7 @@ def same(left: object, right: object) -> bool:
 
 
 def nodes(node: object) -> Iterator[Node]:
-    """A tree's nodes (or those of a list of trees), from left to right, parents first."""
+    """Yield the nodes of a tree, or of a list of trees, in pre-order (parents first, left to right)."""
     if isinstance(node, list | tuple):
         for item in node:
             yield from nodes(item)
@@ -83,10 +85,11 @@ class RelationName(Node):
 
 
 class TypeName(Node):
-    """A type as written. INTEGER is ["pg_catalog", "int4"], CHAR(3) is ["pg_catalog", "bpchar"] with modifiers [3].
+    """A type name as written.
 
-    `dimensions` has one entry per pair of brackets, -1 where no size was given. `interval_fields` are the lower-case
-    words of INTERVAL's qualifier ("year to month", "day to second"), its precision, if any, is in `modifiers`.
+    INTEGER is ["pg_catalog", "int4"], and CHAR(3) is ["pg_catalog", "bpchar"] with modifiers [3]. `dimensions` has one
+    entry per pair of brackets, which is -1 if no size was given. `interval_fields` is INTERVAL's qualifier in lower
+    case ("year to month", "day to second"). An interval's precision, if any, is in `modifiers`.
     """
 
     names: list[str]
@@ -111,7 +114,11 @@ LiftedKind = Literal["i4", "i8", "numeric", "string"]
 
 
 class ColumnReference(Expression):
-    """`a`, `t.a`, `s.t.a`, `t.*`, `*` (names [] and star). `variable`: the value of a PL/pgSQL variable of this name."""
+    """A possibly qualified column name or star: `a`, `t.a`, `s.t.a`, `t.*` or `*`.
+
+    A bare `*` has empty `names` and `star` set. `variable` is the value of the PL/pgSQL variable with this name, if
+    there is one.
+    """
 
     names: list[str]
     star: bool = False
@@ -119,12 +126,16 @@ class ColumnReference(Expression):
 
 
 class Constant(Expression):
-    """A literal. Its `value` by kind:
+    """A literal. The format of `value` depends on `kind`:
 
-    integer: decimal digits, however it was written (0x1F is "31", 1_000 is "1000"), no sign; any size;
-    decimal: digits with a point and/or exponent as written, underscores removed; string: the unescaped text;
-    bit: `b` or `x` followed by the digits; boolean: "true" or "false"; null: "".
-    A string (and null) has PostgreSQL's type "unknown" until context gives it one.
+    - integer: decimal digits of any length, without a sign, however written (0x1F is "31", 1_000 is "1000");
+    - decimal: digits with a point or exponent, as written but without underscores;
+    - string: the text with escapes decoded;
+    - bit: `b` or `x` followed by the digits;
+    - boolean: "true" or "false";
+    - null: the empty string.
+
+    Strings and NULL have PostgreSQL's type "unknown" until their context determines a type.
     """
 
     kind: ConstantKind
@@ -132,12 +143,12 @@ class Constant(Expression):
 
 
 class Parameter(Expression):
-    """`$number`, or a literal lifted by `fingerprint()`.
+    """A `$number` parameter, or a literal that `fingerprint()` lifted into a parameter.
 
-    lifted is None for the client's own `$n`. Otherwise number counts the lifted literals of the statement from 1, and
-    the binder must treat the parameter as the literal it stands for: "string" is of type unknown (resolved by
-    context, like the constant would be), "i4", "i8" and "numeric" are int4, int8 and numeric. A statement has only
-    one of both kinds.
+    `lifted` is None for the client's own `$n`. Otherwise `number` is the 1-based index among the statement's lifted
+    literals, and the binder must treat the parameter like that literal: "string" has type unknown and is resolved from
+    context, while "i4", "i8" and "numeric" have the types int4, int8 and numeric. A statement never has both client
+    parameters and lifted literals.
     """
 
     number: int
@@ -145,14 +156,17 @@ class Parameter(Expression):
 
 
 class FunctionCall(Expression):
-    """`name(arguments)`, also for the special syntaxes that PostgreSQL turns into calls.
+    """A function call, `name(arguments)`, or special syntax that PostgreSQL converts to a call.
 
-    arguments may contain NamedArgument (after the positional ones); `variadic` concerns the last one.
-    `star` is `count(*)`. `order_by` belongs inside the parentheses, `within_group` is WITHIN GROUP (ORDER BY …).
-    `syntax` is "" for an ordinary call, else the special form written, with names = ["pg_catalog", function]:
-    "extract", "substring" (FROM/FOR), "substring similar", "overlay", "position", "trim", "normalize", "is normalized",
-    "at time zone", "overlaps", "collation for". The arguments are in the order of the pg_catalog function:
-    extract(text, source), position(string, substring), timezone(zone, value), btrim/ltrim/rtrim(string[, characters]).
+    `arguments` can have `NamedArgument` nodes after the positional ones. `variadic` applies to the last argument.
+    `star` is set for `count(*)`. `order_by` is the ORDER BY inside the parentheses, and `within_group` is WITHIN GROUP
+    (ORDER BY ...).
+
+    `syntax` is "" for an ordinary call. Otherwise `names` is ["pg_catalog", function] and `syntax` is the form that was
+    written: "extract", "substring" (FROM/FOR), "substring similar", "overlay", "position", "trim", "normalize", "is
+    normalized", "at time zone", "overlaps" or "collation for". The arguments are then in the order of the pg_catalog
+    function: extract(text, source), position(string, substring), timezone(zone, value), btrim/ltrim/rtrim(string[,
+    characters]).
     """
 
     names: list[str]
@@ -191,14 +205,17 @@ SqlValueName = Literal[
 
 
 class SqlValue(Expression):
-    """A function called without parentheses: current_date, current_timestamp(3), user …"""
+    """An SQL value function, such as CURRENT_DATE, CURRENT_TIMESTAMP(3) or USER."""
 
     name: SqlValueName
     precision: int | None = None
 
 
 class Operator(Expression):
-    """`left name right`, or prefix `name right`; schema is set for OPERATOR(schema.name). != is already <>."""
+    """A binary operator, `left name right`, or a prefix operator if `left` is None.
+
+    `schema` is set for OPERATOR(schema.name). The lexer has already replaced != with <>.
+    """
 
     name: str
     left: Expression | None
@@ -207,7 +224,10 @@ class Operator(Expression):
 
 
 class Quantified(Expression):
-    """`left operator ANY|ALL (array)` or `(query)`; SOME is any. LIKE ANY has the operator ~~. One of array, query."""
+    """`left operator {ANY | ALL} (array or query)`.
+
+    Exactly one of `array` and `query` is set. SOME has the kind "any", and LIKE ANY has the operator ~~.
+    """
 
     name: str
     kind: Literal["any", "all"]
@@ -218,14 +238,14 @@ class Quantified(Expression):
 
 
 class BooleanExpression(Expression):
-    """AND and OR with two or more arguments (chains are flat), NOT with one."""
+    """AND or OR with two or more arguments (chains are flattened), or NOT with one."""
 
     kind: Literal["and", "or", "not"]
     arguments: list[Expression]
 
 
 class IsTest(Expression):
-    """`operand IS [NOT] kind`; `distinct` is IS [NOT] DISTINCT FROM other."""
+    """`operand IS [NOT] kind`. The kind "distinct" is `IS [NOT] DISTINCT FROM other`."""
 
     kind: Literal["null", "true", "false", "unknown", "distinct"]
     operand: Expression
@@ -234,18 +254,18 @@ class IsTest(Expression):
 
 
 class JsonFormat(Expression):
-    """`operand FORMAT JSON` in a constructor: text that is a document already."""
+    """`operand FORMAT JSON` in a JSON constructor: the operand is already JSON text."""
 
     operand: Expression
 
 
 class JsonConstructor(Expression):
-    """JSON_OBJECT(key: value, …), JSON_ARRAY(value, …) or JSON_ARRAY(query), and the aggregates.
+    """JSON_OBJECT(key: value, ...), JSON_ARRAY(value, ...), JSON_ARRAY(query), or their aggregate forms.
 
-    The arguments of objects are keys and values in turn. Only aggregates have `order_by`, `filter` and `over`.
+    For objects, `arguments` alternates keys and values. Only aggregates have `order_by`, `filter` and `over`.
     """
 
-    kind: str  # as it is written, in lower case
+    kind: str  # the constructor's name, in lower case
     arguments: list[Expression] = []
     query: Select | None = None
     absent_on_null: bool = False
@@ -274,7 +294,7 @@ class Between(Expression):
 
 
 class In(Expression):
-    """`operand [NOT] IN (items)` or `(query)`; exactly one of both."""
+    """`operand [NOT] IN (items or query)`. Exactly one of `items` and `query` is set."""
 
     operand: Expression
     items: list[Expression] = []
@@ -283,8 +303,9 @@ class In(Expression):
 
 
 class Like(Expression):
-    """`operand [NOT] LIKE|ILIKE|SIMILAR TO pattern [ESCAPE escape]`; the operators are ~~, ~~* and ~ and their
-    negations.
+    """`operand [NOT] {LIKE | ILIKE | SIMILAR TO} pattern [ESCAPE escape]`.
+
+    The equivalent operators are ~~, ~~* and ~, or their negations.
     """
 
     kind: Literal["like", "ilike", "similar"]
@@ -295,7 +316,7 @@ class Like(Expression):
 
     @property
     def operator(self) -> str:
-        """PostgreSQL's operator that the predicate stands for."""
+        """Return the name of the equivalent PostgreSQL operator."""
         name = {"like": "~~", "ilike": "~~*", "similar": "~"}[self.kind]
         return "!" + name if self.negated else name
 
@@ -331,14 +352,14 @@ class ArrayConstructor(Expression):
 
 
 class Row(Expression):
-    """ROW(…) when explicit, else a parenthesised list of two or more."""
+    """A row constructor: ROW(...) if `explicit` is set, else a parenthesized list of two or more expressions."""
 
     elements: list[Expression]
     explicit: bool = False
 
 
 class Index(Node):
-    """One pair of brackets: [upper], or [lower:upper] with either side optional when slice is set."""
+    """One subscript: `[upper]`, or `[lower:upper]` with optional bounds if `slice` is set."""
 
     upper: Expression | None
     lower: Expression | None = None
@@ -346,7 +367,7 @@ class Index(Node):
 
 
 class Subscript(Expression):
-    """operand[…][…]."""
+    """An expression with subscripts, `operand[...][...]`."""
 
     operand: Expression
     indexes: list[Index]
@@ -398,7 +419,10 @@ class CurrentOf(Expression):
 
 
 class SortItem(Node):
-    """One item of ORDER BY. nulls_first None: PostgreSQL's default (last when ascending, first when descending)."""
+    """One ORDER BY item.
+
+    `nulls_first` is None for PostgreSQL's default: NULLs last when ascending and first when descending.
+    """
 
     expression: Expression
     descending: bool = False
@@ -419,12 +443,15 @@ class FrameBound(Node):
 class Frame(Node):
     mode: Literal["rows", "range", "groups"]
     start: FrameBound
-    end: FrameBound | None = None  # None: only the start was written, the end is CURRENT ROW
+    end: FrameBound | None = None  # None if only the start was written; the end is then CURRENT ROW
     exclusion: Literal["current row", "group", "ties"] | None = None
 
 
 class WindowDefinition(Node):
-    """An item of WINDOW (name set), OVER name (name set, nothing else), or OVER ([reference] …)."""
+    """A window: an item of the WINDOW clause, `OVER name`, or `OVER ([reference] ...)`.
+
+    `name` is set in the first two cases. For `OVER name`, no other field is set.
+    """
 
     name: str | None = None
     reference: str | None = None
@@ -444,14 +471,20 @@ class Target(Node):
 
 
 class GroupingSet(Expression):
-    """An item of GROUP BY that is not a plain expression; `empty` is (). Items are expressions or grouping sets."""
+    """A GROUP BY item that is not a plain expression.
+
+    The kind "empty" is `()`. `items` are expressions or nested grouping sets.
+    """
 
     kind: Literal["empty", "rollup", "cube", "sets"]
     items: list[Expression] = []
 
 
 class CommonTable(Node):
-    """One query of WITH. materialized None: not said. SEARCH and CYCLE are refused by the parser (0A000)."""
+    """A common table expression (CTE): one query of a WITH clause.
+
+    `materialized` is None if unspecified. The parser rejects SEARCH and CYCLE with 0A000.
+    """
 
     name: str
     columns: list[str]
@@ -465,7 +498,7 @@ class With(Node):
 
 
 class Locking(Node):
-    """FOR strength [OF relations] [NOWAIT | SKIP LOCKED]; relations [] means all."""
+    """A locking clause, `FOR strength [OF relations] [NOWAIT | SKIP LOCKED]`. Empty `relations` means all."""
 
     strength: Literal["update", "no key update", "share", "key share"]
     relations: list[RelationName] = []
@@ -480,12 +513,17 @@ class IntoTable(Node):
 
 
 class Select(Statement):
-    """A query: a plain SELECT, VALUES (values is not None), or a set operation (operation, left and right are set).
+    """A query: a plain SELECT, VALUES, or a set operation.
 
-    distinct: None, [] for DISTINCT, or the expressions of DISTINCT ON. all_rows is UNION ALL etc.
-    limit: None without a limit and for LIMIT ALL; FETCH FIRST without a count is 1.
-    with_, order_by, limit, offset, locking apply to the whole, also for VALUES and set operations.
-    repeated: the one row of `values` stands for as many as there are rows of parameters (`long_values`).
+    For VALUES, `values` is not None. For a set operation, `operation`, `left` and `right` are set. In all three cases,
+    `with_`, `order_by`, `limit`, `offset` and `locking` apply to the whole query.
+
+    Attributes:
+        distinct: None without DISTINCT, [] for DISTINCT, or the expressions of DISTINCT ON.
+        all_rows: True for UNION ALL, INTERSECT ALL and EXCEPT ALL.
+        limit: None without a limit and for LIMIT ALL. FETCH FIRST without a count gives the constant 1.
+        repeated: True if the single row of `values` is a template, evaluated once per row of parameters (see
+            `frontend.sql.parser.bulk_values`).
     """
 
     targets: list[Target] = []
@@ -512,16 +550,19 @@ class Select(Statement):
 
 
 class AsOf(Node):
-    """AS OF SYSTEM TIME argument, AS OF POSITION argument."""
+    """`AS OF SYSTEM TIME argument` or `AS OF POSITION argument`."""
 
     kind: Literal["time", "position"]
     argument: Expression
 
 
 class AsOfQuery(Statement):
-    """A whole query with AS OF at its end. Only statements that may read in the past hold one; a part of a query never does.
+    """A top-level query that ends with AS OF.
 
-    source: the query's text without the clause, in which positions before the clause are what they were.
+    This node occurs only in statements that support historical reads, and never inside another query.
+
+    Attributes:
+        source: The query's text without the AS OF clause. Offsets before the clause are unchanged.
     """
 
     query: Select
@@ -556,7 +597,7 @@ class SubqueryItem(FromItem):
 
 
 class RecordColumn(Node):
-    """name type [COLLATE …] of a column definition list."""
+    """One item of a column definition list, `name type [COLLATE ...]`."""
 
     name: str
     type: TypeName
@@ -564,16 +605,19 @@ class RecordColumn(Node):
 
 
 class FunctionItemCall(Node):
-    """One call of ROWS FROM; call is a FunctionCall or another call-like expression (SqlValue, Coalesce, Cast …)."""
+    """One function call of a `FunctionItem`.
+
+    `call` is a `FunctionCall` or another call-like expression, such as `SqlValue`, `Coalesce` or `Cast`.
+    """
 
     call: Expression
     columns: list[RecordColumn] = []
 
 
 class FunctionItem(FromItem):
-    """f(…) or ROWS FROM (f(…), …) [WITH ORDINALITY] [alias [(columns)]] [AS (name type, …)].
+    """A function in FROM: `{f(...) | ROWS FROM (f(...), ...)} [WITH ORDINALITY] [alias] [AS (name type, ...)]`.
 
-    A column definition list is in `columns`; inside ROWS FROM each call has its own.
+    `columns` is the column definition list. Inside ROWS FROM, each call has its own.
     """
 
     calls: list[FunctionItemCall]
@@ -585,7 +629,7 @@ class FunctionItem(FromItem):
 
 
 class JoinItem(FromItem):
-    """CROSS JOIN is kind "inner" without condition, using and natural, as in PostgreSQL."""
+    """A join. As in PostgreSQL, CROSS JOIN has the kind "inner" and no `condition`, `using` or `natural`."""
 
     kind: Literal["inner", "left", "right", "full"]
     left: FromItem
@@ -601,11 +645,12 @@ class JoinItem(FromItem):
 
 
 class Option(Node):
-    """name [= value] of a WITH (…), COPY (…), EXPLAIN (…), sequence or role option list; namespace as in
-    toast.fillfactor.
+    """One `name [= value]` option of WITH (...), COPY, EXPLAIN, a sequence or a role.
 
-    value: None when only the name was written; a word, string or number is a str (as SQL would print it, unquoted);
-    `*` is the str "*"; a parenthesised list is a list of str.
+    Attributes:
+        value: None if only the name was written. A word, string or number is its unquoted text, `*` is "*", and a
+            parenthesized list is a list of str.
+        namespace: The prefix of a qualified name, such as "toast" in `toast.fillfactor`.
     """
 
     name: str
@@ -614,7 +659,7 @@ class Option(Node):
 
 
 class IndexElement(Node):
-    """A column (name) or an expression of an index; exactly one of both is set."""
+    """An index key: a column (`name`) or an `expression`. Exactly one of the two is set."""
 
     name: str | None = None
     expression: Expression | None = None
@@ -626,14 +671,17 @@ class IndexElement(Node):
 
 
 class InsertColumn(Node):
-    """A target column of INSERT; steps are the subscripts (Index) and field names (str) after its name."""
+    """A target column of INSERT or UPDATE. `steps` are the subscripts and field names after its name."""
 
     name: str
     steps: list[Index | str] = []
 
 
 class Assignment(Node):
-    """column = value, or (columns) = value, where value is a Row, a scalar SubqueryExpression or any expression."""
+    """`column = value`, or `(columns) = value` if `multiple` is set.
+
+    `value` is a `Row`, a scalar `SubqueryExpression` or any other expression.
+    """
 
     columns: list[InsertColumn]
     value: Expression
@@ -655,7 +703,7 @@ class OnConflict(Node):
 
 
 class Insert(Statement):
-    """query None means DEFAULT VALUES."""
+    """An INSERT statement. `query` is None for DEFAULT VALUES."""
 
     relation: RelationName
     alias: Alias | None = None
@@ -709,7 +757,7 @@ class Truncate(Statement):
 
 
 def has_star(row: Row) -> bool:
-    """Whether more columns may come out of a row than are written."""
+    """Check whether a row constructor contains a `*`, which can expand to several columns."""
     return any(
         (isinstance(item, ColumnReference) and item.star) or (isinstance(item, FieldSelection) and item.name is None)
         for item in row.elements

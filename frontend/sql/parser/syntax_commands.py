@@ -1,7 +1,7 @@
-"""The syntax tree of everything but queries and data modification: definitions, sessions, transactions, roles.
+"""Syntax tree nodes for DDL, session commands, transaction control and roles.
 
-A continuation of `syntax.py`, whose conventions hold here too. These nodes are read by the DDL executor and the
-session; the binder needs none of them. What PostgreSQL has and Boreal does not run at all is one
+The conventions of `frontend.sql.parser.syntax` apply here too. The DDL executor and the session read these nodes; the
+binder uses none of them. Every PostgreSQL statement that Boreal does not support at all is represented by
 `UnsupportedStatement`.
 """
 
@@ -25,7 +25,7 @@ from frontend.sql.parser.syntax import (
     TypeName,
 )
 
-# ------------------------------------------------------------------------------------------------- definitions
+# --------------------------------------------------------------------------------------------------------- DDL
 
 
 Persistence = Literal["permanent", "temporary", "unlogged"]
@@ -36,10 +36,16 @@ ConstraintKind = Literal[
 
 
 class SequenceOption(Node):
-    """name: as, increment, start, restart, minvalue, maxvalue, cache, cycle, owned by, sequence name, logged, unlogged.
+    """One option of a sequence or identity column. The type of `value` depends on `name`:
 
-    value by name: as → TypeName; cycle → bool; minvalue/maxvalue None for NO MIN/MAXVALUE; restart None for plain
-    RESTART; owned by → list of name parts (["none"] for NONE); sequence name → RelationName; the numbers → int.
+    - as: a TypeName;
+    - increment, start, cache: an int;
+    - minvalue, maxvalue: an int, or None for NO MINVALUE and NO MAXVALUE;
+    - restart: an int, or None for a plain RESTART;
+    - cycle: a bool;
+    - owned by: a list of name parts, which is ["none"] for NONE;
+    - sequence name: a RelationName;
+    - logged, unlogged: None.
     """
 
     name: str
@@ -47,7 +53,7 @@ class SequenceOption(Node):
 
 
 class ForeignKey(Node):
-    """The REFERENCES part. columns [] means the primary key of the referenced table."""
+    """The REFERENCES clause of a foreign key. Empty `columns` means the referenced table's primary key."""
 
     relation: RelationName
     columns: list[str] = []
@@ -58,11 +64,15 @@ class ForeignKey(Node):
 
 
 class Constraint(Node):
-    """A column or table constraint; which fields count depends on `kind`.
+    """A column or table constraint. `kind` determines which fields are used.
 
-    columns: of primary key, unique, foreign key as table constraint ([] as column constraint);
-    expression: of default, generated (STORED), check; identity_always and sequence: of identity;
-    index: of PRIMARY KEY / UNIQUE USING INDEX; options: of WITH (…) on the index.
+    Attributes:
+        columns: The columns of a table-level primary key, unique or foreign key constraint; [] in a column constraint.
+        expression: The expression of a default, a generated (STORED) column or a check.
+        identity_always: For an identity column, True for ALWAYS and False for BY DEFAULT.
+        sequence: The sequence options of an identity column.
+        index: The index named in PRIMARY KEY or UNIQUE USING INDEX.
+        options: The index's storage parameters, from WITH (...).
     """
 
     kind: ConstraintKind
@@ -88,7 +98,7 @@ class Constraint(Node):
 
 
 class ColumnDefinition(Node):
-    """type is None in CREATE TABLE OF and PARTITION OF."""
+    """A column definition. `type` is None in CREATE TABLE ... OF and PARTITION OF."""
 
     name: str
     type: TypeName | None
@@ -99,10 +109,10 @@ class ColumnDefinition(Node):
 
 
 class TableLike(Node):
-    """LIKE relation {INCLUDING | EXCLUDING} …: `including` holds what remains included, lower case.
+    """`LIKE relation {INCLUDING | EXCLUDING} ...` in CREATE TABLE.
 
-    all: {"comments", "compression", "constraints", "defaults", "generated", "identity", "indexes", "statistics",
-    "storage"}.
+    `including` lists, in lower case, the properties that remain included after all clauses are applied. ALL expands to
+    comments, compression, constraints, defaults, generated, identity, indexes, statistics and storage.
     """
 
     relation: RelationName
@@ -123,8 +133,10 @@ class PartitionBy(Node):
 
 
 class PartitionBound(Node):
-    """FOR VALUES …, or DEFAULT; kept to be refused by name. in_values, from_values/to_values, or with_ (modulus,
-    remainder).
+    """A partition bound, FOR VALUES ... or DEFAULT. It is parsed so that the error can name the feature.
+
+    `values` holds the IN list or the FROM values, `to_values` the TO values, and `options` the modulus and remainder of
+    a hash partition.
     """
 
     kind: Literal["default", "in", "range", "hash"]
@@ -134,9 +146,9 @@ class PartitionBound(Node):
 
 
 class CreateTable(Statement):
-    """CREATE TABLE, also AS query (query set) and SELECT INTO is not rewritten to it.
+    """CREATE TABLE, or CREATE TABLE AS if `query` is set. SELECT ... INTO is also converted to this node.
 
-    elements in the order written. columns: the name list of CREATE TABLE AS.
+    `elements` are in the order written. `columns` is the column name list of CREATE TABLE AS.
     """
 
     relation: RelationName
@@ -158,7 +170,7 @@ class CreateTable(Statement):
 
 
 class CreateIndex(Statement):
-    """asynchronous is Aurora DSQL's CREATE INDEX ASYNC."""
+    """CREATE INDEX. `asynchronous` is set for Aurora DSQL's CREATE INDEX ASYNC."""
 
     relation: RelationName
     elements: list[IndexElement]
@@ -203,14 +215,14 @@ class RefreshMaterializedView(Statement):
 
 
 class RoleName(Node):
-    """A role in a specification: a name, or CURRENT_ROLE, CURRENT_USER, SESSION_USER, PUBLIC by `kind`."""
+    """A role specification: a role name, or CURRENT_ROLE, CURRENT_USER, SESSION_USER or PUBLIC."""
 
     kind: Literal["name", "current_role", "current_user", "session_user", "public"]
     name: str = ""
 
 
 class CreateSchema(Statement):
-    """name None: the name of the role of AUTHORIZATION."""
+    """CREATE SCHEMA. If `name` is None, the schema is named after the AUTHORIZATION role."""
 
     name: str | None
     authorization: RoleName | None = None
@@ -244,7 +256,7 @@ AlterTableKind = Literal[
     "add identity",  # name, constraint
     "set identity",  # name, sequence (plus an item "generated" with value True for ALWAYS)
     "drop identity",  # name, if_exists
-    "set statistics",  # name, number; of a column given by number: number, target in value
+    "set statistics",  # name, number; for a column given by number: number is the column, value the target
     "set column options",  # name, options
     "reset column options",  # name, options
     "set storage",  # name, value
@@ -263,7 +275,7 @@ AlterTableKind = Literal[
     "set without oids",
     "set without cluster",
     "cluster on",  # name
-    "enable trigger",  # name; value: "", "always" or "replica"; or without a name "all" or "user"
+    "enable trigger",  # name, value ("", "always" or "replica"); without a name, value is "all" or "user"
     "disable trigger",
     "enable rule",
     "disable rule",
@@ -282,8 +294,9 @@ AlterTableKind = Literal[
 
 
 class AlterTableAction(Node):
-    """One action of ALTER TABLE (and of ALTER INDEX/VIEW/SEQUENCE that share it); which fields count depends on
-    `kind`.
+    """One subcommand of ALTER TABLE, INDEX, VIEW or SEQUENCE.
+
+    The comments in `AlterTableKind` list the fields that each `kind` uses.
     """
 
     kind: AlterTableKind
@@ -309,7 +322,10 @@ RelationKind = Literal["table", "index", "view", "materialized view", "sequence"
 
 
 class AlterTable(Statement):
-    """ALTER TABLE|INDEX|VIEW|… relation action, …; asynchronous is DSQL's ALTER TABLE ASYNC."""
+    """ALTER TABLE, INDEX, VIEW etc. with a list of subcommands.
+
+    `asynchronous` is set for Aurora DSQL's ALTER TABLE ASYNC.
+    """
 
     kind: RelationKind
     relation: RelationName
@@ -320,10 +336,11 @@ class AlterTable(Statement):
 
 
 class Rename(Statement):
-    """ALTER … RENAME TO. For columns and constraints of a relation, `object` is the old name and `relation` the table.
+    """ALTER ... RENAME TO.
 
-    kind: a RelationKind, "column", "constraint", "schema", "role", "database", "domain", "type", "function", … ; what
-    is no relation is named by `names`.
+    `kind` is a `RelationKind`, "column", "constraint", "schema", "role", "database", "domain", "type", "function" etc.
+    For a column or constraint, `relation` is its table and `object` its old name. Objects that are not relations or
+    parts of one are identified by `names`.
     """
 
     kind: str
@@ -336,7 +353,7 @@ class Rename(Statement):
 
 
 class SetSchema(Statement):
-    """ALTER … SET SCHEMA; a relation or other object."""
+    """ALTER ... SET SCHEMA. The object is `relation` if it is a relation, and `names` otherwise."""
 
     kind: str
     schema: str
@@ -346,7 +363,7 @@ class SetSchema(Statement):
 
 
 class SetOwner(Statement):
-    """ALTER SCHEMA|DATABASE|TYPE|… name OWNER TO role (relations: an AlterTable action)."""
+    """ALTER SCHEMA, DATABASE, TYPE etc. OWNER TO. Relations use an `AlterTableAction` instead."""
 
     kind: str
     names: list[str]
@@ -354,18 +371,23 @@ class SetOwner(Statement):
 
 
 class FunctionSignature(Node):
-    """name(argument types); arguments None when no list was written, aggregates' `*` is []."""
+    """A function name with argument types.
+
+    `arguments` is None if no list was written, and [] for an aggregate's `(*)`.
+    """
 
     names: list[str]
     arguments: list[TypeName] | None = None
 
 
 class Drop(Statement):
-    """DROP kind names. kind: a RelationKind, "schema", "type", "domain", "function", "procedure", "routine",
-    "aggregate", "extension", "collation", "trigger" (names end with the table's and the trigger's name), "rule",
-    "policy", "statistics", …
+    """A DROP statement.
 
-    objects: the dotted names; functions in `functions` instead.
+    Attributes:
+        kind: A `RelationKind`, "schema", "type", "domain", "function", "procedure", "routine", "aggregate",
+            "extension", "collation", "trigger", "rule", "policy", "statistics" etc.
+        objects: The qualified names. For a trigger, rule or policy, its name follows the name of its table.
+        functions: The signatures, used instead of `objects` for functions.
     """
 
     kind: str
@@ -377,8 +399,11 @@ class Drop(Statement):
 
 
 class Comment(Statement):
-    """COMMENT ON kind names IS text. For "column" the last part is the column; for "constraint" and "trigger" the
-    object's name follows the relation's; functions and types are in their own fields."""
+    """`COMMENT ON kind names IS text`.
+
+    For a column, constraint or trigger, `names` is the relation's name followed by the object's name. Functions and
+    types are also given in `function` and `type`.
+    """
 
     kind: str
     names: list[str]
@@ -391,9 +416,11 @@ class Comment(Statement):
 
 
 class Copy(Statement):
-    """COPY; both option syntaxes end as `options` (format, delimiter, null, header, quote, escape, force_quote, …).
+    """COPY.
 
-    source: "stdin"/"stdout" ("stdin" and "stdout" are interchangeable, as in PostgreSQL), or target file/program name.
+    Both option syntaxes are converted to `options` (format, delimiter, null, header, quote, escape, force_quote etc.).
+    `filename` is the file name, or the command if `program` is set. As in PostgreSQL, STDIN and STDOUT are
+    interchangeable.
     """
 
     relation: RelationName | None
@@ -401,16 +428,17 @@ class Copy(Statement):
     query: Statement | None = None
     from_: bool = False
     program: bool = False
-    filename: str | None = None  # None: the client (STDIN/STDOUT)
+    filename: str | None = None  # None for STDIN or STDOUT (the client)
     options: list[Option] = []
     where: Expression | None = None
 
 
 class Set(Statement):
-    """SET [LOCAL|SESSION] name = values. values None means TO DEFAULT. Special forms are already mapped to their
-    variables: TIME ZONE → timezone, NAMES → client_encoding, ROLE → role, SESSION AUTHORIZATION →
-    session_authorization, SCHEMA → search_path. A value is a Constant (a bare word is a string, a number may have a
-    sign), or for TIME ZONE INTERVAL a Cast.
+    """`SET [LOCAL | SESSION] name = values`. `values` is None for DEFAULT.
+
+    Special forms are already mapped to their settings: TIME ZONE to timezone, NAMES to client_encoding, ROLE to role,
+    SESSION AUTHORIZATION to session_authorization, and SCHEMA to search_path. Each value is a `Constant` (a bare word
+    is a string, and a number can have a sign), or a `Cast` for TIME ZONE INTERVAL.
     """
 
     name: str
@@ -419,8 +447,10 @@ class Set(Statement):
 
 
 class SetTransaction(Statement):
-    """SET TRANSACTION (session False), SET SESSION CHARACTERISTICS AS TRANSACTION (session True); snapshot: SET
-    TRANSACTION SNAPSHOT."""
+    """SET TRANSACTION, or SET SESSION CHARACTERISTICS AS TRANSACTION if `session` is set.
+
+    `snapshot` is the identifier given in SET TRANSACTION SNAPSHOT.
+    """
 
     modes: TransactionModes
     session: bool = False
@@ -429,27 +459,28 @@ class SetTransaction(Statement):
 
 
 class SetConstraints(Statement):
-    """constraints [] means ALL."""
+    """SET CONSTRAINTS. Empty `constraints` means ALL."""
 
     constraints: list[RelationName]
     deferred: bool
 
 
 class Reset(Statement):
-    """name None: RESET ALL."""
+    """RESET. `name` is None for RESET ALL."""
 
     name: str | None
 
 
 class Show(Statement):
-    """name None: SHOW ALL."""
+    """SHOW. `name` is None for SHOW ALL."""
 
     name: str | None
 
 
 class TransactionModes(Node):
-    """isolation: "read uncommitted", "read committed", "repeatable read", "serializable"; None where nothing was
-    said.
+    """The transaction modes of BEGIN or SET TRANSACTION. A mode that was not specified is None.
+
+    `isolation` is "read uncommitted", "read committed", "repeatable read" or "serializable".
     """
 
     isolation: str | None = None
@@ -459,10 +490,12 @@ class TransactionModes(Node):
 
 
 class Transaction(Statement):
-    """Transaction control.
+    """A transaction control statement. `kind` determines which fields are used:
 
-    kind: begin, start (modes), commit, rollback (chain), savepoint, release, rollback to (name),
-    prepare transaction, commit prepared, rollback prepared (name is the identifier).
+    - begin, start: `modes`;
+    - commit, rollback: `chain`;
+    - savepoint, release, rollback to: `name` is the savepoint;
+    - prepare transaction, commit prepared, rollback prepared: `name` is the transaction identifier.
     """
 
     kind: Literal[
@@ -483,7 +516,10 @@ class Transaction(Statement):
 
 
 class Explain(Statement):
-    """options: names in lower case; ANALYZE and VERBOSE of the old syntax are options without value."""
+    """EXPLAIN. Option names are in lower case.
+
+    ANALYZE and VERBOSE in the syntax without parentheses become options without a value.
+    """
 
     statement: Statement
     options: list[Option] = []
@@ -501,7 +537,7 @@ class Execute(Statement):
 
 
 class Deallocate(Statement):
-    """name None: ALL."""
+    """DEALLOCATE. `name` is None for ALL."""
 
     name: str | None
 
@@ -516,7 +552,7 @@ class DeclareCursor(Statement):
 
 
 class Fetch(Statement):
-    """FETCH and MOVE (move). count None with direction forward/backward means ALL."""
+    """FETCH, or MOVE if `move` is set. `count` is None for ALL, with the direction forward or backward."""
 
     cursor: str
     direction: Literal["forward", "backward", "absolute", "relative"]
@@ -525,7 +561,7 @@ class Fetch(Statement):
 
 
 class CloseCursor(Statement):
-    """name None: ALL."""
+    """CLOSE. `name` is None for ALL."""
 
     name: str | None
 
@@ -536,7 +572,10 @@ class VacuumTarget(Node):
 
 
 class Vacuum(Statement):
-    """VACUUM, or ANALYZE alone (analyze_only); the old syntax's words are options without value."""
+    """VACUUM, or ANALYZE if `analyze_only` is set.
+
+    Keywords in the syntax without parentheses become options without a value.
+    """
 
     targets: list[VacuumTarget] = []
     options: list[Option] = []
@@ -544,7 +583,7 @@ class Vacuum(Statement):
 
 
 class Lock(Statement):
-    """mode as written, lower case, e.g. "access exclusive"."""
+    """LOCK TABLE. `mode` is the lock mode in lower case, such as "access exclusive"."""
 
     targets: list[TableItem]
     mode: str = "access exclusive"
@@ -565,7 +604,7 @@ class Notify(Statement):
 
 
 class Unlisten(Statement):
-    """channel None: *."""
+    """UNLISTEN. `channel` is None for `*`."""
 
     channel: str | None
 
@@ -584,18 +623,24 @@ class Do(Statement):
 
 
 class Privilege(Node):
-    """name: select, insert, … or a role's name as written; None: ALL."""
+    """One item of a GRANT or REVOKE list.
+
+    `name` is a privilege (select, insert etc.), a role name as written, or None for ALL.
+    """
 
     name: str | None
     columns: list[str] = []
 
 
 class Grant(Statement):
-    """GRANT/REVOKE privileges ON objects TO/FROM grantees.
+    """GRANT or REVOKE of privileges on objects.
 
-    object_kind: table, sequence, database, schema, function, procedure, routine, language, type, domain, foreign
-    server, …; all_in_schema: objects are schemas of ALL … IN SCHEMA. privileges [] means ALL PRIVILEGES.
-    grant_option: WITH GRANT OPTION, or REVOKE GRANT OPTION FOR.
+    Attributes:
+        privileges: Empty for ALL PRIVILEGES.
+        object_kind: table, sequence, database, schema, function, procedure, routine, language, type, domain, foreign
+            server etc.
+        all_in_schema: True for ALL ... IN SCHEMA, in which case `objects` are the schemas.
+        grant_option: True for WITH GRANT OPTION and for REVOKE GRANT OPTION FOR.
     """
 
     grant: bool
@@ -611,7 +656,7 @@ class Grant(Statement):
 
 
 class GrantRole(Statement):
-    """GRANT roles TO grantees / REVOKE roles FROM; options: admin, inherit, set with value true/false."""
+    """GRANT or REVOKE of role membership. The options are admin, inherit and set, each "true" or "false"."""
 
     grant: bool
     roles: list[str]
@@ -628,9 +673,13 @@ class AlterDefaultPrivileges(Statement):
 
 
 class CreateRole(Statement):
-    """kind: role, user (LOGIN by default) or group. Option names: superuser, createdb, createrole, inherit, login,
-    replication, bypassrls (value "true"/"false"), password (None: NULL), connection limit, valid until, in role,
-    role, admin, sysid (lists of role names as list[str])."""
+    """CREATE ROLE, CREATE USER (which implies LOGIN) or CREATE GROUP. The options are:
+
+    - superuser, createdb, createrole, inherit, login, replication, bypassrls: "true" or "false";
+    - password: a string, or None for NULL;
+    - connection limit, valid until, sysid: a string;
+    - in role, role, admin: a list of role names.
+    """
 
     kind: Literal["role", "user", "group"]
     name: str
@@ -640,11 +689,11 @@ class CreateRole(Statement):
 class AlterRole(Statement):
     role: RoleName
     options: list[Option]
-    add_members: bool | None = None  # ALTER GROUP … ADD/DROP USER: members are in an option "role"
+    add_members: bool | None = None  # ALTER GROUP ... ADD or DROP USER; the members are in the option "role"
 
 
 class AlterRoleSetting(Statement):
-    """ALTER ROLE role|ALL [IN DATABASE database] SET|RESET …; role None is ALL."""
+    """`ALTER ROLE {role | ALL} [IN DATABASE database] {SET | RESET} ...`. `role` is None for ALL."""
 
     role: RoleName | None
     database: str | None
@@ -652,7 +701,7 @@ class AlterRoleSetting(Statement):
 
 
 class CreatePolicy(Statement):
-    """CREATE POLICY; `command` as in `storage.catalog.objects.Policy`, `roles` empty: PUBLIC."""
+    """CREATE POLICY. `command` uses the codes of `storage.catalog.objects.Policy`. Empty `roles` means PUBLIC."""
 
     name: str
     relation: RelationName
@@ -664,7 +713,7 @@ class CreatePolicy(Statement):
 
 
 class AlterPolicy(Statement):
-    """ALTER POLICY … TO, USING, WITH CHECK; None: not said."""
+    """ALTER POLICY with TO, USING or WITH CHECK. A clause that was not specified is None."""
 
     name: str
     relation: RelationName
@@ -674,7 +723,7 @@ class AlterPolicy(Statement):
 
 
 class PublicationTable(Node):
-    """A table in a publication's list; columns []: no column list."""
+    """A table in a publication's object list. `columns` is empty if there is no column list."""
 
     relation: RelationName
     columns: list[str] = []
@@ -682,7 +731,7 @@ class PublicationTable(Node):
 
 
 class CreatePublication(Statement):
-    """CREATE PUBLICATION; a schema None is the current one."""
+    """CREATE PUBLICATION. None in `schemas` stands for CURRENT_SCHEMA."""
 
     name: str
     all_tables: bool = False
@@ -692,7 +741,7 @@ class CreatePublication(Statement):
 
 
 class AlterPublication(Statement):
-    """ALTER PUBLICATION … ADD, SET, DROP of tables and schemas, or SET (options)."""
+    """ALTER PUBLICATION that adds, sets or drops tables and schemas, or sets options."""
 
     name: str
     action: Literal["add", "set", "drop", "options"] = "set"
@@ -717,17 +766,24 @@ class DropOwned(Statement):
 
 
 class UnsupportedStatement(Statement):
-    """A statement of PostgreSQL that Boreal does not run: `name` completes «… is not supported» (CREATE FUNCTION)."""
+    """A PostgreSQL statement that Boreal does not support.
+
+    `name`, such as "CREATE FUNCTION", is used in the error message "... is not supported".
+    """
 
     name: str
 
 
 class EmptyStatement(Statement):
-    """Nothing but white space and comments: the protocol's EmptyQueryResponse. `parse()` yields none; here for
-    portals.
+    """A query with only white space and comments, answered with the protocol's EmptyQueryResponse.
+
+    `parse()` never returns this node. It exists for use by portals.
     """
 
 
-def ends_failure(node: Statement) -> bool:
-    """Whether a statement may run in a failed transaction: COMMIT, ROLLBACK, ROLLBACK TO."""
+def is_transaction_exit(node: Statement) -> bool:
+    """Check whether a statement is allowed in an aborted transaction block.
+
+    These statements are COMMIT, ROLLBACK, ROLLBACK TO SAVEPOINT and PREPARE TRANSACTION.
+    """
     return isinstance(node, Transaction) and node.kind in ("commit", "rollback", "rollback to", "prepare transaction")

@@ -1,4 +1,4 @@
-"""Statements about types that users make; see `syntax_commands.py`."""
+"""Syntax tree nodes for DDL on user-defined types and domains. See also `frontend.sql.parser.syntax_commands`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class CreateEnum(Statement):
 
 
 class AlterEnum(Statement):
-    """ALTER TYPE name ADD VALUE label [BEFORE | AFTER neighbour], or RENAME VALUE renamed TO label."""
+    """`ALTER TYPE name ADD VALUE label [{BEFORE | AFTER} existing]` or `RENAME VALUE renamed TO label`."""
 
     names: list[str]
     label: str = ""
@@ -34,7 +34,7 @@ class CreateComposite(Statement):
 
 
 class AttributeAction(Node):
-    """ADD, DROP, ALTER … TYPE or RENAME of one attribute."""
+    """An ADD, DROP, ALTER ... TYPE or RENAME of one attribute of a composite type."""
 
     kind: Literal["add", "drop", "alter", "rename"]
     name: str
@@ -44,14 +44,17 @@ class AttributeAction(Node):
 
 
 class AlterComposite(Statement):
-    """ALTER TYPE of a composite type's attributes."""
+    """An ALTER TYPE statement that changes the attributes of a composite type."""
 
     names: list[str]
     actions: list[AttributeAction]
 
 
 class RangeOption(Node):
-    """name = value; all values are read as types, which names of collations and functions look like."""
+    """One `name = value` option of a range type.
+
+    Every value is parsed as a type name, because collation and function names have the same syntax.
+    """
 
     name: str
     value: TypeName
@@ -65,7 +68,7 @@ class CreateRange(Statement):
 
 
 class CreateDomain(Statement):
-    """CREATE DOMAIN; constraints as a column's."""
+    """CREATE DOMAIN. The constraints have the same form as column constraints."""
 
     names: list[str]
     type: TypeName
@@ -74,7 +77,7 @@ class CreateDomain(Statement):
 
 
 class AlterDomain(Statement):
-    """ALTER DOMAIN, but for its name, owner and schema."""
+    """ALTER DOMAIN, except for changes of the domain's name, owner or schema."""
 
     names: list[str]
     action: Literal[

@@ -1,4 +1,4 @@
-"""The syntax tree of statements about databases, and what they are furnished with: extensions, REINDEX, CLUSTER."""
+"""Syntax tree nodes for database DDL, extension DDL, REINDEX and CLUSTER."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ ReindexKind = Literal["index", "table", "schema", "database", "system"]
 
 
 class CreateDatabase(Statement):
-    """The value of an option is None where it says DEFAULT."""
+    """CREATE DATABASE. An option's value is None for DEFAULT."""
 
     name: str
     options: list[Option] = []
 
 
 class AlterDatabase(Statement):
-    """ALTER DATABASE name SET|RESET …, REFRESH COLLATION VERSION, or with options."""
+    """ALTER DATABASE with SET or RESET, REFRESH COLLATION VERSION, or a list of options."""
 
     name: str
     options: list[Option] = []
@@ -27,7 +27,7 @@ class AlterDatabase(Statement):
 
 
 class DropDatabase(Statement):
-    """force: end its sessions."""
+    """DROP DATABASE. `force` terminates the sessions that are connected to the database."""
 
     name: str
     if_exists: bool = False
@@ -35,7 +35,7 @@ class DropDatabase(Statement):
 
 
 class CreateExtension(Statement):
-    """release: what VERSION says."""
+    """CREATE EXTENSION. `release` is the argument of VERSION."""
 
     name: str
     schema: str | None = None
@@ -45,7 +45,7 @@ class CreateExtension(Statement):
 
 
 class AlterExtension(Statement):
-    """ALTER EXTENSION … SET SCHEMA, or UPDATE [TO release] where schema is None."""
+    """`ALTER EXTENSION ... SET SCHEMA schema`, or `UPDATE [TO release]` if `schema` is None."""
 
     name: str
     schema: str | None = None
@@ -53,7 +53,11 @@ class AlterExtension(Statement):
 
 
 class Reindex(Statement):
-    """REINDEX; `relation` for an index or table, `name` for a schema or database (None: the current one)."""
+    """REINDEX.
+
+    `relation` identifies an index or table. `name` identifies a schema or database, and is None for the current
+    database.
+    """
 
     kind: ReindexKind
     relation: RelationName | None = None
@@ -63,7 +67,7 @@ class Reindex(Statement):
 
 
 class Cluster(Statement):
-    """CLUSTER; without a relation, all tables that have been clustered before."""
+    """CLUSTER. Without a relation, it applies to all previously clustered tables."""
 
     relation: RelationName | None = None
     index: str | None = None

@@ -1,4 +1,7 @@
-"""CREATE TABLE, ALTER TABLE, CREATE INDEX and sequences, with columns, constraints and storage options."""
+"""Parser for CREATE TABLE, CREATE INDEX and CREATE SEQUENCE.
+
+ALTER TABLE also uses the productions for columns, constraints and storage options.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +36,14 @@ RELATION_KINDS: dict[str, commands.RelationKind] = {
 
 
 class TableParser(ChangeParser):
-    """Tables, indexes and sequences."""
+    """Productions for tables, indexes and sequences."""
 
     __slots__ = ()
 
     # -------------------------------------------------------------------------------------------------- CREATE TABLE
 
     def create_table(self, position: int, persistence: commands.Persistence) -> commands.CreateTable:
-        """After CREATE [TEMP …], at TABLE."""
+        """Parse CREATE TABLE, starting at the keyword TABLE."""
         self.expect("table")
         if_not_exists = self.if_not_exists()
         result = commands.CreateTable(self.relation(), position=position)
@@ -86,7 +89,7 @@ class TableParser(ChangeParser):
         return result
 
     def is_name_list(self) -> bool:
-        """At `(`: whether a plain list of names follows, which only CREATE TABLE t (a, b) AS can have."""
+        """Check whether the current `(` begins a list of bare names, as in `CREATE TABLE t (a, b) AS`."""
         return self.ahead() in COLUMN_NAMES and self.ahead(2) in (",", ")")
 
     def create_table_as(self, result: commands.CreateTable) -> commands.CreateTable:
@@ -102,6 +105,7 @@ class TableParser(ChangeParser):
         raise NotImplementedError
 
     def with_data(self) -> bool:
+        """Parse an optional `WITH [NO] DATA`. Return False only for WITH NO DATA."""
         if self.accept("with"):
             without = self.accept("no")
             self.expect("data")
@@ -109,7 +113,7 @@ class TableParser(ChangeParser):
         return True
 
     def table_storage(self, result: commands.CreateTable) -> None:
-        """[USING method] [WITH (…) | WITHOUT OIDS] [ON COMMIT …] [TABLESPACE name]."""
+        """Parse `[USING method] [WITH (...) | WITHOUT OIDS] [ON COMMIT ...] [TABLESPACE name]`."""
         if self.accept("using"):
             result.method = self.name()
         if self.accept("with"):
@@ -128,6 +132,7 @@ class TableParser(ChangeParser):
             result.tablespace = self.name()
 
     def typed_elements(self) -> list[commands.ColumnDefinition | commands.Constraint | commands.TableLike]:
+        """Parse the element list of CREATE TABLE ... OF or PARTITION OF, whose columns have no type."""
         self.expect("(")
         result = [self.typed_element()]
         while self.accept(","):
@@ -186,7 +191,7 @@ class TableParser(ChangeParser):
         return column
 
     def column_constraints(self, column: commands.ColumnDefinition) -> None:
-        attributes: set[str] = set()  # of the last constraint
+        attributes: set[str] = set()  # attributes already given for the last constraint
         while True:
             position = self.position
             if self.type == "collate":
@@ -210,7 +215,10 @@ class TableParser(ChangeParser):
             attributes.clear()
 
     def constraint_attribute(self, constraints: list[commands.Constraint], seen: set[str]) -> bool:
-        """[NOT] DEFERRABLE, INITIALLY …: belongs to the constraint before it, about which the words `seen` were said already."""
+        """Parse an optional `[NOT] DEFERRABLE` or `INITIALLY ...` and apply it to the last constraint.
+
+        Return whether a clause was present. `seen` holds the clauses already given for that constraint, and is updated.
+        """
         position = self.position
         if self.type == "deferrable":
             word = "DEFERRABLE"
@@ -242,7 +250,7 @@ class TableParser(ChangeParser):
         return True
 
     def column_constraint(self, position: int) -> commands.Constraint | None:
-        """ColConstraintElem, or None where none begins."""
+        """Parse one column constraint (`ColConstraintElem` in gram.y). Return None if none follows."""
         kind = self.type
         if kind == "not":
             self.expect("not", "null")
@@ -270,6 +278,7 @@ class TableParser(ChangeParser):
         return None
 
     def generated(self, position: int) -> commands.Constraint:
+        """Parse the GENERATED clause of an identity column or a stored generated column."""
         self.expect("generated")
         always = self.accept("always")
         if not always:
@@ -319,6 +328,7 @@ class TableParser(ChangeParser):
         return result
 
     def referential_action(self) -> tuple[commands.ReferentialAction, list[str]]:
+        """Parse the action of ON UPDATE or ON DELETE. Return (action, columns of SET NULL or SET DEFAULT)."""
         if self.accept("no"):
             self.expect("action")
             return "no action", []
@@ -332,7 +342,7 @@ class TableParser(ChangeParser):
         return ("set null" if to_null else "set default"), columns
 
     def key_constraint(self, position: int, *, with_columns: bool) -> commands.Constraint:
-        """PRIMARY KEY or UNIQUE of a column or a table."""
+        """Parse PRIMARY KEY or UNIQUE, as a table constraint if `with_columns` is set, else for a column."""
         if self.accept("unique"):
             result = commands.Constraint("unique", position=position)
             if self.type == "nulls":
@@ -358,7 +368,7 @@ class TableParser(ChangeParser):
         return result
 
     def definition(self) -> list[syntax.Option]:
-        """( label [= value], … )."""
+        """Parse an option list, `(label [= value], ...)`."""
         self.expect("(")
         result = []
         while True:
@@ -426,7 +436,10 @@ class TableParser(ChangeParser):
         return result
 
     def table_constraint_attributes(self, result: commands.Constraint) -> None:
-        """ConstraintAttributeSpec, with PostgreSQL's refusals of what does not apply."""
+        """Parse DEFERRABLE, INITIALLY, NOT VALID and NO INHERIT (`ConstraintAttributeSpec` in gram.y).
+
+        As in PostgreSQL, raise 42601 if they conflict and 0A000 if one does not apply to this kind of constraint.
+        """
         label = {"check": "CHECK", "unique": "UNIQUE", "primary key": "PRIMARY KEY", "exclusion": "EXCLUDE"}.get(
             result.kind, "FOREIGN KEY"
         )
@@ -584,7 +597,7 @@ class TableParser(ChangeParser):
     # ------------------------------------------------------------------------------------------------------- indexes
 
     def create_index(self, position: int) -> commands.CreateIndex:
-        """After CREATE, at [UNIQUE] INDEX."""
+        """Parse CREATE INDEX, starting at `[UNIQUE] INDEX`."""
         unique = self.accept("unique")
         self.expect("index")
         concurrently = self.accept("concurrently")
@@ -620,7 +633,10 @@ class TableParser(ChangeParser):
         return result
 
     def is_async(self) -> bool:
-        """Aurora DSQL's ASYNC; as it is no keyword, `CREATE INDEX async ON t` still names an index."""
+        """Consume Aurora DSQL's optional ASYNC and return whether it was present.
+
+        ASYNC is not a keyword, so `CREATE INDEX async ON t` creates an index named "async".
+        """
         if self.type == "IDENT" and self.values[self.index] == "async" and self.ahead() != "on":
             self.advance()
             return True
@@ -636,7 +652,7 @@ class TableParser(ChangeParser):
     # -------------------------------------------------------------------------------------------------- option lists
 
     def role(self) -> commands.RoleName:
-        """RoleSpec."""
+        """Parse a role name, CURRENT_ROLE, CURRENT_USER, SESSION_USER or PUBLIC (`RoleSpec` in gram.y)."""
         position = self.position
         if self.type in ("current_role", "current_user", "session_user"):
             kind: Literal["current_role", "current_user", "session_user"] = (

@@ -1,13 +1,15 @@
-"""The parser's hands: a cursor over tokens, names and errors.
+"""Base class of the parser: the token stream, productions for names, and syntax errors.
 
-The parser is one class built in a line of modules, each a family of productions on top of the one before:
+The parser is one class assembled from a chain of subclasses. Each module adds a family of productions to the previous
+one (the main links are shown):
 
-    Cursor (here) ← TypeParser ← FunctionParser ← ExpressionParser ← QueryParser ← ChangeParser ← TableParser ← AlterParser
-        ← ObjectParser ← PolicyParser ← PublicationParser ← RoleParser ← CommandParser ← Parser
+    Cursor (here) ← TypeParser ← FunctionParser ← ExpressionParser ← QueryParser ← ChangeParser ← TableParser
+        ← AlterParser ← ObjectParser ← PolicyParser ← PublicationParser ← RoleParser ← CommandParser ← Parser
 
-It is a recursive-descent parser with one token of lookahead in almost all places, like PostgreSQL's LALR grammar, so that
-the token it stops at is the token PostgreSQL stops at, and `syntax error at or near` agrees with PostgreSQL.
-Productions are methods named after what they return; each begins at its first token and ends after its last.
+It is a recursive-descent parser that almost always uses one token of lookahead, like PostgreSQL's LALR grammar
+(gram.y). It therefore stops at the same token as PostgreSQL, and `syntax error at or near` messages match.
+
+Each production is a method named after its result. It starts at its first token and consumes all of its tokens.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from frontend.sql.parser.syntax import (
 )
 from frontend.types.integers import parse_integer, saturating_int
 
-# what may be a name in which place: keywords that PostgreSQL's grammar admits there, and IDENT
+# The token types that can be a name in each context: IDENT, and the keywords that PostgreSQL's grammar allows there.
 COLUMN_NAMES = frozenset({"IDENT"} | {word for word, category in KEYWORDS.items() if category in "UC"})
 TYPE_FUNCTION_NAMES = frozenset({"IDENT"} | {word for word, category in KEYWORDS.items() if category in "UT"})
 LABELS = frozenset({"IDENT"} | KEYWORDS.keys())
@@ -41,7 +43,7 @@ NEGATABLE = frozenset(("between", "in", "like", "ilike", "similar"))
 
 
 class Cursor:
-    """Position in the tokens of a text. `type` is always the current token's type."""
+    """The parser's current place in the token list of an SQL text. `type` is always the type of the current token."""
 
     __slots__ = (
         "as_of_clauses",
@@ -78,16 +80,16 @@ class Cursor:
         self.ends = tokens.ends
         self.index = 0
         self.type = self.types[0]
-        self.lifted_ordinals = lifted_ordinals or {}  # offset of a lifted literal in the text → its number
+        self.lifted_ordinals = lifted_ordinals or {}  # text offset of a lifted literal → its parameter number
         self.lifted_kinds = lifted_kinds or []
         self.lifting = bool(lifted_ordinals)
         self.used_ordinals: set[int] = set()
         self.in_substring = False
         self.noted: SqlError | None = None
-        self.windowless = 0  # position of a call that may have no OVER, FILTER or WITHIN GROUP
-        self.as_of_clauses: dict[int, tuple[Select, AsOf, int]] = {}  # first token → query, clause, token behind it
-        self.opened = range(0)  # the tokens of the last run of opening parentheses that was looked past
-        self.word_least = 0  # what `binary` was asked for when it last met an operator that is a word
+        self.windowless = 0  # offset of a call that must not have OVER, FILTER or WITHIN GROUP
+        self.as_of_clauses: dict[int, tuple[Select, AsOf, int]] = {}  # first token → (query, clause, next token)
+        self.opened = range(0)  # token indexes of the last run of opening parentheses scanned by lookahead
+        self.word_least = 0  # minimum precedence of the last `binary` call that saw a keyword operator
 
     # ------------------------------------------------------------------------------------------------------- tokens
 
@@ -96,22 +98,26 @@ class Cursor:
         self.type = self.types[self.index]
 
     def move(self, index: int) -> None:
-        """Back to (or on to) the token at `index`."""
+        """Make the token at `index` the current one, moving backward or forward."""
         self.index = index
         self.type = self.types[index]
 
     def ahead(self, count: int = 1) -> str:
-        """The type of the token `count` after the current one; EOF beyond the end."""
+        """Return the type of the token `count` places after the current one, or EOF past the end."""
         index = self.index + count
         return self.types[index] if index < len(self.types) else "EOF"
 
     @property
     def position(self) -> int:
-        """1-based character offset of the current token."""
+        """Return the 1-based character offset of the current token."""
         return self.starts[self.index] + 1
 
     def error(self, index: int | None = None) -> SqlError:
-        """The syntax error at the current token (or at the one given)."""
+        """Build the error to raise for an unexpected token at `index` (by default, the current token).
+
+        This is normally a syntax error (42601). It is the lexer's error if the token is of type ERROR, and 0A000 if the
+        token belongs to a misplaced AS OF clause.
+        """
         if index is None:
             index = self.index
         failure = self.tokens.failure
@@ -124,8 +130,10 @@ class Cursor:
         return syntax_error(self.text[self.starts[index] : self.ends[index]], self.starts[index] + 1)
 
     def at_as_of(self, index: int | None = None) -> bool:
-        """Whether AS OF SYSTEM or AS OF POSITION comes at the current token (or at the one given). In no place where AS gives a
-        name may such words follow it."""
+        """Check whether AS OF SYSTEM TIME or AS OF POSITION starts at `index` (default: the current token).
+
+        This is unambiguous: these words can never follow an AS that introduces an alias.
+        """
         if index is None:
             index = self.index
         types = self.types
@@ -136,11 +144,14 @@ class Cursor:
         )
 
     def as_of_near(self, index: int) -> bool:
-        """Whether the token is among the first of AS OF …; a place that takes AS as the beginning of a name stops within."""
+        """Check whether the token at `index` is one of the first three tokens of an AS OF clause.
+
+        A production that takes AS as the start of an alias fails inside the clause, not at its first token.
+        """
         return any(self.at_as_of(index - back) for back in range(3) if index >= back)
 
     def as_of_misplaced(self, index: int) -> SqlError:
-        """0A000 for AS OF where the past cannot be read."""
+        """Build the 0A000 error for an AS OF clause in a place where it is not allowed."""
         return SqlError(
             "0A000",
             "AS OF is only possible at the end of a whole query, in BEGIN and in SET TRANSACTION",
@@ -151,16 +162,19 @@ class Cursor:
         raise self.error()
 
     def failure(self, message: str, position: int | None = None) -> SqlError:
-        """A 42601 of PostgreSQL's grammar with a text of its own."""
+        """Build a syntax error (42601) with a specific message from PostgreSQL's grammar."""
         return SqlError("42601", message, position=position)
 
     def note(self, error: SqlError) -> None:
-        """Keep the furthest syntax error of what was tried and given up; it is the one PostgreSQL would report."""
+        """Record the syntax error of an abandoned alternative if it is the furthest into the text so far.
+
+        The furthest error is the one that PostgreSQL would report.
+        """
         if self.noted is None or (error.position or 0) > (self.noted.position or 0):
             self.noted = error
 
     def accept(self, *types: str) -> bool:
-        """Take the tokens if they all come next; multi-word keywords are checked as a whole."""
+        """Consume the given sequence of tokens and return True if all of it matches; otherwise return False."""
         if self.type != types[0]:
             return False
         for offset in range(1, len(types)):
@@ -170,7 +184,7 @@ class Cursor:
         return True
 
     def expect(self, *types: str) -> None:
-        """Take exactly these tokens."""
+        """Consume the given sequence of tokens, or raise a syntax error at the first mismatch."""
         for kind in types:
             if self.type != kind:
                 raise self.error()
@@ -178,7 +192,7 @@ class Cursor:
             self.type = self.types[self.index]
 
     def expect_value(self, kind: str) -> str:
-        """Take a token of this type and return its value."""
+        """Consume a token of type `kind` and return its value, or raise a syntax error."""
         if self.type != kind:
             raise self.error()
         value = self.values[self.index]
@@ -187,7 +201,7 @@ class Cursor:
         return value
 
     def one_of(self, *types: str) -> str:
-        """Take one of these tokens and return its type."""
+        """Consume a token of one of the given types and return its type, or raise a syntax error."""
         if self.type not in types:
             raise self.error()
         taken = self.type
@@ -197,7 +211,7 @@ class Cursor:
     # -------------------------------------------------------------------------------------------------------- names
 
     def name(self) -> str:
-        """ColId: a name of a column, table, schema, index, constraint, cursor …"""
+        """Parse the name of a column, table, schema, index, constraint, cursor, etc. (`ColId` in gram.y)."""
         if self.type not in COLUMN_NAMES:
             raise self.error()
         value = self.values[self.index]
@@ -206,7 +220,7 @@ class Cursor:
         return value
 
     def label(self) -> str:
-        """ColLabel: any word."""
+        """Parse any identifier or keyword, including reserved ones (`ColLabel` in gram.y)."""
         if self.type not in LABELS:
             raise self.error()
         value = self.values[self.index]
@@ -222,7 +236,7 @@ class Cursor:
         return value
 
     def non_reserved_word(self) -> str:
-        """NonReservedWord: any word that is not reserved (names of languages, extensions, roles)."""
+        """Parse any non-reserved word, such as a language, extension or role name (`NonReservedWord`)."""
         if self.type not in COLUMN_NAMES and self.type not in TYPE_FUNCTION_NAMES:
             raise self.error()
         value = self.values[self.index]
@@ -230,7 +244,7 @@ class Cursor:
         return value
 
     def names(self) -> list[str]:
-        """A comma-separated list of ColIds."""
+        """Parse a comma-separated list of names (`ColId` in gram.y)."""
         result = [self.name()]
         while self.type == ",":
             self.advance()
@@ -244,7 +258,7 @@ class Cursor:
         return result
 
     def qualified_name(self) -> list[str]:
-        """any_name: ColId followed by `.label`s."""
+        """Parse a dotted name and return its parts (`any_name` in gram.y)."""
         result = [self.name()]
         while self.type == ".":
             self.advance()
@@ -258,7 +272,7 @@ class Cursor:
         return result
 
     def relation(self) -> RelationName:
-        """qualified_name: the name of a relation with at most schema and catalog."""
+        """Parse a relation name, `[[catalog.]schema.]name` (`qualified_name` in gram.y)."""
         position = self.starts[self.index] + 1
         first = self.name()
         if self.type != "." and self.type != "[":
@@ -266,7 +280,7 @@ class Cursor:
         parts = [first]
         while self.type == ".":
             self.advance()
-            if self.type == "*":  # the grammar takes an indirection here and refuses it once it is read
+            if self.type == "*":  # PostgreSQL's grammar reads an indirection here before rejecting it
                 self.advance()
                 raise self.error()
             parts.append(self.label())
@@ -276,6 +290,7 @@ class Cursor:
         return self.relation_of(parts, position)
 
     def relation_of(self, parts: list[str], position: int) -> RelationName:
+        """Build a relation name from the parts of a dotted name. Raise 42601 if there are more than three."""
         if len(parts) == 1:
             return RelationName(parts[0], position=position)
         if len(parts) == 2:
@@ -294,7 +309,7 @@ class Cursor:
         return self.expect_value("STRING")
 
     def integer(self) -> int:
-        """Iconst: an unsigned integer of at most 31 bits."""
+        """Parse an unsigned integer of at most 31 bits (`Iconst` in gram.y)."""
         value = saturating_int(self.values[self.index]) if self.type == "INTEGER" else 2**31
         if value >= 2**31:
             raise self.error()
@@ -302,7 +317,7 @@ class Cursor:
         return value
 
     def signed_integer(self) -> int:
-        """SignedIconst."""
+        """Parse an integer of at most 31 bits with an optional sign (`SignedIconst` in gram.y)."""
         if self.type in ("+", "-"):
             negative = self.type == "-"
             self.advance()
@@ -311,7 +326,7 @@ class Cursor:
         return self.integer()
 
     def number_text(self) -> str:
-        """NumericOnly: a number with its sign, as written."""
+        """Parse a number with an optional sign and return it as text (`NumericOnly` in gram.y)."""
         sign = ""
         if self.type in ("+", "-"):
             sign = "-" if self.type == "-" else ""
@@ -323,7 +338,7 @@ class Cursor:
         return value
 
     def whole_number(self) -> int:
-        """NumericOnly where a whole number is wanted (sequence options)."""
+        """Parse a signed number that must be a valid bigint, as in sequence options."""
         position = self.position
         text = self.number_text()
         try:
@@ -333,7 +348,7 @@ class Cursor:
             raise
 
     def option_value(self) -> str:
-        """opt_boolean_or_string or NumericOnly."""
+        """Parse an option value and return it as text (`opt_boolean_or_string` or `NumericOnly` in gram.y)."""
         if self.type in ("INTEGER", "DECIMAL", "+", "-"):
             return self.number_text()
         if self.type == "STRING":
@@ -352,21 +367,24 @@ class Cursor:
         return False
 
     def if_not_exists(self) -> bool:
-        """IF NOT EXISTS where IF cannot be a name (or is told from one by the NOT that follows)."""
+        """Consume an optional IF NOT EXISTS and return whether it was present.
+
+        IF is left unconsumed unless NOT follows, because it can also be a name.
+        """
         if self.type == "if" and self.ahead() == "not":
             self.expect("if", "not", "exists")
             return True
         return False
 
     def cascade(self) -> bool:
-        """[CASCADE | RESTRICT]: whether it was CASCADE."""
+        """Consume an optional CASCADE or RESTRICT and return True for CASCADE."""
         if self.type in ("cascade", "restrict"):
             taken = self.type == "cascade"
             self.advance()
             return taken
         return False
 
-    # ----------------------------------------------------- productions that lower modules need from the higher ones
+    # ------------------------------------------------------------------------- productions implemented by subclasses
 
     def expression(self) -> Expression:
         raise NotImplementedError

@@ -1,4 +1,4 @@
-"""Types: SQL's own names with their several words, and any other name with modifiers and array brackets."""
+"""Parser for type names: the SQL standard's multi-word names, and other names with modifiers and array bounds."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from frontend.errors import SqlError
 from frontend.sql.parser.syntax import Constant, Expression, TypeName
 from frontend.sql.parser.token_stream import TYPE_FUNCTION_NAMES, Cursor
 
-# keywords that are types of their own in the grammar → the catalogue's name
+# Type keywords of the grammar → type name in the catalog.
 SIMPLE_TYPES = {
     "int": "int4",
     "integer": "int4",
@@ -39,12 +39,12 @@ INTERVAL_FIELDS: dict[str, tuple[str, ...]] = {
 
 
 class TypeParser(Cursor):
-    """Types."""
+    """Productions for type names."""
 
     __slots__ = ()
 
     def type_name(self) -> TypeName:
-        """Typename: with SETOF and array bounds."""
+        """Parse a type name with optional SETOF and array bounds (`Typename` in gram.y)."""
         position = self.position
         setof = self.accept("setof")
         name = self.simple_type()
@@ -66,7 +66,7 @@ class TypeParser(Cursor):
         return name
 
     def simple_type(self) -> TypeName:
-        """SimpleTypename."""
+        """Parse a type name without SETOF or array bounds (`SimpleTypename` in gram.y)."""
         kind = self.type
         position = self.position
         if kind not in TYPE_KEYWORDS:
@@ -145,6 +145,7 @@ class TypeParser(Cursor):
         return TypeName(names, self.modifiers(), position=position)
 
     def modifiers(self) -> list[Expression]:
+        """Parse optional type modifiers in parentheses. Their literals are never lifted."""
         if self.type != "(":
             return []
         self.advance()
@@ -155,7 +156,10 @@ class TypeParser(Cursor):
         return result
 
     def interval_fields(self, modifiers: list[Expression]) -> str | None:
-        """YEAR, DAY TO SECOND(3) …: the words; a precision goes to `modifiers`."""
+        """Parse an optional interval qualifier, such as YEAR or DAY TO SECOND(3).
+
+        Return its words in lower case, or None if there is none. A precision is appended to `modifiers`.
+        """
         first = self.type
         if first not in INTERVAL_FIELDS:
             return None

@@ -1,4 +1,4 @@
-"""Types that users make: CREATE and ALTER of TYPE and DOMAIN."""
+"""Parser for user-defined types: CREATE TYPE, ALTER TYPE, CREATE DOMAIN and ALTER DOMAIN."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from frontend.sql.parser.extensions import ExtensionParser
 
 
 class UserTypeParser(ExtensionParser):
-    """Statements about types."""
+    """Productions for DDL on types and domains."""
 
     __slots__ = ()
 
     def create_type(self, position: int) -> syntax.Statement:
-        """CREATE TYPE, from the word TYPE on."""
+        """Parse CREATE TYPE, starting at the keyword TYPE."""
         self.expect("type")
         names = self.qualified_name()
         is_composite = self.type == "as" and self.ahead() == "("
@@ -46,7 +46,7 @@ class UserTypeParser(ExtensionParser):
         return commands.UnsupportedStatement("CREATE TYPE of this kind", position=position)
 
     def range_option(self) -> syntax_types.RangeOption:
-        """name = value"""
+        """Parse one `name = value` option of a range type."""
         position = self.position
         name = self.label()
         self.expect("=")
@@ -58,7 +58,7 @@ class UserTypeParser(ExtensionParser):
         return syntax_types.RangeOption(name, value, position=position)
 
     def attribute(self) -> commands.ColumnDefinition:
-        """name type [COLLATE collation]"""
+        """Parse an attribute of a composite type, `name type [COLLATE collation]`."""
         position = self.position
         result = commands.ColumnDefinition(self.name(), self.type_name(), position=position)
         if self.accept("collate"):
@@ -66,7 +66,7 @@ class UserTypeParser(ExtensionParser):
         return result
 
     def attribute_action(self) -> syntax_types.AttributeAction:
-        """ADD, DROP or ALTER ATTRIBUTE …"""
+        """Parse ADD, DROP or ALTER ATTRIBUTE."""
         position = self.position
         verb = self.one_of("add", "drop", "alter")
         self.expect("attribute")
@@ -89,7 +89,7 @@ class UserTypeParser(ExtensionParser):
         return result
 
     def create_domain(self, position: int) -> syntax.Statement:
-        """CREATE DOMAIN, from the word DOMAIN on."""
+        """Parse CREATE DOMAIN, starting at the keyword DOMAIN."""
         self.expect("domain")
         names = self.qualified_name()
         self.accept("as")
@@ -99,7 +99,7 @@ class UserTypeParser(ExtensionParser):
         return syntax_types.CreateDomain(names, type_name, column.constraints, column.collation, position=position)
 
     def alter_domain(self, position: int) -> syntax.Statement:
-        """ALTER DOMAIN, from the word DOMAIN on."""
+        """Parse ALTER DOMAIN, starting at the keyword DOMAIN."""
         self.expect("domain")
         names = self.qualified_name()
         result = syntax_types.AlterDomain(names, "drop default", position=position)
@@ -137,7 +137,7 @@ class UserTypeParser(ExtensionParser):
         return result
 
     def domain_constraint(self) -> commands.Constraint:
-        """[CONSTRAINT name] CHECK (…) [NOT VALID]"""
+        """Parse `[CONSTRAINT name] CHECK (...) [NOT VALID]`."""
         position = self.position
         name = self.name() if self.accept("constraint") else None
         self.expect("check", "(")
@@ -149,7 +149,7 @@ class UserTypeParser(ExtensionParser):
         return result
 
     def alter_type(self, position: int) -> syntax.Statement:
-        """ALTER TYPE, from the word TYPE on."""
+        """Parse ALTER TYPE, starting at the keyword TYPE."""
         self.expect("type")
         names = self.qualified_name()
         if self.type == "add" and self.ahead() == "value":

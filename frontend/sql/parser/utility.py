@@ -1,4 +1,4 @@
-"""Settings, transactions, cursors, COPY, EXPLAIN, prepared statements and maintenance."""
+"""Parser for utility statements: settings, transactions, cursors, COPY, EXPLAIN, PREPARE and maintenance."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ LOCK_MODES = (
 
 
 class CommandParser(RoleParser):
-    """Everything that neither reads rows nor defines objects."""
+    """Productions for utility statements, which are neither queries, DML nor DDL."""
 
     __slots__ = ()
 
@@ -64,7 +64,7 @@ class CommandParser(RoleParser):
         return self.setting(local, position)
 
     def setting(self, local: bool, position: int) -> commands.Set:
-        """set_rest_more and generic_set."""
+        """Parse the part of a SET statement after `SET [LOCAL | SESSION]` (`set_rest_more` in gram.y)."""
         make = commands.Set
         kind, following = self.type, self.ahead()
         if following in ("to", "=", ".", "from"):
@@ -98,6 +98,7 @@ class CommandParser(RoleParser):
         return self.generic_setting(local, position)
 
     def generic_setting(self, local: bool, position: int) -> commands.Set:
+        """Parse `name {TO | =} {value, ... | DEFAULT}` (`generic_set` in gram.y)."""
         name = self.variable_name()
         if self.type == "from":
             self.expect("from", "current")
@@ -117,7 +118,7 @@ class CommandParser(RoleParser):
         return name
 
     def setting_value(self) -> syntax.Expression:
-        """var_value: a word, a string or a number; ON too is a word."""
+        """Parse one value of a setting: a word (including ON), a string or a number (`var_value` in gram.y)."""
         position = self.position
         if self.type in ("INTEGER", "DECIMAL", "+", "-"):
             text = self.number_text()
@@ -140,7 +141,7 @@ class CommandParser(RoleParser):
         return Constant("string", self.string(), position=position)
 
     def zone(self) -> list[syntax.Expression] | None:
-        """zone_value of SET TIME ZONE; None for DEFAULT and LOCAL."""
+        """Parse the value of SET TIME ZONE (`zone_value` in gram.y). Return None for DEFAULT and LOCAL."""
         position = self.position
         if self.type in ("default", "local"):
             self.advance()
@@ -170,6 +171,7 @@ class CommandParser(RoleParser):
         return commands.Reset(self.variable_or_all(), position=position)
 
     def variable_or_all(self) -> str | None:
+        """Parse the setting name after SHOW or RESET. Return None for ALL."""
         if self.accept("all"):
             return None
         if self.accept("time", "zone"):
@@ -196,6 +198,7 @@ class CommandParser(RoleParser):
     # -------------------------------------------------------------------------------------------------- transactions
 
     def transaction(self) -> commands.Transaction:
+        """Parse a transaction control statement, such as BEGIN, COMMIT, ROLLBACK or SAVEPOINT."""
         position = self.position
         word = self.type
         self.advance()
@@ -231,7 +234,7 @@ class CommandParser(RoleParser):
             self.expect("chain")
         return make("commit" if ends else "rollback", chain=chain, position=position)
 
-    # -------------------------------------------------------------------------------------- prepared statements, cursors
+    # ---------------------------------------------------------------------------------- prepared statements, cursors
 
     def prepare(self) -> syntax.Statement:
         if self.ahead() == "transaction" and self.ahead(2) == "STRING":
@@ -295,6 +298,7 @@ class CommandParser(RoleParser):
         return result
 
     def fetch(self) -> commands.Fetch:
+        """Parse FETCH or MOVE."""
         position = self.position
         move = self.one_of("fetch", "move") == "move"
         result = commands.Fetch("", "forward", move=move, position=position)
@@ -305,7 +309,7 @@ class CommandParser(RoleParser):
             self.advance()
             result.count = None
         elif word in COLUMN_NAMES and self.ahead() in (";", "EOF"):
-            result.cursor = self.name()  # a cursor that is named like a direction
+            result.cursor = self.name()  # the cursor's name may also be a direction keyword
             return result
         elif word in ("next", "prior", "first", "last"):
             self.advance()
@@ -353,9 +357,11 @@ class CommandParser(RoleParser):
         return commands.Explain(self.explainable(), options, position=position)
 
     def is_option_list(self) -> bool:
+        """Check whether the parenthesis after EXPLAIN begins an option list, not a query."""
         return self.ahead() not in ("select", "values", "with", "table", "(")
 
     def explainable(self) -> syntax.Statement:
+        """Parse a statement that can follow EXPLAIN."""
         kind = self.type
         if kind == "create":
             if self.ahead() not in ("table", "temp", "temporary", "local", "global", "unlogged", "materialized"):
@@ -373,7 +379,7 @@ class CommandParser(RoleParser):
         return self.reading_statement()
 
     def utility_options(self) -> list[Option]:
-        """utility_option_list: ( name [value], … )."""
+        """Parse `(name [value], ...)` (`utility_option_list` in gram.y)."""
         self.expect("(")
         result = []
         while True:
@@ -441,7 +447,7 @@ class CommandParser(RoleParser):
         return result
 
     def copy_options(self) -> list[Option]:
-        """( name [value | * | (list)], … )."""
+        """Parse COPY's option list, `(name [value | * | (list)], ...)`."""
         self.expect("(")
         result = []
         while True:
@@ -469,7 +475,7 @@ class CommandParser(RoleParser):
         return result
 
     def old_copy_option(self) -> Option | None:
-        """copy_opt_item, the syntax before PostgreSQL 9.0."""
+        """Parse one COPY option in the pre-9.0 syntax (`copy_opt_item`). Return None if none follows."""
         position = self.position
         word = self.type
         if word in ("binary", "csv"):
@@ -500,6 +506,7 @@ class CommandParser(RoleParser):
     # --------------------------------------------------------------------------------------------------- maintenance
 
     def vacuum(self) -> commands.Vacuum:
+        """Parse VACUUM or ANALYZE."""
         position = self.position
         analyze_only = self.type != "vacuum"
         self.advance()
@@ -532,7 +539,7 @@ class CommandParser(RoleParser):
         return result
 
     def cluster(self) -> syntax_upkeep.Cluster:
-        """Also the old form, CLUSTER index ON table."""
+        """Parse CLUSTER, including the old form `CLUSTER index ON table`."""
         position = self.position
         self.expect("cluster")
         result = syntax_upkeep.Cluster(position=position)
@@ -577,7 +584,7 @@ class CommandParser(RoleParser):
         return result
 
     def wrong_lock_mode(self) -> None:
-        """Raise at the first token that no lock mode has there."""
+        """Raise a syntax error at the first token that does not match any lock mode."""
         for count in range(4):
             taken = tuple(self.ahead(offset) for offset in range(count + 1))
             if not any((*words, "mode")[: count + 1] == taken for words in LOCK_MODES):
@@ -597,6 +604,7 @@ class CommandParser(RoleParser):
         return commands.Discard(target, position=position)
 
     def listen(self) -> syntax.Statement:
+        """Parse LISTEN, UNLISTEN or NOTIFY."""
         position = self.position
         word = self.one_of("listen", "notify", "unlisten")
         if word == "unlisten" and self.type == "*":
@@ -653,8 +661,8 @@ class CommandParser(RoleParser):
             raise self.error()
         return commands.Do(language, body, position=position)
 
-    def refused_command(self) -> commands.UnsupportedStatement:
-        """LOAD, IMPORT FOREIGN SCHEMA: known and refused."""
+    def unsupported_command(self) -> commands.UnsupportedStatement:
+        """Skip a LOAD or IMPORT FOREIGN SCHEMA statement and return it as an unsupported statement."""
         position = self.position
         name = self.type.upper()
         self.skip_statement()

@@ -1,9 +1,12 @@
-"""`dataclass(frozen=True, slots=True, kw_only=True)` for the nodes of plans, which compiles nothing before it is used.
+"""A lazy `dataclass(frozen=True, slots=True, kw_only=True)` for plan nodes, which reduces startup time.
 
-Python's own makes six functions of text for each class, a millisecond in all. There are some eighty kinds of nodes, so that was a tenth of the time until a node
-of the cluster is ready; and most statements need ten of them. Here a class gets its functions with its first instance. To type checkers it is Python's own
-(see who imports it), and `dataclasses.fields`, `replace` and `is_dataclass` work. A field with the metadata `compared_by` is
-compared and hashed by that function of its value.
+The standard decorator compiles six methods per class, which takes about a millisecond. With about eighty plan node
+classes, that would be a tenth of a cluster node's startup time, although most statements use only ten of them. This
+decorator compiles a class's methods when its first instance is created.
+
+Modules that use it import the standard decorator under TYPE_CHECKING, so type checkers see ordinary dataclasses.
+`dataclasses.fields`, `replace` and `is_dataclass` work as usual. A field whose metadata has a `compared_by` function is
+compared and hashed by that function's result.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ NODE_CLASSES: set[type] = set()
 
 
 def dataclass(*, frozen: bool, slots: bool, kw_only: bool) -> Callable[[type], type]:
-    """See the module."""
+    """Return a decorator that makes a frozen, slotted, keyword-only dataclass with lazily built methods."""
     assert frozen
     assert slots
     assert kw_only
@@ -33,14 +36,14 @@ def dataclass(*, frozen: bool, slots: bool, kw_only: bool) -> Callable[[type], t
 
 
 def _init(self: Any, **values: object) -> None:
-    """The first instance."""
+    """Generate the class's methods, then initialize its first instance."""
     kind = type(self)
-    _complete(kind)
+    _generate_methods(kind)
     kind.__init__(self, **values)
 
 
-def _complete(kind: Any) -> None:
-    """Give a class what it has of its own: the functions that Python's dataclass would have made."""
+def _generate_methods(kind: Any) -> None:
+    """Generate `__init__`, `__eq__` and `__hash__` for a class, as the standard decorator would."""
     parameters, body = [], []
     names: dict[str, Any] = {"_set": object.__setattr__, "_missing": dataclasses.MISSING}
     for field in dataclasses.fields(kind):
@@ -91,9 +94,9 @@ def _getstate(self: Any) -> list[object]:
 
 
 def _setstate(self: Any, state: list[object]) -> None:
-    """Of one that comes from another process, whose class may have had no instance here."""
+    """Restore a pickled instance. If it comes from another process, its class may not be initialized yet."""
     if type(self).__init__ is _init:
-        _complete(type(self))
+        _generate_methods(type(self))
     for field, value in zip(dataclasses.fields(self), state, strict=True):
         object.__setattr__(self, field.name, value)
 

@@ -1,7 +1,7 @@
-"""Whether two bound trees say the same.
+"""Structural equivalence of bound expressions.
 
-Every subquery makes columns with ids of its own, so a subquery that is written twice (in SELECT and in GROUP BY, say) gives two trees
-that are not equal. They are equivalent: equal but for the ids of what they make themselves.
+Each subquery gets its own column ids, so a subquery written twice (for example in SELECT and in GROUP BY) produces two
+unequal trees. Two trees are equivalent if they are equal except for the ids that they define internally.
 """
 
 from __future__ import annotations
@@ -14,22 +14,28 @@ from frontend.sql.plan.walk import SUBQUERIES, walk, walk_local
 
 
 def equivalent(left: logical.Expression, right: logical.Expression) -> bool:
-    """Whether two expressions of one query level give the same value in every row, as far as their form tells."""
+    """Check whether two expressions of one query level are equal apart from ids inside their subqueries.
+
+    Equivalent expressions have the same value in every row.
+    """
     if left == right:
         return True
     if type(left) is not type(right) or not has_subquery(left) or not has_subquery(right):
         return False
-    made_left, made_right = _made(left), _made(right)
+    made_left, made_right = _defined_ids(left), _defined_ids(right)
     return len(made_left) == len(made_right) and _same(left, right, dict(zip(made_left, made_right, strict=True)))
 
 
 def has_subquery(expression: logical.Expression) -> bool:
-    """Whether a subquery is part of the expression."""
+    """Check whether the expression contains a subquery."""
     return any(isinstance(item, SUBQUERIES) for item in walk_local(expression))
 
 
 def has_hash(expression: logical.Expression) -> bool:
-    """Whether the expression can be looked up by value: tables in subqueries hold dictionaries."""
+    """Check whether the expression is hashable.
+
+    It is not if a subquery in it refers to a table record, because those contain dicts.
+    """
     try:
         hash(expression)
     except TypeError:
@@ -37,8 +43,8 @@ def has_hash(expression: logical.Expression) -> bool:
     return True
 
 
-def _made(expression: logical.Expression) -> list[int]:
-    """Ids of the columns and WITH queries that are made inside, in the order of the tree."""
+def _defined_ids(expression: logical.Expression) -> list[int]:
+    """Return the ids of the columns and CTEs defined inside the expression, in traversal order."""
     found: list[int] = []
     for item in walk(expression):
         if isinstance(item, logical.Plan):

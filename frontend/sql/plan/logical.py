@@ -1,17 +1,18 @@
-"""The bound plan: what the binder makes of a statement and the planner and compiler turn into code.
+"""The logical plan: the binder's output, which the planner optimizes and the compiler turns into code.
 
-    syntax tree ──binder──▶ BoundStatement(plan of these nodes) ──planner──▶ the same nodes, rearranged, with access paths
-                                                                ──compiler─▶ Python source
+    syntax tree ──binder──▶ BoundStatement ──planner──▶ reordered nodes with access paths ──compiler──▶ Python
 
-Everything here is resolved: names are column ids, operators and functions are pg_proc entries (by OID and signature), every
-implicit cast is explicit, every expression knows its type. Nothing here is ever executed.
+Everything in it is resolved: names are column ids, operators and functions are pg_proc entries (by OID and signature),
+implicit casts are explicit nodes, and every expression has a type. The nodes are never executed directly.
 
-**Column ids.** Every column that any node produces has an id (int) that is unique in the whole statement; a node that only
-passes a column of its input on (Filter, Sort, Join, also a Project or ProjectSet whose expression for the column is a
-`ColumnRef` of that very id) keeps the id. Expressions say `ColumnRef(id)`; where the id is not produced by the node's own input, it is a reference to an outer query (correlation) or,
-in a lateral join, to the left side. Rearranging a plan therefore never renumbers anything.
+**Column ids.** Every column that a node produces has an integer id that is unique within the statement. A column that
+is only passed through keeps its id. This applies to Filter, Sort and Join, and to a Project or ProjectSet whose
+expression for the column is a `ColumnRef` with the same id. Expressions refer to columns by `ColumnRef(id)`. An id that
+the node's input does not produce refers to an outer query (correlation) or to the left side of a lateral join.
+Reordering a plan therefore never requires renumbering.
 
-**Nodes and expressions are frozen**; rewrites make new ones (`dataclasses.replace`). Walkers are in `walk.py`.
+**Nodes and expressions are immutable.** Rewrites create new ones with `dataclasses.replace`. The traversal functions
+are in `frontend.sql.plan.walk`.
 """
 
 from __future__ import annotations
@@ -24,19 +25,17 @@ from frontend.sql.plan.value_identity import identity
 if TYPE_CHECKING:
     from dataclasses import dataclass
 
-    from frontend.sql.plan.required_privileges import RequiredRights
+    from frontend.sql.plan.required_privileges import RequiredPrivileges
     from frontend.types.casts import CastPath
     from storage.catalog.objects import Constraint, Index, Table
 else:
     from frontend.sql.plan.dataclass import dataclass
 
-# Pseudo attribute numbers that a Scan can produce besides the table's own columns.
-ROW_KEY = -100  # the row's view key without timestamp: bytes
-WHOLE_ROW = (
-    -101
-)  # the stored row, a list by attribute number - 1 (dropped columns included): what UPDATE/DELETE start from
-CTID = -1  # tid text, made of the row key
-XMIN = -2  # low 32 bits of the transaction that wrote the version
+# Pseudo attribute numbers that a Scan can produce in addition to the table's columns.
+ROW_KEY = -100  # the row's key in the storage view, without the timestamp (bytes)
+WHOLE_ROW = -101  # the stored row for UPDATE and DELETE: a list indexed by attribute number - 1, with dropped columns
+CTID = -1  # tid text derived from the row key
+XMIN = -2  # low 32 bits of the id of the transaction that wrote the row version
 CMIN = -3
 XMAX = -4
 CMAX = -5
@@ -48,10 +47,10 @@ TABLEOID = -6
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Expression:
-    """Base of all bound expressions. `type` is an OID, `typmod` PostgreSQL's modifier (-1: none).
+    """Base class of bound expressions. `type` is a type OID and `typmod` its modifier (-1 for none).
 
-    `position` is the 1-based offset in the statement's text that an error about this expression points to (0: unknown); it
-    takes no part in equality, so that two occurrences of one expression are equal.
+    `position` is the 1-based offset in the statement text that errors about this expression point to, or 0 if unknown.
+    It is ignored in comparisons, so that two occurrences of the same expression are equal.
     """
 
     type: int
@@ -62,32 +61,32 @@ class Expression:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Constant(Expression):
-    """A constant in its in-memory form; None is NULL. 1.0 and 1.00 are different constants."""
+    """A constant in its in-memory representation, with None for NULL. 1.0 and 1.00 are different constants."""
 
     value: Any = field(metadata={"compared_by": identity})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParameterRef(Expression):
-    """$number, 1-based; lifted literals are parameters too. Its value arrives already decoded as `type`."""
+    """The parameter `$number` (1-based), or a lifted literal. Its value is already decoded as `type`."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ColumnRef(Expression):
-    """The column with this id, from the input, from the left side of a lateral join or from an outer query."""
+    """A reference to a column of the input, of the left side of a lateral join, or of an outer query."""
 
     id: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Call(Expression):
-    """A function or operator: a pg_proc entry. Arguments already have the declared types.
+    """A call of a function or operator, identified by its pg_proc entry.
 
-    `arguments` of a VARIADIC function called with separate arguments are gathered by the binder into an ArrayConstructor,
-    except for VARIADIC "any" functions (concat, format, json_build_object …), whose arguments stay as they are.
-    `argument_types` are the actual types (for polymorphic implementations).
+    The arguments already have the declared types. The binder collects the separate arguments of a VARIADIC function
+    into an `ArrayConstructor`, except for VARIADIC "any" functions (concat, format, json_build_object etc.), whose
+    arguments are unchanged.
     """
 
     proc_oid: int
@@ -95,13 +94,13 @@ class Call(Expression):
     arguments: tuple[Expression, ...]
     strict: bool
     volatile: Literal["i", "s", "v"]
-    operator: str = ""  # the operator's name where it was written as one, for EXPLAIN, access paths and column naming
-    variadic: bool = False  # VARIADIC array given explicitly
+    operator: str = ""  # the operator's name if written as one; for EXPLAIN, access paths and column names
+    variadic: bool = False  # the call passed an array with the VARIADIC keyword
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cast(Expression):
-    """A conversion by `path`; length coercion (typmod) is applied after it. `implicit` casts are hidden in EXPLAIN."""
+    """A type conversion by `path`, before any length coercion (typmod). EXPLAIN hides `implicit` casts."""
 
     operand: Expression
     path: CastPath
@@ -110,7 +109,7 @@ class Cast(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApplyTypmod(Expression):
-    """varchar(n), numeric(p,s), timestamp(p) … applied to a value that already has the type."""
+    """Length coercion, such as varchar(n), numeric(p,s) or timestamp(p), of a value that already has the type."""
 
     operand: Expression
     explicit: bool
@@ -118,7 +117,7 @@ class ApplyTypmod(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BooleanOperation(Expression):
-    """AND / OR with SQL's three values, evaluated left to right with short circuit."""
+    """AND or OR with three-valued logic, evaluated left to right with short-circuiting."""
 
     operator: Literal["and", "or"]
     arguments: tuple[Expression, ...]
@@ -131,9 +130,10 @@ class Not(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JsonBuild(Expression):
-    """A JSON object of keys and values in turn, an array of values, or one of the elements of an array (NULL for none).
+    """A JSON constructor. `type` is json or jsonb.
 
-    `type` is json or jsonb.
+    The kind "object" builds an object from alternating keys and values, and "array" builds an array from values. The
+    kind "elements" builds a JSON array from the elements of an SQL array (NULL if there are none).
     """
 
     kind: Literal["object", "array", "elements"]
@@ -144,7 +144,7 @@ class JsonBuild(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JsonTest(Expression):
-    """IS JSON of text, json or jsonb."""
+    """The IS JSON predicate on a text, json or jsonb value."""
 
     operand: Expression
     kind: Literal["value", "array", "object", "scalar"]
@@ -153,7 +153,7 @@ class JsonTest(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NullTest(Expression):
-    """IS [NOT] NULL; over a row value all fields count (`row`)."""
+    """IS [NOT] NULL. If `row` is set, the operand is a row value and the test applies to all of its fields."""
 
     operand: Expression
     negated: bool
@@ -171,7 +171,7 @@ class BooleanTest(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DistinctTest(Expression):
-    """IS [NOT] DISTINCT FROM. `equality` is a Call of the = operator over two `CaseValue` placeholders 0 and 1."""
+    """IS [NOT] DISTINCT FROM. `equality` is a `Call` of = on the placeholders `CaseValue` 0 and 1."""
 
     left: Expression
     right: Expression
@@ -181,14 +181,21 @@ class DistinctTest(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CaseValue(Expression):
-    """A value that the enclosing node supplies: CASE's operand, the two sides in DistinctTest, NullIf, InList, Quantified."""
+    """A placeholder for a value that the enclosing expression supplies.
+
+    It stands for the operand of CASE, or for one side of the comparison in `DistinctTest`, `NullIf`, `InList` and
+    `Quantified`.
+    """
 
     slot: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CaseExpression(Expression):
-    """CASE: `operand` is evaluated once and seen by the conditions as CaseValue(0) (None for a searched CASE)."""
+    """CASE. `operand` is evaluated once, and the conditions refer to it as `CaseValue` 0.
+
+    `operand` is None for a searched CASE.
+    """
 
     operand: Expression | None
     branches: tuple[tuple[Expression, Expression], ...]
@@ -209,7 +216,7 @@ class NullIf(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MinMax(Expression):
-    """GREATEST / LEAST; NULLs are ignored; compared by the type's sort key."""
+    """GREATEST or LEAST. Values are compared by the type's sort key, and NULLs are ignored."""
 
     greatest: bool
     arguments: tuple[Expression, ...]
@@ -217,7 +224,7 @@ class MinMax(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArrayConstructor(Expression):
-    """ARRAY[…]; `nested`: the elements are arrays themselves and are joined as one more dimension."""
+    """ARRAY[...]. If `nested` is set, the elements are arrays and the result has one more dimension."""
 
     elements: tuple[Expression, ...]
     nested: bool = False
@@ -225,7 +232,10 @@ class ArrayConstructor(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowConstructor(Expression):
-    """ROW(…) or a whole-row reference; a tuple at run time. `names` for to_json and (row).field."""
+    """ROW(...) or a whole-row reference, represented as a tuple at run time.
+
+    `names` are the field names, used by to_json and `(row).field`.
+    """
 
     fields: tuple[Expression, ...]
     names: tuple[str, ...] = ()
@@ -239,7 +249,10 @@ class FieldSelect(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subscript(Expression):
-    """array[i][j] or, with `slice`, array[a:b]…; each subscript is (lower or None, upper or None). NULL out of range."""
+    """`array[i][j]`, or `array[a:b]` if `slice` is set. A subscript out of range gives NULL.
+
+    Each subscript is a (lower, upper) pair, with None for an absent bound.
+    """
 
     operand: Expression
     subscripts: tuple[tuple[Expression | None, Expression | None], ...]
@@ -248,7 +261,10 @@ class Subscript(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptAssign(Expression):
-    """The array with an element or slice replaced: UPDATE … SET a[i] = value, also INSERT INTO t (a[i]). NULL counts as {}."""
+    """An array with one element or slice replaced, for `UPDATE ... SET a[i] = v` and `INSERT INTO t (a[i])`.
+
+    A NULL array is treated as empty.
+    """
 
     operand: Expression
     subscripts: tuple[tuple[Expression | None, Expression | None], ...]
@@ -258,7 +274,7 @@ class SubscriptAssign(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InList(Expression):
-    """operand [NOT] IN (items): `comparison` is a Call of = over CaseValue 0 (operand) and 1 (item)."""
+    """`operand [NOT] IN (items)`. `comparison` is a `Call` of = on `CaseValue` 0 (operand) and 1 (item)."""
 
     operand: Expression
     items: tuple[Expression, ...]
@@ -268,7 +284,7 @@ class InList(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Quantified(Expression):
-    """operand OP ANY/ALL (array): `comparison` over CaseValue 0 (operand) and 1 (element)."""
+    """`operand op {ANY | ALL} (array)`. `comparison` uses `CaseValue` 0 (operand) and 1 (element)."""
 
     operand: Expression
     array: Expression
@@ -278,9 +294,10 @@ class Quantified(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowComparison(Expression):
-    """(a, b) OP (c, d) for < <= > >=, lexicographic; = and <> are bound to AND/OR of the parts.
+    """A lexicographic row comparison, `(a, b) op (c, d)`, for <, <=, > and >=.
 
-    Each part is (less-than Call, equality Call) over CaseValue 0 and 1 for that pair of fields.
+    Each item of `parts` is (less-than call, equality call) on `CaseValue` 0 and 1 for one pair of fields. The operators
+    = and <> are bound to an AND or OR of field comparisons instead.
     """
 
     operator: Literal["<", "<=", ">", ">="]
@@ -291,7 +308,7 @@ class RowComparison(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScalarSubquery(Expression):
-    """(SELECT …) as a value; 21000 where it gives more than one row."""
+    """A subquery used as a value. It raises 21000 if it returns more than one row."""
 
     plan: Plan
 
@@ -308,9 +325,9 @@ class ArraySubquery(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuantifiedSubquery(Expression):
-    """operands OP ANY/ALL (SELECT …); IN is = ANY, NOT IN is Not of it.
+    """`operands op {ANY | ALL} (subquery)`. IN is = ANY, and NOT IN is that wrapped in `Not`.
 
-    `comparison` compares CaseValue 0…n-1 (operands) with CaseValue n…2n-1 (the subquery's columns).
+    `comparison` compares `CaseValue` 0 to n-1 (the operands) with `CaseValue` n to 2n-1 (the subquery's columns).
     """
 
     operands: tuple[Expression, ...]
@@ -321,14 +338,17 @@ class QuantifiedSubquery(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetReturningCall(Expression):
-    """A function that returns rows; only in FunctionScan and ProjectSet. `type` is the element or record type."""
+    """A call of a set-returning function, allowed only in `FunctionScan` and `ProjectSet`.
+
+    `type` is the element or record type.
+    """
 
     proc_oid: int
     signature: str
     arguments: tuple[Expression, ...]
     strict: bool
     volatile: Literal["i", "s", "v"]
-    columns: tuple[Column, ...] = ()  # its result columns where it returns a record
+    columns: tuple[Column, ...] = ()  # the result columns, if the function returns a record
 
 
 # ── plan nodes ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -336,7 +356,10 @@ class SetReturningCall(Expression):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Column:
-    """An output column of a node. `table` and `attribute` (0: none) name where it comes from, for RowDescription."""
+    """An output column of a plan node.
+
+    `table` and `attribute` identify its source column for RowDescription, and are 0 if there is none.
+    """
 
     id: int
     name: str
@@ -349,17 +372,18 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """Base of all plan nodes; `columns` are what it produces, in order."""
+    """Base class of plan nodes. `columns` are the node's output columns, in order."""
 
     columns: tuple[Column, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scan(Plan):
-    """All visible rows of a table. `attributes[i]` is the attribute number (or a pseudo one) behind columns[i].
+    """A scan of the visible rows of a table.
 
-    The planner fills `path` (see access_paths.py) and may absorb filters into it. `repeated` are those attributes of which it knows that they have
-    few different values.
+    `attributes[i]` is the attribute number, possibly a pseudo one, of `columns[i]`. The planner sets `path` to an
+    `AccessPath` and can move filter conditions into it. `repeated` holds the attributes that the planner knows to have
+    few distinct values.
     """
 
     table: Table
@@ -371,10 +395,11 @@ class Scan(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VirtualScan(Plan):
-    """A relation of pg_catalog, information_schema or sys: rows are made by `frontend.sql.system_catalog` when asked.
+    """A scan of a relation in pg_catalog, information_schema or sys, whose rows `frontend.sql.system_catalog` generates.
 
-    `relation` has `.name` and `rows(context) -> Iterable[tuple]` in the order of its declared columns; `positions[i]` is the
-    index in such a tuple behind columns[i]. The planner fills `path` for relations that want to know conditions (`physical.VirtualPath`).
+    `relation` has a `name` and a method `rows(context)` that yields tuples in declared column order. `positions[i]` is
+    the index of `columns[i]` in those tuples. For relations that support predicate pushdown, the planner sets `path` to
+    a `physical.VirtualPath`.
     """
 
     relation: Any
@@ -385,16 +410,23 @@ class VirtualScan(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FunctionScan(Plan):
-    """FROM f(…) / ROWS FROM (…) / unnest: rows of several functions side by side, padded with NULL."""
+    """Functions in FROM, including ROWS FROM and unnest.
 
-    calls: tuple[Expression, ...]  # SetReturningCall, or any expression (one row)
+    The results of several functions are placed side by side, and shorter ones are padded with NULL.
+    """
+
+    calls: tuple[Expression, ...]  # a SetReturningCall, or any other expression, which gives one row
     ordinality: bool
     alias: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Values(Plan):
-    """VALUES. Where it is `repeated`, its one row is computed for each row of the execution's parameters: $1 is the first of a row, and so on."""
+    """A VALUES list.
+
+    If `repeated` is set, its single row is a template that is evaluated once per row of the execution's parameters,
+    with $1 as that row's first value, and so on.
+    """
 
     rows: tuple[tuple[Expression, ...], ...]
     repeated: bool = False
@@ -402,16 +434,19 @@ class Values(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OneRow(Plan):
-    """A single row without columns: SELECT without FROM."""
+    """A single row without columns, for SELECT without FROM."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CteScan(Plan):
-    """Rows of the WITH query `cte`; `positions[i]` indexes its columns. Inside its own recursive step: the work table.
+    """A scan of the CTE with id `cte`, or of its work table inside the CTE's own recursive term.
 
-    `version` is set where the rows change while the statement runs: the WITH query depends on an outer row, or this is
-    the work table. It refers to the id `cte`, which the definition provides like a column that has a new value each time.
-    So the scan is an outer reference like any other, and no rewrite or cache can take it for constant.
+    `positions[i]` is the index of `columns[i]` among the CTE's columns.
+
+    `version` is set if the rows can change while the statement runs, because the CTE depends on an outer row or this
+    scan reads the work table. It is a reference to the id `cte`, which the CTE definition provides like a column that
+    changes on each evaluation. The scan is thus an ordinary outer reference, and no rewrite or cache can treat it as
+    constant.
     """
 
     cte: int
@@ -422,10 +457,10 @@ class CteScan(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Filter(Plan):
-    """Rows for which the condition is TRUE.
+    """The input rows for which `condition` is TRUE.
 
-    `security`: rows that do not pass must not be told by anything above it, so only leakproof conditions may be asked with or before
-    its own (row level security, security_barrier).
+    `security` marks a security barrier (row-level security or a security_barrier view). Rejected rows must not be
+    revealed by any node above, so only leakproof conditions may be evaluated together with or before `condition`.
     """
 
     input: Plan
@@ -435,7 +470,7 @@ class Filter(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Project(Plan):
-    """columns[i] is computed by expressions[i]; nothing of the input passes unless named."""
+    """A projection: `expressions[i]` computes `columns[i]`. Other input columns are dropped."""
 
     input: Plan
     expressions: tuple[Expression, ...]
@@ -443,7 +478,10 @@ class Project(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProjectSet(Plan):
-    """Like Project, where some expressions are (or contain, as top level) SetReturningCall: PostgreSQL's lockstep rule."""
+    """A projection in which some expressions are, or contain at top level, a `SetReturningCall`.
+
+    As in PostgreSQL, the functions are run in lockstep.
+    """
 
     input: Plan
     expressions: tuple[Expression, ...]
@@ -451,7 +489,10 @@ class ProjectSet(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Join(Plan):
-    """columns = left's then right's (semi/anti: left's). `lateral`: the right side refers to ids of the left."""
+    """A join. Its columns are the left side's, followed by the right side's except in semi and anti joins.
+
+    If `lateral` is set, the right side refers to columns of the left side.
+    """
 
     kind: Literal["inner", "left", "right", "full", "semi", "anti"]
     left: Plan
@@ -462,7 +503,10 @@ class Join(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AggregateCall:
-    """One aggregate to compute. `arguments` over the input; hypothetical/ordered-set: `order_by`, and `direct` over the groups."""
+    """One aggregate function call. `arguments` are evaluated per input row.
+
+    Ordered-set and hypothetical-set aggregates use `order_by`, and their `direct` arguments are evaluated per group.
+    """
 
     proc_oid: int
     signature: str
@@ -478,10 +522,13 @@ class AggregateCall:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Aggregate(Plan):
-    """columns = keys, then aggregates, then groupings.
+    """Grouping and aggregation. The output columns are `keys`, then `aggregates`, then `groupings`.
 
-    `grouping_sets`: tuples of indices into keys (None: one set of all keys). No keys and no sets: one row always.
-    `groupings`: for each GROUPING(…) call the indices of its keys, most significant bit first.
+    Without keys and grouping sets, the result is always exactly one row.
+
+    Attributes:
+        grouping_sets: Each set as a tuple of indexes into `keys`. None means a single set of all keys.
+        groupings: For each GROUPING() call, the indexes of its keys, most significant bit first.
     """
 
     input: Plan
@@ -493,7 +540,7 @@ class Aggregate(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SortKey:
-    """Sorted by the type's own order (`frontend.types` sort_key), NULLs placed as said."""
+    """One sort key. Values are ordered by their type's `sort_key` (see `frontend.types`)."""
 
     expression: Expression
     descending: bool = False
@@ -502,7 +549,7 @@ class SortKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WindowFrame:
-    """mode and bounds; each bound is (kind, offset expression or None)."""
+    """A window frame. Each bound is (kind, offset expression or None)."""
 
     mode: Literal["rows", "range", "groups"]
     start: tuple[
@@ -512,14 +559,14 @@ class WindowFrame:
         Literal["unbounded_preceding", "preceding", "current", "following", "unbounded_following"], Expression | None
     ]
     exclusion: Literal["none", "current", "group", "ties"] = "none"
-    # For RANGE offsets: pg_proc signatures of + and - between the sort column and the offset.
-    range_add: Expression | None = None  # over CaseValue 0 (sort value) and 1 (offset)
+    # For RANGE offsets: the expressions that add the offset to the sort value and subtract it.
+    range_add: Expression | None = None  # uses CaseValue 0 (sort value) and 1 (offset)
     range_subtract: Expression | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WindowCall:
-    """A window function or an aggregate used as one."""
+    """A call of a window function, or of an aggregate used as a window function."""
 
     proc_oid: int
     signature: str
@@ -532,7 +579,10 @@ class WindowCall:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Window(Plan):
-    """columns = input's, then one a call. All calls share this partitioning, ordering and frame."""
+    """Window functions that share one partitioning, ordering and frame.
+
+    The output columns are the input's, followed by one per call.
+    """
 
     input: Plan
     partition_by: tuple[Expression, ...]
@@ -549,7 +599,7 @@ class Sort(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Distinct(Plan):
-    """DISTINCT over all columns, or ON: the first row of each group of equal `on` values, in input order."""
+    """DISTINCT over all columns, or DISTINCT ON, which keeps the first input row for each value of `on`."""
 
     input: Plan
     on: tuple[Expression, ...] | None = None
@@ -557,9 +607,11 @@ class Distinct(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limit(Plan):
-    """count/offset are bigint expressions without column references (None: none); WITH TIES needs the Sort below.
+    """LIMIT and OFFSET.
 
-    `counts_peers_once`: with ties, rows with equal sort keys count as one, as for dense_rank().
+    `count` and `offset` are bigint expressions without column references, or None if absent. `with_ties` requires a
+    Sort below this node. If `counts_peers_once` is also set, rows with equal sort keys count as one row, as in
+    dense_rank().
     """
 
     input: Plan
@@ -571,7 +623,7 @@ class Limit(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetOperation(Plan):
-    """Both sides have the types of `columns`, position by position."""
+    """UNION, INTERSECT or EXCEPT. The columns of both sides have the same types as `columns`, in order."""
 
     operation: Literal["union", "intersect", "except"]
     all: bool
@@ -581,7 +633,10 @@ class SetOperation(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CteDefinition:
-    """A WITH query. `recursive_step` is set for WITH RECURSIVE: `plan` is its base term."""
+    """A common table expression (CTE).
+
+    For a recursive CTE, `plan` is the non-recursive term and `recursive_step` the recursive term.
+    """
 
     id: int
     name: str
@@ -589,25 +644,28 @@ class CteDefinition:
     recursive_step: Plan | None = None
     distinct: bool = False  # UNION rather than UNION ALL
     materialized: bool | None = None
-    modifies: bool = False  # INSERT/UPDATE/DELETE … RETURNING: runs once, to completion
+    modifies: bool = False  # a data-modifying CTE, which runs exactly once, to completion
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class With(Plan):
-    """`body` with WITH queries in scope, evaluated in order, once, when first needed (modifying ones always)."""
+    """`body` with CTEs in scope.
+
+    The CTEs are evaluated in order, each once, when first needed. Data-modifying CTEs are always evaluated.
+    """
 
     ctes: tuple[CteDefinition, ...]
     body: Plan
 
 
 class RowLock(NamedTuple):
-    """What FOR UPDATE and its kin lock of one relation.
+    """The row locks that a locking clause (FOR UPDATE, FOR SHARE etc.) takes on one relation.
 
     Attributes:
-        id: column id of its ROW_KEY.
+        id: Column id of the relation's ROW_KEY.
         strength: "update", "no key update", "share" or "key share".
         wait: "block", "nowait" or "skip locked".
-        relation: the table's name.
+        relation: The table's name.
     """
 
     id: int
@@ -618,7 +676,10 @@ class RowLock(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockRows(Plan):
-    """FOR UPDATE and its kin: claims each row's key, and has it checked at COMMIT. Rows that SKIP LOCKED passes over are left out."""
+    """A locking clause: takes a row lock on each input row and has its key checked for conflicts at COMMIT.
+
+    Rows skipped by SKIP LOCKED are omitted from the output.
+    """
 
     input: Plan
     targets: tuple[RowLock, ...]
@@ -629,7 +690,7 @@ class LockRows(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BoundIndex:
-    """An index to maintain: its key and predicate as expressions over the row's column ids."""
+    """An index to maintain, with its keys and predicate as expressions over the row's column ids."""
 
     index: Index
     keys: tuple[Expression, ...]
@@ -638,11 +699,11 @@ class BoundIndex:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyCheck:
-    """What a row has to pass because of row level security; FALSE and NULL are 42501.
+    """A row-level security check on one row. A result of FALSE or NULL raises 42501.
 
     Attributes:
-        policy: name of the restrictive policy; None for the permissive ones together.
-        exists: it is asked of a row that is in the way of an INSERT, not of a new one.
+        policy: Name of the restrictive policy, or None for the combination of all permissive policies.
+        exists: True if the check applies to an existing row that conflicts with an INSERT, not to a new row.
     """
 
     condition: Expression
@@ -652,18 +713,18 @@ class PolicyCheck:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WriteTarget:
-    """All that writing a row of a table needs, bound once a plan.
+    """Everything needed to write rows to a table, bound once per plan.
 
     Attributes:
-        row_ids: column id for each attribute number (index number - 1) under which checks, generated columns, index keys,
-            SET expressions, WHERE and RETURNING see the row; 0 for dropped columns.
-        old_ids: in Update, ids under which the row before the update is seen by SET expressions (same as `row_ids` for
-            expressions evaluated before the change).
-        not_null: attribute numbers.
-        checked_later: this table's foreign keys and deferrable unique constraints, which are checked when the statement ends or at COMMIT.
-        parents: the tables that its foreign keys refer to.
-        referencing: (table, constraint) of foreign keys that refer to this table.
-        policies: what new rows have to pass before their constraints, over `row_ids`.
+        row_ids: The column id of each attribute, indexed by attribute number - 1, with 0 for dropped columns. Check
+            constraints, generated columns, index keys, SET expressions, WHERE and RETURNING refer to the row by these
+            ids.
+        not_null: Attribute numbers of the NOT NULL columns.
+        checked_later: The table's foreign keys and deferrable unique constraints, which are checked at the end of the
+            statement or at COMMIT.
+        parents: The tables that this table's foreign keys reference.
+        referencing: (table, constraint) for each foreign key that references this table.
+        policies: Row-level security checks over `row_ids`, applied to new rows before the constraints.
     """
 
     table: Table
@@ -680,11 +741,17 @@ class WriteTarget:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OnConflict:
-    """`arbiters`: OIDs of the unique indexes inferred (empty: any). `assignments` None: DO NOTHING.
+    """The ON CONFLICT clause of an INSERT.
 
-    Expressions see the existing row under `existing_ids` and the proposed row under `excluded_ids` (by attribute number).
-    `existing_policies` are asked of the existing row, `updated_policies` of what DO UPDATE makes of it (under the target's ids).
-    `promised`: parameters and the constants that they must equal, or else the arbiters are not what was meant.
+    Expressions refer to the existing row by `existing_ids` and to the proposed row by `excluded_ids`, both in attribute
+    number order.
+
+    Attributes:
+        arbiters: OIDs of the inferred unique indexes. Empty means any unique index.
+        assignments: The SET list of DO UPDATE, or None for DO NOTHING.
+        existing_policies: Row-level security checks on the existing row.
+        updated_policies: Row-level security checks on the row that DO UPDATE produces, over the target's `row_ids`.
+        assumed_parameters: (parameter, constant) pairs that must be equal at run time for `arbiters` to be valid.
     """
 
     arbiters: tuple[int, ...]
@@ -694,15 +761,19 @@ class OnConflict:
     excluded_ids: tuple[int, ...]
     existing_policies: tuple[PolicyCheck, ...] = ()
     updated_policies: tuple[PolicyCheck, ...] = ()
-    promised: tuple[tuple[Expression, Expression], ...] = ()
+    assumed_parameters: tuple[tuple[Expression, Expression], ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Insert(Plan):
-    """`values[n-1]` computes attribute n from the source's columns (defaults filled in; None for dropped/generated).
+    """INSERT.
 
-    `columns`/`returning`: RETURNING over target.row_ids; empty without it. `xmax_id` is 0 there for a new row, and the transaction
-    for one that ON CONFLICT has updated.
+    Attributes:
+        values: `values[n - 1]` computes attribute n from the source's columns, with defaults filled in. It is None for
+            dropped and generated columns.
+        returning: The RETURNING expressions over `target.row_ids`. Without RETURNING, this and `columns` are empty.
+        xmax_id: Column id of xmax in RETURNING. Its value is 0 for a new row, and the transaction id for a row that ON
+            CONFLICT updated.
     """
 
     target: WriteTarget
@@ -715,10 +786,11 @@ class Insert(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Update(Plan):
-    """`source` produces, for each row to update, ROW_KEY as `key_id`, WHOLE_ROW as `row_id`, and what SET needs.
+    """UPDATE.
 
-    SET expressions see the old row under target.row_ids (the scan of the target produces those ids). RETURNING sees the new
-    row under target.row_ids and other sources' columns as they are.
+    For each row to update, `source` produces ROW_KEY as `key_id`, WHOLE_ROW as `row_id`, and the columns that SET
+    needs. In SET expressions, `target.row_ids` refer to the old row (the scan of the target produces these ids). In
+    RETURNING they refer to the new row, and the columns of other tables are unchanged.
     """
 
     target: WriteTarget
@@ -740,12 +812,14 @@ class Delete(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MergeAction:
-    """One WHEN of a MERGE, for rows that are in the target or for the others.
+    """One WHEN MATCHED or WHEN NOT MATCHED clause of MERGE.
 
     Attributes:
-        assignments, records: as in Update; `records` are computed before them, once a row.
-        values: as in Insert.
-        existing_policies: asked of the row that is there; `policies` of the one that is written.
+        assignments: As in `Update`.
+        records: Values computed once per row, before `assignments`.
+        values: As in `Insert`.
+        existing_policies: Row-level security checks on the existing row.
+        policies: Row-level security checks on the written row.
     """
 
     matched: bool
@@ -760,8 +834,12 @@ class MergeAction:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Merge(Plan):
-    """`source` produces each row of the data source with ROW_KEY and WHOLE_ROW of the target's row that it matches, or NULL. The first of
-    `actions` whose condition holds is done. Expressions see the target's row under `target.row_ids`."""
+    """MERGE.
+
+    `source` produces each row of the data source with the ROW_KEY and WHOLE_ROW of the matching target row, which are
+    NULL if there is no match. The first of `actions` whose condition holds is executed. Expressions refer to the target
+    row by `target.row_ids`.
+    """
 
     target: WriteTarget
     source: Plan
@@ -775,18 +853,22 @@ class Merge(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BoundStatement:
-    """What the binder returns for SELECT, INSERT, UPDATE, DELETE, MERGE, VALUES.
+    """The binder's result for SELECT, INSERT, UPDATE, DELETE, MERGE or VALUES.
 
     Attributes:
-        columns: what the client receives; empty for DML without RETURNING.
-        parameters: type OIDs of $1…$n, all resolved.
-        relations: (OID, version) of every user relation the statement depends on, views and referenced tables included.
-        writes: True where it modifies data or locks rows (refused in a read-only transaction, 25006).
-        volatile: calls a volatile function (not to be answered from a shared result, runs once).
-        rights: what it does with each relation that it names, and as which role.
-        functions: pg_proc OIDs of what it calls.
-        cost: what running it is believed to take, in about µs, once it is planned.
-        momentary: a literal in it, such as 'now', stands for the time at which it was bound: nobody else may have its plan.
+        columns: The result columns sent to the client. Empty for DML without RETURNING.
+        parameters: The resolved type OIDs of $1 to $n.
+        relations: (OID, version) of every user relation that the statement depends on, including views and tables
+            referenced by foreign keys.
+        writes: True if the statement modifies data or locks rows, which raises 25006 in a read-only transaction.
+        volatile: True if the statement calls a volatile function. It must then run exactly once and cannot be answered
+            from a shared result.
+        required_privileges: The privileges needed on each relation that the statement names, and the role that needs
+            them.
+        functions: pg_proc OIDs of the functions that the statement calls.
+        cost: The planner's estimate of the execution time, roughly in microseconds.
+        depends_on_bind_time: True if a literal such as 'now' was resolved to the time of binding. The plan must then
+            not be shared through the plan cache.
     """
 
     plan: Plan
@@ -797,7 +879,7 @@ class BoundStatement:
     writes: bool
     volatile: bool = False
     notices: tuple[str, ...] = field(default=())
-    rights: tuple[RequiredRights, ...] = field(default=())
+    required_privileges: tuple[RequiredPrivileges, ...] = field(default=())
     functions: frozenset[int] = field(default=frozenset())
     cost: float = 0.0
-    momentary: bool = False
+    depends_on_bind_time: bool = False

@@ -1,8 +1,8 @@
-"""What the planner adds to the bound plan: how a table is read and how a join is done.
+"""The physical plan nodes that the planner adds to the logical plan: access paths and join methods.
 
-The logical nodes stay as they are; the planner puts an `AccessPath` into `Scan.path`, a `VirtualPath` into `VirtualScan.path`, and replaces `Join` by `HashJoin` or
-`NestedLoop`. Everything else of the physical plan is decided by the compiler from the shape of the tree (top-N sorts,
-aggregates without keys, sub-generators).
+The planner keeps the logical nodes, sets `Scan.path` to an `AccessPath` and `VirtualScan.path` to a `VirtualPath`, and
+replaces each `Join` with a `HashJoin` or `NestedLoop`. The compiler makes the remaining physical choices (top-N sorts,
+aggregates without keys, sub-generators) from the shape of the tree.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ else:
     from frontend.sql.plan.dataclass import dataclass
 
 Conversion = Callable[["Context", Any], Sequence[Any]]
-"""From a compared value to values of a key column's type (`compiler.key_conversions`)."""
+"""A function that converts a comparison value to values of a key column's type (`compiler.key_conversions`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bound:
-    """One side of a range over a key column: `value` is compared with the column's own type.
+    """The lower or upper bound of a range over a key column. `value` is compared in the column's type.
 
     Attributes:
-        convert: turns the value into one of that type first.
-        following: values of the next key columns, from a row comparison.
+        convert: If set, converts `value` to the column's type first.
+        following: Values for the following key columns, from a row comparison.
     """
 
     value: Expression
@@ -44,7 +44,7 @@ class Bound:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InvertedCondition:
-    """A condition by which an inverted index finds rows: `operator` between the indexed value (part number `part` of the key) and `operand`."""
+    """A search condition on an inverted (GIN) index: key column number `part`, `operator`, `operand`."""
 
     part: int
     operator: str
@@ -53,26 +53,28 @@ class InvertedCondition:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AccessPath:
-    """How the rows of a Scan are found.
+    """The access path of a `Scan`: how its rows are located.
 
     Attributes:
-        index: the index to go through; None: the rows themselves (primary key, or the hidden row id).
-        key: the index's key columns as they are encoded.
-        equals: values for the leading key columns. An entry None means IS NULL. Values may refer to columns of an outer
-            node: the path of an index nested loop.
-        many: for the position after `equals`: an InList's items or one array expression; each is looked up in turn.
-        convert: turns each of these into the keys that may equal it.
-        sorts_list: they are looked up in the index's order.
-        low, high: range over the position after `equals` and the list.
-        prefix: LIKE 'abc%' over the position after `equals`: the constant prefix.
-        reverse: walk from the end.
-        conditions: the conditions that the path implies, for EXPLAIN.
-        unique: at most one row for each combination of values.
-        rows: estimate.
-        lookups: estimate of how many values are looked up in turn.
-        ordered: whether the walk gives the index's order (not with `many`).
-        search: of an inverted index, in place of all that is said of keys. The rows may be others, too: the conditions are tested again.
-        arms: of an OR, in place of all the rest: the rows that any of these paths finds, each once. The conditions are tested again.
+        index: The index to use, or None to read the table itself by primary key or hidden row id.
+        key: The key columns of the index, as encoded.
+        equals: Values for the leading key columns, with None for IS NULL. In an index nested loop join they refer to
+            columns of the outer side.
+        many: The items of an IN list for the key column after `equals`. Each is looked up separately.
+        many_array: An array expression whose elements are used like `many`.
+        convert: Converts each list value to the key values that can equal it.
+        sorts_list: True if the list values are looked up in index order.
+        low, high: Range bounds for the key column after `equals` and the list.
+        prefix: The constant prefix of a LIKE 'abc%' condition on the key column after `equals`.
+        reverse: True for a backward scan.
+        conditions: The conditions that the path implies, for EXPLAIN.
+        unique: True if each combination of values matches at most one row.
+        rows: Estimated number of rows.
+        lookups: Estimated number of values to look up.
+        search: Conditions on an inverted index, used instead of the key fields. The search can return false positives,
+            so `conditions` are rechecked.
+        arms: For an OR, one path per arm, used instead of the other fields. The result is the union of their rows
+            without duplicates, and `conditions` are rechecked.
     """
 
     index: Index | None
@@ -96,37 +98,39 @@ class AccessPath:
 
     @property
     def expressions(self) -> tuple[Expression, ...]:
-        """Everything the path evaluates before it can look."""
+        """Return all expressions that must be evaluated before the scan can start."""
         return tuple(expressions_of(self))
 
     @property
     def ordered(self) -> bool:
+        """Check whether the path is a single key range, and so returns rows in index order."""
         return self.many is None and self.many_array is None and not self.search and not self.arms
 
     @property
     def full(self) -> bool:
-        """Whether it reads everything."""
+        """Check whether the path reads the whole table or index."""
         bounded = (
             self.equals or self.low is not None or self.high is not None or self.prefix is not None or self.not_null
         )
         return not bounded and self.ordered
 
 
-def retested(plan: Plan) -> tuple[Expression, ...]:
-    """The conditions of a scan's path that are tested again, on each row that it has found."""
+def recheck_conditions(plan: Plan) -> tuple[Expression, ...]:
+    """Return the conditions of a scan's access path that must be rechecked on each row that it finds."""
     path = plan.path if isinstance(plan, Scan) else None
     return path.conditions if isinstance(path, AccessPath) and (path.search or path.arms) else ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ColumnCondition:
-    """A condition on a column of a virtual relation.
+    """A condition on one column of a virtual relation.
 
     Attributes:
-        position: of the column in the relation, from 0.
+        position: 0-based index of the column in the relation.
         operator: =, <, <=, >, >= or "in".
-        values: to compare with; with "in" also `array`.
-        condition: as it was written, for EXPLAIN.
+        values: The values to compare with.
+        array: For "in", an array expression that supplies values.
+        condition: The original condition, for EXPLAIN.
     """
 
     position: int
@@ -138,12 +142,14 @@ class ColumnCondition:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VirtualPath:
-    """What a virtual relation is told, so that it does not make rows that nobody wants. The conditions are tested again.
+    """Conditions pushed down to a virtual relation, so that it can avoid generating unneeded rows.
+
+    The conditions are rechecked on the rows that it returns.
 
     Attributes:
-        reverse: the last rows first.
-        key: (position of a column, the value that it has in all rows that are wanted); nothing else is told then.
-        key_is_array: the value of `key` is an array, and the column equals any of its elements.
+        reverse: True to return the rows in reverse order.
+        key: (column index, required value) for an equality lookup. If set, no other conditions are pushed down.
+        key_is_array: True if the value in `key` is an array and the column must equal any of its elements.
     """
 
     conditions: tuple[ColumnCondition, ...] = ()
@@ -157,10 +163,11 @@ JoinKind = Literal["inner", "left", "right", "full", "semi", "anti"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HashJoin(Plan):
-    """The right side is put into a hash table, the left side probes. `right` and `full` also give unmatched right rows.
+    """A hash join that builds a hash table from the right side and probes it with the left side.
 
-    `keys` are pairs (left expression, right expression, type whose hash key makes equal values alike); `residual` sees both
-    sides. `null_safe`: a NOT IN anti join, where NULLs on either side decide (None of the rows then).
+    Right and full joins also return the unmatched right rows. `left_keys[i]` is matched with `right_keys[i]`, using the
+    hash key of the type `key_types[i]`, which is the same for equal values. `residual` is an additional condition over
+    both sides.
     """
 
     kind: JoinKind
@@ -175,11 +182,15 @@ class HashJoin(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HashLookup(Plan):
-    """Rows of a table by values from outside, for what runs once for each outer row and has no index: the second time, the table is put into a hash table.
+    """A correlated equality lookup without an index, for a subplan that runs once per outer row.
+
+    On its second execution, the node loads the input into a hash table.
 
     Attributes:
-        input: depends on nothing outside.
-        keys, values: over the input, and over the outer columns; `key_types` as in `HashJoin`.
+        input: A plan without outer references.
+        keys: The lookup keys, as expressions over the input.
+        values: The values to look up, as expressions over outer columns.
+        key_types: As in `HashJoin`.
     """
 
     input: Plan
@@ -190,7 +201,11 @@ class HashLookup(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NestedLoop(Plan):
-    """For each left row the right side is run: again where it depends on the left row (`lateral`), else from memory."""
+    """A nested loop join.
+
+    If `lateral` is set, the right side depends on the left row and is executed again for each one. Otherwise its rows
+    are read from memory.
+    """
 
     kind: JoinKind
     left: Plan
@@ -201,28 +216,38 @@ class NestedLoop(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OrderedAggregate(Aggregate):
-    """Groups of rows that come in order: a group is complete when one of the keys `ordered` (their places) changes, and comes at once."""
+    """A streaming aggregate over sorted input.
+
+    `ordered` holds the indexes of the keys by which the input is sorted. A group is complete, and is returned
+    immediately, when one of these keys changes.
+    """
 
     ordered: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PresortedSort(Sort):
-    """A sort of rows that come in the order of the first `presorted` keys: it returns rows before it has seen all."""
+    """An incremental sort, whose input is already sorted by the first `presorted` keys.
+
+    It can return rows before it has read all of its input.
+    """
 
     presorted: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PresortedWindow(Window):
-    """A window whose input is ordered by the partition keys at the places `presorted`; its rows keep that order."""
+    """A `Window` whose input is sorted by the partition keys at the indexes `presorted`. It preserves that order."""
 
     presorted: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OneTimeFilter(Plan):
-    """All rows of the input if a condition on none of its columns is TRUE; otherwise the input does not run."""
+    """A filter whose condition uses no input columns.
+
+    It returns all input rows if the condition is TRUE. Otherwise the input is not executed.
+    """
 
     input: Plan
     condition: Expression

@@ -1,13 +1,16 @@
-"""What a statement does with each relation that it names, and as which role: PostgreSQL's RTEPermissionInfo.
+"""The privileges that a statement needs on each relation, and the checks for them.
 
-    binder ──one RequiredRights an occurrence of a relation──▶ BoundStatement.rights ──frontend.access.privileges.refusal──▶ the plan runs, or says 42501
+This corresponds to PostgreSQL's RTEPermissionInfo. The binder creates one `RequiredPrivileges` per occurrence of a
+relation and stores them in `BoundStatement.required_privileges`. Before the plan runs, `denial_message` checks them,
+and a missing privilege results in 42501.
 
-Nothing is judged while a statement is bound: names and types are wrong before rights are missing, and a statement may be
-prepared by who may not run it.
+Privileges are not checked during binding, because name and type errors take precedence over permission errors, and
+because a role can prepare a statement that it is not allowed to execute.
 
-**As which role.** `RequiredRights.acting_role` says whose rights count for an occurrence, and whose row security policies: None is the
-session's current role, an OID is the owner of the view that the occurrence stands in. `StatementBinding.inside_view` is the one place
-that decides it. A view with security_invoker reads as the session's current role, also inside of a view that does not.
+**Effective role.** `RequiredPrivileges.acting_role` is the role whose privileges and row-level security policies apply
+to an occurrence. It is None for the session's current role, or the OID of the owner of the view that contains the
+occurrence. Only `StatementBinding.inside_view` decides it. A security_invoker view reads as the session's current role,
+even when nested in a view without that option.
 """
 
 from __future__ import annotations
@@ -33,37 +36,38 @@ if TYPE_CHECKING:
     from frontend.sql.plan.virtual_relations import VirtualRelation
 
 WHOLE_RELATION = 0
-"""In place of an attribute number: a system column, which nobody can grant alone."""
+"""Pseudo attribute number for system columns, which need a privilege on the whole relation."""
 
 
-class RequiredRights:
-    """One occurrence of a relation.
+class RequiredPrivileges:
+    """The privileges needed for one occurrence of a relation in a statement.
 
     Attributes:
-        relation: as it was when the statement was bound.
-        acting_role: OID of the role as which the relation is read and written; None: the session's current role.
-        letters: the privileges that are needed: r SELECT, a INSERT, w UPDATE, d DELETE.
-        selected, inserted, updated: attribute numbers. Who may not select the whole relation may still select these.
-        depth: how many views and subqueries it stands in; refusals name the outermost first.
-        written_through: the view that a statement writes, for the relation below it: its owner needs there what the
-            statement needs on the view.
+        relation: The relation as it was when the statement was bound.
+        acting_role: OID of the role that must have the privileges, or None for the session's current role.
+        privilege_codes: The required privileges: r (SELECT), a (INSERT), w (UPDATE), d (DELETE).
+        selected, inserted, updated: Attribute numbers of the columns used. Column privileges on these are sufficient
+            for a role that lacks the privilege on the whole relation.
+        depth: Number of views and subqueries around the occurrence. Errors report the outermost occurrence first.
+        written_through: For the base relation of an updatable view, the entry of that view. The view's owner needs the
+            same privileges on the base relation as the statement needs on the view.
     """
 
     __slots__ = (
-        "acting_role", "depth", "inserted", "letters", "relation", "selected", "updated", "written_through",
+        "acting_role", "depth", "inserted", "privilege_codes", "relation", "selected", "updated", "written_through",
     )  # fmt: skip
 
     def __init__(
         self,
         relation: Table | View | Sequence | VirtualRelation,
         acting_role: int | None,
-        letters: str,
+        privilege_codes: str,
         depth: int,
-        written_through: RequiredRights | None = None,
+        written_through: RequiredPrivileges | None = None,
     ) -> None:
         self.relation = relation
         self.acting_role = acting_role
-        self.letters = set(letters)
+        self.privilege_codes = set(privilege_codes)
         self.depth = depth
         self.written_through = written_through
         self.selected: set[int] = set()
@@ -71,26 +75,30 @@ class RequiredRights:
         self.updated: set[int] = set()
 
     def select(self, attribute: int) -> None:
-        """The statement reads a column (0 or less: a system column)."""
-        self.letters.add("r")
+        """Record that the statement reads a column. An `attribute` of 0 or less is a system column."""
+        self.privilege_codes.add("r")
         self.selected.add(max(attribute, WHOLE_RELATION))
 
     def _needed(self) -> set[str]:
-        """Below views that are written, one over the other, it is what the statement needs on the uppermost."""
-        return self.letters if self.written_through is None else self.written_through._needed()
+        """Return the required privilege codes. Under nested updatable views, they are the outermost view's."""
+        return self.privilege_codes if self.written_through is None else self.written_through._needed()
 
     def granted_to(self, principal: Principal) -> bool:
-        """Whether a role has all that is needed, on the whole relation or on the columns (PostgreSQL's ExecCheckOneRelPerms)."""
+        """Check whether a role has all required privileges, on the whole relation or on the columns used.
+
+        This corresponds to PostgreSQL's ExecCheckOneRelPerms.
+        """
         needed = self._needed()
         relation = self.relation
         now = principal.catalog.objects.get(relation.oid)
         if now is None and isinstance(relation, Table | View | Sequence):
-            # Read in the past. Rights are those of now, and whom the others would be taken from, nobody can say any more.
-            return principal.owns(relation) or (needed == {"r"} and principal.has_rights_of(READ_ALL_DATA_ROLE_OID))
+            # The relation was dropped after the snapshot. Current privileges apply, and it has no current ACL, so
+            # grants to other roles can no longer be verified.
+            return principal.owns(relation) or (needed == {"r"} and principal.has_privileges_of(READ_ALL_DATA_ROLE_OID))
         if isinstance(now, Table | View | Sequence):
-            missing = needed - principal.relation_rights(now)
+            missing = needed - principal.relation_privileges(now)
         else:
-            return needed <= principal.builtin_relation_rights(relation.oid)
+            return needed <= principal.builtin_relation_privileges(relation.oid)
         if not missing:
             return True
         if isinstance(now, Sequence) or not missing <= {"r", "a", "w"}:
@@ -99,26 +107,27 @@ class RequiredRights:
         return all(_on_columns(principal, now, letter, columns[letter]) for letter in missing)
 
 
-def _on_columns(principal: Principal, relation: Table | View, letter: str, numbers: set[int]) -> bool:
-    """Whether a privilege is held on each of the columns; where none is named, on any."""
+def _on_columns(principal: Principal, relation: Table | View, privilege_code: str, numbers: set[int]) -> bool:
+    """Check whether a role has a privilege on all columns in `numbers`, or on any column if it is empty."""
     if not numbers:
         return any(
-            letter in principal.column_rights(relation, column.number)
+            privilege_code in principal.column_privileges(relation, column.number)
             for column in relation.columns
             if not column.dropped
         )
     return all(
-        number <= len(relation.columns) and letter in principal.column_rights(relation, number) for number in numbers
+        number <= len(relation.columns) and privilege_code in principal.column_privileges(relation, number)
+        for number in numbers
     )
 
 
-def refusal(asking: Principal, required: Iterable[RequiredRights], functions: frozenset[int]) -> str | None:
-    """Why a role may not run a statement; None where it may.
+def denial_message(asking: Principal, required: Iterable[RequiredPrivileges], functions: frozenset[int]) -> str | None:
+    """Return the "permission denied" message if a role may not run a statement, or None if it may.
 
     Args:
-        asking: the session's current role.
-        required: what the statement does with each relation that it names; views' relations are asked for as their owner.
-        functions: pg_proc OIDs of what it calls.
+        asking: The session's current role.
+        required: The privileges needed on each relation. Relations inside a view are checked as the view's owner.
+        functions: pg_proc OIDs of the functions that the statement calls.
     """
     catalog = asking.catalog
     for one in sorted(required, key=lambda one: one.depth):
@@ -127,7 +136,7 @@ def refusal(asking: Principal, required: Iterable[RequiredRights], functions: fr
             return denied(object_kind(one.relation), one.relation.name).message
     if not asking.is_superuser and functions:
         for oid in sorted(functions & restricted_functions(catalog)):
-            if "X" not in asking.builtin_rights("function", oid):
+            if "X" not in asking.builtin_privileges("function", oid):
                 return denied("function", proc_by_oid(oid).name).message
     return None
 
@@ -136,12 +145,12 @@ def refusal(asking: Principal, required: Iterable[RequiredRights], functions: fr
 
 
 class Snapshot(NamedTuple):
-    """What a statement reads.
+    """The snapshot that a statement reads, as needed for privilege checks.
 
     Attributes:
-        catalog: the one that it was bound against.
-        is_past: the client chose the moment (AS OF). Otherwise it was the present when the transaction began.
-        last_known: finds an object by OID, as it is now or as it was when it was dropped.
+        catalog: The catalog that the statement was bound against.
+        is_past: True if the client chose the snapshot with AS OF. Otherwise it was current when the transaction began.
+        last_known: Looks up an object by OID, and returns its current state or its state when it was dropped.
     """
 
     catalog: Catalog
@@ -149,10 +158,13 @@ class Snapshot(NamedTuple):
     last_known: Callable[[int], CatalogObject | None]
 
 
-def history_refusal(
-    asking: Principal, required: Iterable[RequiredRights], functions: frozenset[int], snapshot: Snapshot
+def history_denial(
+    asking: Principal, required: Iterable[RequiredPrivileges], functions: frozenset[int], snapshot: Snapshot
 ) -> SqlError | None:
-    """Return why a role may not run a statement at its snapshot (42501), or None. `refusal` has been checked before."""
+    """Return the 42501 error if a role may not run a statement at `snapshot`, or None if it may.
+
+    The caller must already have checked the current privileges with `denial_message`.
+    """
     if asking.is_superuser or (not snapshot.is_past and snapshot.catalog.version == asking.catalog.version):
         return None
     may_read = _may_read_past if snapshot.is_past else _may_read_superseded
@@ -167,22 +179,23 @@ def history_refusal(
     return None
 
 
-def _may_read_past(principal: Principal, one: RequiredRights, snapshot: Snapshot) -> bool:
+def _may_read_past(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
     then = one.relation
     if not isinstance(then, Table | View):
         return principal.reads_all_history or _was_granted(principal, one, snapshot)
     now = principal.catalog.objects.get(then.oid)
     if not isinstance(now, Table | View):
         return _may_read_dropped(principal, then, snapshot)
-    if one.acting_role is None and now.schema != then.schema and "U" not in principal.schema_rights(now.schema):
+    if one.acting_role is None and now.schema != then.schema and "U" not in principal.schema_privileges(now.schema):
         return False
-    has_history = HISTORY in principal.relation_rights(now)
+    has_history = HISTORY in principal.relation_privileges(now)
     if isinstance(then, View) or isinstance(now, View):
-        # A view reads its tables as the owner of that time, and what it hides may depend on data that has changed.
-        return has_history and (then.owner == now.owner or principal.has_rights_of(then.owner))
+        # A view reads its tables as its owner at the snapshot, and which rows it hides can depend on data that has
+        # changed since.
+        return has_history and (then.owner == now.owner or principal.has_privileges_of(then.owner))
     if has_history:
         return not is_secured(now, principal) or _has_history_of_policies(principal, now)
-    # Privileges cannot tell whether a policy would still show a row, so row security always takes HISTORY.
+    # Privileges do not show whether a policy would still allow a row, so row-level security always needs HISTORY.
     return not (
         is_secured(now, principal)
         or is_secured(then, Principal(snapshot.catalog, principal.role))
@@ -191,19 +204,26 @@ def _may_read_past(principal: Principal, one: RequiredRights, snapshot: Snapshot
 
 
 def _may_read_dropped(principal: Principal, then: Table | View, snapshot: Snapshot) -> bool:
-    if principal.reads_all_history and principal.has_rights_of(READ_ALL_DATA_ROLE_OID):
+    if principal.reads_all_history and principal.has_privileges_of(READ_ALL_DATA_ROLE_OID):
         return True
     return principal.owns(then) and principal.owns(snapshot.last_known(then.oid) or then)
 
 
 def _has_history_of_policies(principal: Principal, table: Table) -> bool:
-    """Subqueries in policies read the past too, where a membership that has since been deleted still exists."""
+    """Check whether a role has HISTORY on every relation that the table's policies read.
+
+    Subqueries in policies also read the old snapshot, in which a since-deleted membership row, for example, still
+    exists.
+    """
     read = [principal.catalog.objects.get(oid) for policy in table.policies for oid in policy.depends_on]
-    return all(HISTORY in principal.relation_rights(item) for item in read if isinstance(item, Table | View))
+    return all(HISTORY in principal.relation_privileges(item) for item in read if isinstance(item, Table | View))
 
 
-def _may_read_superseded(principal: Principal, one: RequiredRights, snapshot: Snapshot) -> bool:
-    """A privilege granted after the snapshot must not open a definition that was replaced before the grant."""
+def _may_read_superseded(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
+    """Check whether a role may read a relation that may have been redefined after the snapshot.
+
+    A privilege granted after the snapshot must not expose a definition that was replaced before the grant.
+    """
     then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
     if isinstance(then, View) and isinstance(now, View):
         is_superseded = then.query != now.query
@@ -211,20 +231,24 @@ def _may_read_superseded(principal: Principal, one: RequiredRights, snapshot: Sn
         is_superseded = then.storage != now.storage or _reads_dropped_column(one, now)
     else:
         return True
-    return not is_superseded or HISTORY in principal.relation_rights(now) or _was_granted(principal, one, snapshot)
+    return not is_superseded or HISTORY in principal.relation_privileges(now) or _was_granted(principal, one, snapshot)
 
 
-def _reads_dropped_column(one: RequiredRights, now: Table) -> bool:
+def _reads_dropped_column(one: RequiredPrivileges, now: Table) -> bool:
     read = one.selected
-    if WHOLE_RELATION in read and isinstance(one.relation, Table):  # ctid is made of the row's key
+    if WHOLE_RELATION in read and isinstance(one.relation, Table):  # ctid is derived from the row key
         read = read.union(one.relation.row_key)
     return any(column.dropped and column.number in read for column in now.columns)
 
 
-def _was_granted(principal: Principal, one: RequiredRights, snapshot: Snapshot) -> bool:
+def _was_granted(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
     earlier, relation = earlier_principal(principal, snapshot.catalog), one.relation
     if earlier is None:
         return False
-    if one.acting_role is None and isinstance(relation, Table) and "U" not in earlier.schema_rights(relation.schema):
+    if (
+        one.acting_role is None
+        and isinstance(relation, Table)
+        and "U" not in earlier.schema_privileges(relation.schema)
+    ):
         return False
     return earlier.is_superuser or one.granted_to(earlier)

@@ -1,4 +1,7 @@
-"""Relations whose rows are made when asked for, as the binder and the plans know them; `frontend.sql.system_catalog` has them."""
+"""Interfaces through which the binder and plans use virtual relations, whose rows are generated on demand.
+
+`frontend.sql.system_catalog` implements them.
+"""
 
 from __future__ import annotations
 
@@ -11,12 +14,13 @@ if TYPE_CHECKING:
 
 
 class Condition(NamedTuple):
-    """What a statement asks of a column, as far as it can spare a relation work: rows that do not meet it may come all the same.
+    """A condition pushed down to a virtual relation to save it work. Non-matching rows may still be returned.
 
     Attributes:
-        position: of the column, from 0.
-        operator: <, <=, > or >= with one value; "in" with any number.
-        values: not one of them is the column's own type's for sure: of integers and strings there are several.
+        position: 0-based index of the column.
+        operator: <, <=, > or >= with one value, or "in" with any number of values.
+        values: The values to compare with. They need not have the column's exact type, since there are several integer
+            and string types.
     """
 
     position: int
@@ -25,11 +29,11 @@ class Condition(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """How a statement reads a relation.
+    """The parameters of one scan of a virtual relation.
 
     Attributes:
-        columns: positions of those that it looks at; the others' values do not matter.
-        is_reversed: the last rows first, in the relation's own order.
+        columns: Indexes of the columns that the statement uses. The values of other columns are ignored.
+        is_reversed: True to return the rows in the reverse of the relation's natural order.
     """
 
     conditions: Sequence[Condition]
@@ -38,7 +42,7 @@ class Reading(NamedTuple):
 
 
 class VirtualRelation(Protocol):
-    """A relation whose rows are made when asked for: pg_catalog, information_schema, sys."""
+    """A relation of pg_catalog, information_schema or sys, whose rows are generated on demand."""
 
     @property
     def oid(self) -> int: ...
@@ -51,58 +55,64 @@ class VirtualRelation(Protocol):
 
     @property
     def columns(self) -> Sequence[tuple[str, int, int]]:
-        """(name, type OID, typmod) in order; attribute numbers count from 1."""
+        """Return (name, type OID, typmod) for each column, in order. Attribute numbers start at 1."""
 
     @property
     def is_table(self) -> bool:
-        """Whether it is a table in PostgreSQL, and so has system columns; the others are views."""
+        """Check whether the relation is a table in PostgreSQL, with system columns, and not a view."""
 
     @property
     def lookup_keys(self) -> Collection[int]:
-        """Positions of the columns by which `lookup` finds rows without computing all of them."""
+        """Return the indexes of the columns by which `lookup` finds rows without generating all of them."""
 
     @property
     def conditioned(self) -> frozenset[int]:
-        """Positions of the columns of which it wants to know the conditions; its rows come from `batches`. Nothing: they come from `rows`."""
+        """Return the indexes of the columns for which the relation accepts pushed-down conditions.
+
+        If there are any, the relation is read with `batches`, and otherwise with `rows`.
+        """
 
     @property
     def order(self) -> int:
-        """Position of the column in whose order `batches` gives the rows, or in reverse; -1: there is none."""
+        """Return the index of the column by which `batches` orders the rows, or -1 if there is none."""
 
     def rows(self, context: Context) -> Iterable[tuple[Any, ...]]:
-        """The rows as the session sees them now, one value a declared column."""
+        """Return the rows as the session currently sees them, with one value per declared column."""
 
     @property
     def is_indexed(self) -> bool:
-        """Whether `lookup` costs less than all rows."""
+        """Check whether `lookup` is cheaper than generating all rows."""
 
     def lookup(self, position: int, value: Any, context: Context) -> Iterable[tuple[Any, ...]]:
-        """The rows whose column at `position` (from 0) equals `value`; NULL equals nothing."""
+        """Return the rows whose column at `position` (0-based) equals `value`. NULL matches no row."""
 
     def lookup_any(self, position: int, values: list[Any] | None, context: Context) -> Iterable[tuple[Any, ...]]:
         """Return the rows whose column at `position` equals any element of an array, each row once."""
 
     def batches(self, context: Context, reading: Reading) -> Iterable[list[tuple[Any, ...]]]:
-        """The same for a relation that is too long to be read whole: after some milliseconds' work there is a batch, though it be empty."""
+        """Yield the rows in batches, for a relation that is too large to generate in one step.
+
+        A batch, possibly empty, is yielded after every few milliseconds of work.
+        """
 
 
 class SystemRelations(Protocol):
     """The registry of virtual relations (`frontend.sql.system_catalog`)."""
 
     def find(self, schema: str, name: str) -> VirtualRelation | None:
-        """The virtual relation of this schema and name, or None."""
+        """Return the virtual relation with this schema and name, or None if there is none."""
 
     def sequence_relation(self, schema: str, sequence: SequenceRecord) -> VirtualRelation:
-        """What FROM reads when it names a sequence."""
+        """Return the relation that is scanned when a sequence is named in FROM."""
 
 
 class NoSystemRelations:
-    """A registry without relations, for tests and for expressions that cannot name any."""
+    """An empty registry, for tests and for expressions that cannot refer to relations."""
 
     def find(self, schema: str, name: str) -> VirtualRelation | None:
-        """Always None."""
+        """Return None, because the registry is empty."""
         return None
 
     def sequence_relation(self, schema: str, sequence: SequenceRecord) -> VirtualRelation:
-        """There are none."""
+        """Raise LookupError, because the registry is empty."""
         raise LookupError(sequence.name)

@@ -1,16 +1,16 @@
-"""The one traversal of bound and physical plans, derived from the node definitions.
+"""Generic traversal and rewriting of logical and physical plans, derived from the node definitions.
 
-A node is an instance of any class in `logical.py` or `physical.py`. The traversal enters every field of a node unless the
-field's annotation names only types that cannot hold a node, so a new class or field is traversed by default. That includes
-access paths, and the plans of subqueries.
+A node is an instance of any class in `logical.py` or `physical.py`. The traversal enters every field of a node unless
+the field's annotation names only types that cannot hold a node, so new classes and fields are traversed by default.
+This includes access paths and the plans of subqueries.
 
-    walk(node)                 every node in the tree, parents first
-    map_children(node, f)      the node with `f` applied to each child; all rewriting is built on this
-    rewrite(node, f)           a new tree: `f` gives an expression's replacement, or None to go on below it
-    rewrite_plans(plan, f)     a new tree: `f` is given every plan node after its inputs were rewritten
+    walk(node)                 yields every node in the tree, parents first
+    map_children(node, f)      applies `f` to each child; all rewriting is built on this
+    rewrite(node, f)           replaces expressions: `f` returns the replacement, or None to descend
+    rewrite_plans(plan, f)     applies `f` to every plan node, after rewriting its inputs
 
-The properties of a tree are computed from it and never stored in it, so they cannot become stale: `free_columns`
-(outer references), `is_volatile` and `has_effects`. `planner/invariants.py` checks that planning preserves them.
+Properties of a tree are computed on demand and never stored in it, so they cannot become stale: `free_columns` (outer
+references), `is_volatile` and `has_effects`. `planner/invariants.py` checks that planning preserves them.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _LEAF_TYPES = frozenset(
     {"bool", "int", "float", "str", "None", "tuple", "frozenset", "Literal", "JoinKind"}
     | {"Column", "RowLock", "CastPath", "Table", "Index", "Constraint", "KeyColumn"}
 )
-"""Types that hold no nodes. A missing name costs time, never a wrong result."""
+"""Types that cannot contain nodes. Omitting a name only makes traversal slower, never wrong."""
 
 _child_fields: dict[type, tuple[str, ...]] = {logical.Constant: ()}
 
@@ -53,7 +53,7 @@ def child_fields(kind: type) -> tuple[str, ...]:
 
 
 def walk(node: object, stop: type | tuple[type, ...] = ()) -> Iterator[Any]:
-    """Yield every node in the tree, parents before children. Nodes of the classes `stop` are yielded but not entered."""
+    """Yield every node in the tree, parents first. Instances of `stop` are yielded but not entered."""
     stack: list[Any] = [node]
     while stack:
         item = stack.pop()
@@ -66,27 +66,30 @@ def walk(node: object, stop: type | tuple[type, ...] = ()) -> Iterator[Any]:
 
 
 def walk_local(node: object) -> Iterator[logical.Expression]:
-    """Yield every expression in the tree except those inside plans, such as the plans of subqueries."""
+    """Yield every expression in the tree, without entering plans such as those of subqueries."""
     return (item for item in walk(node, logical.Plan) if isinstance(item, logical.Expression))
 
 
 def _nearest(node: object) -> Iterator[Any]:
-    """Yield the plans and expressions below a node that no other plan or expression lies above."""
+    """Yield the topmost plans and expressions below a node."""
     return walk(tuple([getattr(node, name) for name in child_fields(type(node))]), (logical.Plan, logical.Expression))
 
 
 def expressions_of(node: object) -> Iterator[logical.Expression]:
-    """Yield the expressions of one node, also inside its sort keys, calls and access path, but not those of its inputs."""
+    """Yield the top-level expressions of one node, but not those of its inputs.
+
+    This includes the expressions in its sort keys, calls and access path.
+    """
     return (item for item in _nearest(node) if isinstance(item, logical.Expression))
 
 
 def inputs_of(plan: logical.Plan) -> Iterator[logical.Plan]:
-    """Yield the plan nodes directly below one, WITH queries before the body."""
+    """Yield the direct input plans of a node, with CTEs before the body."""
     return (item for item in _nearest(plan) if isinstance(item, logical.Plan))
 
 
 def map_children(node: Node, function: Callable[[Any], Any]) -> Node:
-    """Return a node or tuple with `function` applied to each child; the same object if nothing changes."""
+    """Return a node or tuple with `function` applied to each child, or the same object if none changes."""
     if type(node) in NODE_CLASSES:
         changes: dict[str, Any] = {}
         for name in child_fields(type(node)):
@@ -102,9 +105,10 @@ def map_children(node: Node, function: Callable[[Any], Any]) -> Node:
 
 
 def rewrite(node: Node, function: Callable[[logical.Expression], logical.Expression | None]) -> Node:
-    """Return the tree with each expression for which `function` returns one replaced by it; others are entered.
+    """Return the tree with each expression replaced by the result of `function`, unless that is None.
 
-    A replacement is not entered. Unchanged parts are shared with the old tree.
+    The traversal enters expressions that were not replaced, but does not enter replacements. Unchanged subtrees are
+    shared with the original tree.
     """
 
     def visit(item: Any) -> Any:
@@ -117,7 +121,10 @@ def rewrite(node: Node, function: Callable[[logical.Expression], logical.Express
 
 
 def rewrite_plans(node: Node, function: Callable[[logical.Plan], logical.Plan], *, subqueries: bool = False) -> Node:
-    """Return the tree with `function` applied to every plan node, inputs first; with `subqueries` also in expressions."""
+    """Return the tree with `function` applied to every plan node, bottom up.
+
+    The plans of subqueries inside expressions are included only if `subqueries` is set.
+    """
 
     def visit(item: Any) -> Any:
         if isinstance(item, logical.Expression) and not subqueries:
@@ -130,7 +137,7 @@ def rewrite_plans(node: Node, function: Callable[[logical.Plan], logical.Plan], 
 
 
 def substitute(node: Node, replacements: dict[int, logical.Expression]) -> Node:
-    """The tree with references to these column ids replaced."""
+    """Return the tree with references to the column ids in `replacements` replaced by their expressions."""
     if not replacements:
         return node
 
@@ -141,12 +148,12 @@ def substitute(node: Node, replacements: dict[int, logical.Expression]) -> Node:
 
 
 def produced_columns(plan: logical.Plan) -> frozenset[int]:
-    """Ids of a node's output columns."""
+    """Return the ids of a node's output columns."""
     return frozenset([column.id for column in plan.columns])
 
 
 def free_columns(node: object) -> frozenset[int]:
-    """Ids that the tree refers to and that nothing inside it produces."""
+    """Return the tree's outer references: the column ids that it uses but does not produce."""
     used: set[int] = set()
     made: set[int] = set()
     for item in walk(node):
@@ -169,27 +176,30 @@ def free_columns(node: object) -> frozenset[int]:
 
 
 def is_volatile_call(node: object) -> bool:
-    """Tell whether this very node calls a volatile function."""
+    """Check whether the node itself, ignoring its children, is a call of a volatile function."""
     return isinstance(node, logical.Call | logical.SetReturningCall) and node.volatile == "v"
 
 
 def is_volatile(node: object) -> bool:
-    """Tell whether the tree calls a volatile function anywhere."""
+    """Check whether the tree calls a volatile function anywhere."""
     return any(map(is_volatile_call, walk(node)))
 
 
 def changes_settings(node: object) -> bool:
-    """Check whether stable functions may change their values while the node runs."""
+    """Check whether the tree calls set_config, which can change the results of stable functions."""
     return any(isinstance(item, logical.Call) and item.signature.startswith("set_config(") for item in walk(node))
 
 
 def has_effects(node: object) -> bool:
-    """Tell whether it matters how many rows of the tree are computed: it locks rows or calls a volatile function."""
+    """Check whether the tree has side effects: it locks rows or calls a volatile function.
+
+    If so, the number of rows that are computed is observable.
+    """
     return any(isinstance(item, logical.LockRows) or is_volatile_call(item) for item in walk(node))
 
 
 def conjuncts(condition: logical.Expression | None) -> list[logical.Expression]:
-    """The parts of an AND."""
+    """Return the conjuncts of a condition, flattening nested ANDs. None has no conjuncts."""
     if condition is None:
         return []
     if isinstance(condition, logical.BooleanOperation) and condition.operator == "and":

@@ -1,12 +1,12 @@
-"""Access paths: which index, which part of it, and which conditions that answers.
+"""Access path selection: which index to scan, over which key range, and which conditions the scan satisfies.
 
-A condition counts for a key column when it compares the column (or the index's expression, structurally equal) with something
-that does not depend on the scanned row: `=`, `<` and their kin of a type in the column's operator family, IN lists,
-= ANY (array), IS NULL, IS NOT NULL, a pattern with a fixed prefix, a boolean column by itself. For each index the conditions are
-lined up with its key: equalities first, then one list of values, then one range.
-What the path answers exactly is not tested again.
+A condition can be used for a key column if it compares that column, or a structurally equal index expression, with a
+value that does not depend on the scanned row. The usable forms are `=`, `<` and the other comparisons within the
+column's operator family, IN lists, = ANY (array), IS NULL, IS NOT NULL, a pattern with a fixed prefix, and a bare
+boolean column. For each index, the conditions are matched to its key columns in order: equalities first, then one value
+list, then one range. Conditions that the path satisfies exactly are not rechecked.
 
-    cost     rows read × (0.5 from the table itself, 3 through an index: each entry costs a point read)
+    cost     rows read × (0.5 from the table itself, 3 through an index, where each entry costs a point read)
 """
 
 from __future__ import annotations
@@ -38,10 +38,13 @@ BOTH_SHARE = 0.02
 PREFIX_SHARE = 0.02
 SEARCH_SHARE = 0.01
 ARMS_MAX = 16
-"""Of an OR: each has code of its own in the plan. A large table is worth one more for each `ROWS_PER_ARM` rows."""
+"""Maximum number of OR arms with their own access paths, since each adds code to the plan.
+
+A large table is allowed one more arm per `ROWS_PER_ARM` rows.
+"""
 LARGE_ARMS_MAX = 200
 ROWS_PER_ARM = 100
-LIST_LENGTH = 10.0  # of an array that is not known yet
+LIST_LENGTH = 10.0  # assumed length of an array whose value is not known yet
 DISTINCT_DEFAULT = 200.0
 ROW_COST = 0.5
 ENTRY_COST = 3.0
@@ -52,22 +55,22 @@ _INTEGER_WIDTHS = {oids.INT2: 2, oids.INT4: 4, oids.INT8: 8}
 _STRINGS = frozenset([oids.TEXT, oids.VARCHAR])
 
 
-class Shares(Protocol):
-    """What share of a table's rows conditions leave, and which ways into it there are."""
+class SelectivityEstimator(Protocol):
+    """The selectivity estimates and index metadata that access path selection needs."""
 
     probes: Probes
 
     def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
-        """As the function `shapes`."""
+        """Return the table's usable indexes, as the module-level function `shapes` does."""
 
     def equal(self, key: logical.Expression, value: logical.Expression | None) -> float:
-        """Where `key` has one value; `value` None: where it is NULL."""
+        """Estimate the fraction of rows in which `key` equals `value`, or is NULL if `value` is None."""
 
     def among(self, key: logical.Expression, values: tuple[logical.Expression, ...]) -> float:
-        """Where `key` has one of the values."""
+        """Estimate the fraction of rows in which `key` equals one of `values`."""
 
     def in_array(self, key: logical.Expression, array: logical.Expression) -> float:
-        """Where `key` equals an element of the array."""
+        """Estimate the fraction of rows in which `key` equals an element of `array`."""
 
     def between(
         self,
@@ -77,7 +80,7 @@ class Shares(Protocol):
         *,
         is_indexed: bool = False,
     ) -> float:
-        """Where `key` is in a range; None: no bound on that side."""
+        """Estimate the fraction of rows in which `key` is in a range. None means an unbounded side."""
 
     def tightest(
         self, key: logical.Expression, bounds: Sequence[logical.Expression], *, is_upper: bool
@@ -87,15 +90,15 @@ class Shares(Protocol):
     def with_prefix(
         self, key: logical.Expression, pattern: logical.Expression, convert: Conversion, default: float
     ) -> float:
-        """Where `key` starts with the fixed prefix of a pattern."""
+        """Estimate the fraction of rows in which `key` starts with the fixed prefix of `pattern`."""
 
     def share(self, condition: logical.Expression | None) -> float:
-        """Where the condition is TRUE."""
+        """Estimate the fraction of rows for which `condition` is TRUE."""
 
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A path, its cost, and the conditions that it answers exactly."""
+    """An access path with its cost. `answered` holds the conditions that it satisfies without a recheck."""
 
     path: AccessPath
     cost: float
@@ -104,7 +107,7 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True)
 class KeyShape:
-    """An index as the planner sees it: its key over the scan's column ids."""
+    """An index's key, expressed over the column ids of one scan. `index` is None for the primary key."""
 
     index: Index | None
     expressions: tuple[logical.Expression | None, ...]
@@ -115,7 +118,7 @@ class KeyShape:
 
 
 def conjunction(parts: Sequence[logical.Expression]) -> logical.Expression | None:
-    """The AND of parts; None for none."""
+    """Return the AND of `parts`, or None if there are none."""
     if not parts:
         return None
     if len(parts) == 1:
@@ -124,7 +127,7 @@ def conjunction(parts: Sequence[logical.Expression]) -> logical.Expression | Non
 
 
 def filtered(plan: logical.Plan, conditions: Sequence[logical.Expression]) -> logical.Plan:
-    """The plan under these conditions."""
+    """Wrap the plan in a Filter for `conditions`, if there are any."""
     condition = conjunction(list(conditions))
     if condition is None:
         return plan
@@ -132,12 +135,12 @@ def filtered(plan: logical.Plan, conditions: Sequence[logical.Expression]) -> lo
 
 
 def has_subquery(node: object) -> bool:
-    """Whether a plan is run for an expression."""
+    """Check whether an expression contains a subquery."""
     return any(isinstance(item, walk.SUBQUERIES) for item in walk.walk(node))
 
 
 def stripped(expression: logical.Expression) -> logical.Expression:
-    """Without casts that neither equality nor order notices: varchar seen as text, integers made wider."""
+    """Strip casts that affect neither equality nor order: varchar to text, and integer widening."""
     while isinstance(expression, logical.Cast):
         operand = expression.operand
         strings = expression.path.method == "binary" and {expression.type, operand.type} <= _STRINGS
@@ -149,7 +152,7 @@ def stripped(expression: logical.Expression) -> logical.Expression:
 
 
 def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = False) -> list[KeyShape]:
-    """The ways into a table: its primary key and its valid indexes; or its inverted indexes."""
+    """Return a table's primary key and valid ordered indexes, or its GIN indexes if `inverted` is set."""
     table = scan.table
     ids = dict(zip(scan.attributes, scan.columns, strict=True))
 
@@ -209,7 +212,7 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
 def _over_scan(
     expression: logical.Expression, replacements: dict[int, logical.Expression]
 ) -> logical.Expression | None:
-    """An expression over attribute numbers as one over the scan's ids; None where the scan does not have a column."""
+    """Rewrite an expression from attribute numbers to scan column ids. Return None if a column is missing."""
     if any(isinstance(item, logical.ColumnRef) and item.id not in replacements for item in walk.walk(expression)):
         return None
     return walk.substitute(expression, replacements)
@@ -221,7 +224,10 @@ _parts: dict[int, tuple[Index, Table, tuple[Any, Any] | None]] = {}
 def bound_parts(
     table: Table, index: Index, catalog: Catalog
 ) -> tuple[tuple[logical.Expression, ...], tuple[logical.Expression, ...]] | None:
-    """(key parts, conjuncts of the predicate) over attribute numbers as column ids; None where they do not bind."""
+    """Bind an index and return (key expressions, conjuncts of the predicate), or None if that fails.
+
+    The column ids in the expressions are attribute numbers. Results are cached.
+    """
     known = _parts.get(id(index))
     if known is not None and known[0] is index and known[1] is table:
         return known[2]
@@ -246,7 +252,7 @@ def _bind_parts(
                 keys.append(bind(str(part.expression), "index expression"))
         predicate = [] if index.predicate is None else conjuncts(bind(index.predicate, "index predicate"))
     except SqlError:
-        return None  # an index that cannot be understood is maintained by who can, and not used
+        return None  # the planner skips an index that it cannot bind; writers are responsible for maintaining it
     return tuple(keys), tuple(predicate)
 
 
@@ -262,7 +268,7 @@ def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], l
             kind,
             table=table,
         )
-        return walk.rewrite(bound.expression, inward)  # as `rewrite` leaves the conditions of statements
+        return walk.rewrite(bound.expression, inward)  # normalize NOT as `rewrite` does for statement conditions
 
     return bind
 
@@ -272,7 +278,7 @@ def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], l
 
 @dataclass(frozen=True, slots=True)
 class _Match:
-    """What one condition says about one key column."""
+    """The restriction that one condition places on one key column."""
 
     kind: str  # = < <= > >= in any null notnull like pattern
     value: logical.Expression | None
@@ -285,7 +291,7 @@ class _Match:
 
 
 def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | None:
-    """Return the match of a comparison with values of a type, with the conversion that it needs; None without one."""
+    """Attach the conversion needed to compare the key with `value_type`, or return None if none exists."""
     if is_alike(key.type, value_type):
         return match
     convert = BETWEEN_TYPES.get((key.type, value_type))
@@ -297,7 +303,10 @@ def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | 
 
 
 def _independent(expression: object, own: frozenset[int]) -> bool:
-    """Whether a value can be computed before the scan: no columns of the scan, nothing volatile, no subquery of its own rows."""
+    """Check whether a value can be computed before the scan.
+
+    It must not be volatile or refer to the scan's columns (`own`), even in a subquery.
+    """
     for item in walk.walk(expression):
         if isinstance(item, logical.ColumnRef) and item.id in own:
             return False
@@ -309,7 +318,7 @@ def _independent(expression: object, own: frozenset[int]) -> bool:
 
 
 def _match(condition: logical.Expression, key: logical.Expression, own: frozenset[int]) -> _Match | None:
-    """How a condition restricts the key expression."""
+    """Return how `condition` restricts the key expression, or None if it does not."""
     if isinstance(condition, logical.Call):
         return _match_call(condition, key, own)
     if isinstance(condition, logical.InList) and not condition.negated:
@@ -342,7 +351,10 @@ def _match(condition: logical.Expression, key: logical.Expression, own: frozense
 
 
 def _match_row(condition: logical.RowComparison, key: logical.Expression, own: frozenset[int]) -> _Match | None:
-    """(a, b) > (x, y), as keyset pages ask it, begins at a = x, or at (x, y) where b is the next key column."""
+    """Match a row comparison such as (a, b) > (x, y), as used in keyset pagination.
+
+    The scan starts at a = x, or at (x, y) if b is the next key column.
+    """
     operator, columns, values = condition.operator[0] + "=", condition.left, condition.right
     if stripped(values[0]) == key:
         operator, columns, values = _FLIPPED[operator], values, columns
@@ -398,22 +410,22 @@ def _match_like(condition: logical.Call, key: logical.Expression, pattern: str) 
     return _Match("like", None, condition, prefix=pattern[:place], exact=pattern[place:] == "%")
 
 
-# ── lining up ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── building paths ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def candidates(
     scan: logical.Scan,
     conditions: Sequence[logical.Expression],
     table_rows: float,
-    shares: Shares,
+    shares: SelectivityEstimator,
 ) -> list[Candidate]:
-    """All useful paths under these conditions, full scan not included."""
+    """Return all useful access paths for these conditions, excluding the full table scan."""
     own = walk.produced_columns(scan)
     found = []
     for shape in shares.shapes(scan):
         if not has_all_rows(shape, conditions, own, shares):
             continue
-        candidate = _line_up(shape, conditions, own, table_rows, shares)
+        candidate = _match_index(shape, conditions, own, table_rows, shares)
         if candidate is not None and (ENABLED.primary_key_scans if shape.index is None else ENABLED.index_scans):
             found.append(candidate)
     for shape in shares.shapes(scan, inverted=True):
@@ -430,7 +442,7 @@ def candidates(
 
 
 def has_all_rows(
-    shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], shares: Shares
+    shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], shares: SelectivityEstimator
 ) -> bool:
     """Check whether the conditions imply the predicate of a partial index."""
     return all(_is_implied(part, conditions, own, shares.probes) for part in shape.predicate)
@@ -451,7 +463,7 @@ def _is_implied(
         return any(match is not None and match.kind != "null" for match in matches)
     if isinstance(part, logical.InList | logical.Quantified):
         if getattr(part.comparison, "operator", "") not in ("=", "<>"):
-            return False  # other operators may tell equal values apart
+            return False  # other operators may distinguish equal values
         operand, direction = part.operand, "="
     elif isinstance(part, logical.Call) and part.operator in (*_FLIPPED, "<>") and len(part.arguments) == 2:
         operand, direction = part.arguments[0], "=" if part.operator == "<>" else part.operator[0]
@@ -491,9 +503,9 @@ def _either(
     condition: logical.Expression,
     conditions: Sequence[logical.Expression],
     table_rows: float,
-    shares: Shares,
+    shares: SelectivityEstimator,
 ) -> Candidate | None:
-    """A path for each arm of an OR, if all have one."""
+    """Build a path that combines one path per arm of an OR, or return None if any arm has none."""
     arms = _arms(condition)
     if len(arms) > min(ARMS_MAX + table_rows / ROWS_PER_ARM, LARGE_ARMS_MAX):
         return None
@@ -519,7 +531,10 @@ _COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%"}
 def _search(
     shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], table_rows: float
 ) -> Candidate | None:
-    """The path through an inverted index, by all conditions that it knows; they are tested again."""
+    """Build a GIN index path from all conditions that the index supports, or return None.
+
+    The conditions are rechecked on the fetched rows.
+    """
     index = shape.index
     assert index is not None
     found: list[InvertedCondition] = []
@@ -547,12 +562,12 @@ def _search(
     return Candidate(path, SEEK_COST * len(found) * 2 + rows * ENTRY_COST, shape.predicate)
 
 
-def _line_up(
+def _match_index(
     shape: KeyShape,
     conditions: Sequence[logical.Expression],
     own: frozenset[int],
     table_rows: float,
-    shares: Shares,
+    shares: SelectivityEstimator,
 ) -> Candidate | None:
     equals: list[logical.Expression | None] = []
     answered = [condition for condition in conditions if condition in shape.predicate]
@@ -616,9 +631,9 @@ def _end(
     matches: list[_Match],
     answered: list[logical.Expression],
     used: list[logical.Expression],
-    shares: Shares,
+    shares: SelectivityEstimator,
 ) -> tuple[AccessPath, float]:
-    """Add what comes after the equalities and the list: a prefix or a range. Return the path and its share of the rows."""
+    """Add a prefix or range after the equalities and the value list. Return (path, selectivity)."""
     key = shape.expressions[position]
     assert key is not None
 
@@ -627,7 +642,7 @@ def _end(
         used.append(match.condition)
 
     for match in matches:
-        if match.kind == "=" and match.value is not None:  # after a list
+        if match.kind == "=" and match.value is not None:  # an equality that follows a value list
             take(match)
             both = Bound(value=match.value, inclusive=True)
             return replace(path, low=both, high=both), shares.equal(key, match.value)
@@ -674,7 +689,7 @@ def _end(
 
 
 def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.Expression, ...]:
-    """Return the further values of a row comparison, as far as the index has their columns next and in one direction."""
+    """Return the remaining values of a row comparison that match the next key columns and direction."""
     values = []
     rest = zip(match.following, shape.expressions[position + 1 :], shape.columns[position + 1 :], strict=False)
     for (column, value), key, form in rest:
@@ -689,9 +704,9 @@ def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.E
 
 
 def virtual_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expression]) -> VirtualPath | None:
-    """Return a path that looks rows up by one column, or None. The condition is tested again.
+    """Return a path that looks up a virtual relation by one column, or None. The condition is rechecked.
 
-    Columns that name an object come first, because the relation then computes only the rows about that object.
+    Columns that identify an object are preferred, because the relation then computes only that object's rows.
     """
     if not scan.relation.is_indexed or not ENABLED.catalog_lookups:
         return None
@@ -711,11 +726,11 @@ def virtual_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expressi
 
 _NAME_EQUALITIES = ("nameeqtext(name,text)", "texteqname(text,name)", "texteq(text,text)")
 _EXACT_NAME = re.compile(r"\^\((\w+)\)\$")
-"""The regular expression by which psql asks for an object of one name."""
+"""The form of regular expression that psql uses to match one exact object name."""
 
 
 def _match_name(condition: logical.Expression, key: logical.Expression, own: frozenset[int]) -> _Match | None:
-    """Match a column of type name that is compared with text, as drivers send it, or with psql's pattern."""
+    """Match a `name` column that is compared with text, as drivers do, or with psql's exact pattern."""
 
     def is_key(operand: logical.Expression) -> bool:
         return (operand.operand if isinstance(operand, logical.Cast) and operand.type == oids.TEXT else operand) == key
@@ -738,7 +753,7 @@ def _match_name(condition: logical.Expression, key: logical.Expression, own: fro
 
 
 def virtual_path(scan: logical.VirtualScan, conditions: Sequence[logical.Expression]) -> VirtualPath:
-    """What a relation that wants to know conditions is told of these."""
+    """Build the path that pushes conditions down to a virtual relation that accepts them."""
     own = walk.produced_columns(scan)
     found = []
     for column, position in zip(scan.columns, scan.positions, strict=True):
@@ -769,7 +784,7 @@ def virtual_path(scan: logical.VirtualScan, conditions: Sequence[logical.Express
 def varying_keys(
     scan: logical.Scan, conditions: Sequence[logical.Expression], keys: Sequence[logical.SortKey]
 ) -> Sequence[logical.SortKey]:
-    """Return the sort keys without those that a condition holds to one value; all of them if none would be left."""
+    """Drop the sort keys that a condition fixes to one value. If that would drop all, keep all."""
     own = walk.produced_columns(scan)
 
     def is_fixed(key: logical.SortKey) -> bool:
@@ -785,9 +800,9 @@ def ordered_path(
     keys: Sequence[logical.SortKey],
     candidate: Candidate | None,
 ) -> AccessPath | None:
-    """The path along `shape` that gives rows in the order of `keys`, forward or in reverse; None where it does not.
+    """Return a forward or reverse path over `shape` that yields rows ordered by `keys`, or None.
 
-    Leading key columns that equalities fix to one value need not be among the sort keys.
+    Leading key columns that are fixed by equalities need not be among the sort keys.
     """
     path = candidate.path if candidate is not None else AccessPath(index=shape.index, key=shape.columns)
     if path.search or path.arms or not (path.ordered or ENABLED.compound_bounds):
@@ -805,7 +820,7 @@ def ordered_path(
             ):
                 place += 1
             if place >= len(shape.expressions) or stripped(key.expression) != shape.expressions[place]:
-                # Behind a complete primary key nothing is left to order.
+                # A complete primary key is unique, so further sort keys have no effect.
                 matched = place == len(shape.expressions) and (shape.index is None or shape.index.primary)
                 break
             column = shape.columns[place]

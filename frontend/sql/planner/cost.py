@@ -1,11 +1,12 @@
-"""What a plan is believed to give and to cost.
+"""Cardinality and cost estimates for plans.
 
-Rows come from what is known of tables (`statistics`) and from the share of them that conditions leave; joins by key from how many different
-values the key has on either side. Nothing is rounded up to a whole row: of two ways that should give less than one, the smaller is better.
+Row counts come from table statistics (`statistics`) and the selectivity of conditions. Equality joins use the number of
+distinct key values on each side. Estimates are not rounded up to a whole row, so that two alternatives below one row
+can still be ranked.
 
-    cost     startup: until the first row can come; total: until the last one has. One unit is about a microsecond.
+    cost     startup: until the first row; total: until the last row. One unit is about a microsecond.
 
-So a plan of which only a part is wanted, under a LIMIT, costs its startup and that part of the rest.
+A plan that is read only in part, under a LIMIT, costs its startup plus that fraction of the remainder.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from frontend.sql.planner.access_paths import (
     ROW_COST,
     SEEK_COST,
     KeyShape,
-    Shares,
+    SelectivityEstimator,
     conjunction,
     has_subquery,
     shapes,
@@ -55,43 +56,47 @@ from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Catalog, Table
 
 FUNCTION_ROWS = 100.0
-REPEATED_ROWS = 1000.0  # of VALUES whose rows are given with the parameters
+REPEATED_ROWS = 1000.0  # assumed for VALUES whose rows are supplied with the parameters
 LOOKUP_ROWS = 2.0
-LOOKUP_COST = 20.0  # of the rows of a virtual relation, by a key
+LOOKUP_COST = 20.0  # one key lookup in a virtual relation
 HASH_ROW_COST = 0.6
 PROBE_COST = 0.3
-LOOP_COST = 0.5  # a round of a nested loop beside what its right side costs
+LOOP_COST = 0.5  # per nested loop iteration, excluding the cost of the right side
 PAIR_COST = 0.1
 TEST_COST = 0.05
 SUBQUERY_COST = 3.0
-SORT_COST = 0.05  # a row, for each time that the number of rows doubles
+SORT_COST = 0.05  # per row, multiplied by log2 of the row count
 GROUP_COST = 0.6
 OUTPUT_COST = 0.1
-UNMATCHED_SHARE = 0.05  # of the rows of an anti join at least: keys of which all have a match are often asked for those that have none
-MATCH_SHARE = 0.05  # of the rows whose text is LIKE a pattern
+# minimum fraction of rows that an anti join returns: queries often look for unmatched keys even when all keys seem to
+# match
+UNMATCHED_SHARE = 0.05
+MATCH_SHARE = 0.05  # selectivity of a LIKE pattern
 OPEN_RANGE_SHARE = 0.1
-"""Of an indexed range with one end, when nothing is known: low enough for the index to be used. If that is wrong, the
-scan takes a few times longer; the opposite mistake has no bound."""
+"""Default selectivity of an indexed range with one bound, low enough for the index to be used.
+
+If the guess is wrong, the scan takes a few times longer, whereas the cost of the opposite mistake is unbounded.
+"""
 SMALL_ROWS = 1000.0
-FEW_ROWS = 4.0  # fewer rows than this lead to the same plan
-LIMIT_ROWS = 20.0  # of a LIMIT whose value is not known yet
-LIST_ITEMS_MAX = 100  # that are looked up in a column's statistics
-RECURSION = 10.0  # times as many rows as a recursive query begins with
+FEW_ROWS = 4.0  # all smaller row counts lead to the same plan
+LIMIT_ROWS = 20.0  # assumed for a LIMIT whose value is not known yet
+LIST_ITEMS_MAX = 100  # longest list whose items are looked up in column statistics
+RECURSION = 10.0  # total rows of a recursive query, as a multiple of its non-recursive term
 
 
 class Cost(NamedTuple):
-    """See the module's text."""
+    """Estimated cost until the first row (`startup`) and the last row (`total`), in units of about 1 µs."""
 
     startup: float
     total: float
 
     def partial(self, share: float) -> float:
-        """What it costs to have this share of the rows."""
+        """Return the cost of producing the first fraction `share` of the rows."""
         return self.startup + (self.total - self.startup) * share
 
 
-class Estimates(Shares):
-    """Estimates for the nodes of one statement's plan, logical and physical."""
+class Estimates(SelectivityEstimator):
+    """Row count and cost estimates for the logical and physical plan nodes of one statement."""
 
     def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
         self.probes = probes or Probes()
@@ -102,13 +107,13 @@ class Estimates(Shares):
         self.cte_rows: dict[int, float] = {}
         self._origins: dict[int, tuple[Table, int] | logical.Expression] = {}
         self._indexed: list[tuple[logical.Expression, tuple[Table, IndexedExpression]]] = []
-        self._fixed: set[int] = set()  # columns that have one value in all rows that are read
-        self._rows: dict[int, tuple[float, logical.Plan]] = {}  # the node, too, so that its id stays its own
+        self._fixed: set[int] = set()  # columns that have a single value in all rows read
+        self._rows: dict[int, tuple[float, logical.Plan]] = {}  # holding the node prevents reuse of its id()
         self._shapes: dict[tuple[int, bool], tuple[Sequence[KeyShape], logical.Scan]] = {}
         self._costs: dict[int, tuple[Cost, logical.Plan]] = {}
 
     def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
-        """The ways into a table, found once for each scan."""
+        """Return the table's usable indexes, cached per scan."""
         known = self._shapes.get((id(scan), inverted))
         if known is None:
             known = self._shapes[id(scan), inverted] = shapes(scan, self.catalog, inverted=inverted), scan
@@ -117,7 +122,7 @@ class Estimates(Shares):
     # ── columns ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def learn(self, plan: object) -> None:
-        """Note where the columns of a plan come from, those of its subqueries included."""
+        """Record the origin of every column in a plan, including those of its subqueries."""
         origins = self._origins
         for item in walk.walk(plan):
             if isinstance(item, logical.Scan):
@@ -133,7 +138,7 @@ class Estimates(Shares):
                 for column, value in zip(item.columns, item.expressions, strict=True):
                     if (
                         not isinstance(value, logical.ColumnRef) or value.id != column.id
-                    ):  # one that is passed on comes from below
+                    ):  # a passed-through column keeps its origin from the input
                         origins[column.id] = value
             elif isinstance(item, logical.Aggregate):
                 origins.update(zip([column.id for column in item.columns], item.keys, strict=False))
@@ -145,7 +150,7 @@ class Estimates(Shares):
                     self._indexed.append((key, (scan.table, IndexedExpression(key.type, part.expression))))
 
     def _origin(self, expression: logical.Expression) -> tuple[Table, int] | None:
-        """The table's column that an expression is; None for what is computed."""
+        """Return the (table, attribute number) that an expression refers to, or None if it is computed."""
         found: tuple[Table, int] | logical.Expression | None = expression
         while isinstance(found, logical.Expression):
             found = stripped(found)
@@ -153,7 +158,7 @@ class Estimates(Shares):
         return found
 
     def distinct(self, expression: logical.Expression) -> float:
-        """How many different values an expression has in all rows of its table."""
+        """Estimate the number of distinct values of an expression over its whole table."""
         origin = self._origin(expression)
         if origin is None:
             if (computed := self._column(expression)) is not None:
@@ -200,7 +205,7 @@ class Estimates(Shares):
         *,
         needs_context: bool = False,
     ) -> float:
-        """Estimate a share of rows by `measure(statistics of the column, context, *values)`, now or by a probe."""
+        """Estimate a selectivity with `measure(column statistics, context, *values)`, directly or by a probe."""
         origin, column = self._analyzed(key), self._column(key)
         if origin is None or column is None:
             return default
@@ -214,21 +219,21 @@ class Estimates(Shares):
             return default  # no estimate can change the plan
 
         def measure_now(*arguments: Any) -> float | None:
-            newest = statistics.column(table, attribute)  # a histogram of timestamps ages while the plan is cached
+            newest = statistics.column(table, attribute)  # a timestamp histogram goes stale while the plan is cached
             return None if newest is None else measure(newest, *arguments)
 
         subject = kind, table.storage, attribute
         return min(self.probes.estimate(subject, values, measure_now, default, FEW_ROWS / statistics.rows(table)), 1.0)
 
     def equal(self, key: logical.Expression, value: logical.Expression | None) -> float:
-        """The share of rows in which `key` has one value; `value` None: in which it is NULL."""
+        """Estimate the fraction of rows in which `key` equals `value`, or is NULL if `value` is None."""
         if value is not None:
             return self.among(key, (value,))
         column = self._column(key)
         return 0.01 if column is None else max(column.nulls, 1e-6)
 
     def among(self, key: logical.Expression, values: tuple[logical.Expression, ...]) -> float:
-        """Estimate the share of rows in which `key` has one of these values."""
+        """Estimate the fraction of rows in which `key` equals one of `values`."""
         column = self._column(key)
         typical = min((1.0 / self.distinct(key) if column is None else column.typical()) * len(values), 1.0)
         if column is None or len(values) > LIST_ITEMS_MAX:
@@ -242,7 +247,7 @@ class Estimates(Shares):
         )
 
     def in_array(self, key: logical.Expression, array: logical.Expression) -> float:
-        """Estimate the share of rows in which `key` equals an element of an array."""
+        """Estimate the fraction of rows in which `key` equals an element of `array`."""
         by_element = is_alike(stripped(key).type, type_by_oid(array.type).element)
 
         def measure(column: KnownColumn, _: object, value: list[Any] | None) -> float:
@@ -261,7 +266,7 @@ class Estimates(Shares):
         *,
         is_indexed: bool = False,
     ) -> float:
-        """The share of rows in which `key` is in a range; None: no bound on that side."""
+        """Estimate the fraction of rows in which `key` is in a range. None means an unbounded side."""
         ends = tuple([end for end in (low, high) if end is not None])
         default = BOTH_SHARE if len(ends) == 2 else RANGE_SHARE
         origin = self._origin(key)
@@ -282,7 +287,7 @@ class Estimates(Shares):
     def tightest(
         self, key: logical.Expression, bounds: Sequence[logical.Expression], *, is_upper: bool
     ) -> logical.Expression:
-        """Return the one of several lower or upper bounds that is estimated to leave the fewest rows."""
+        """Return the most selective of several lower bounds, or of several upper bounds."""
         if len(bounds) == 1:
             return bounds[0]
         return min(bounds, key=lambda end: self.between(key, None, end) if is_upper else self.between(key, end, None))
@@ -290,7 +295,10 @@ class Estimates(Shares):
     def with_prefix(
         self, key: logical.Expression, pattern: logical.Expression, convert: Conversion, default: float
     ) -> float:
-        """Estimate the share of rows in which `key` starts with the fixed prefix of a pattern; `default` without one."""
+        """Estimate the fraction of rows in which `key` starts with the fixed prefix of `pattern`.
+
+        Return `default` if the pattern has no fixed prefix.
+        """
         if not is_alike(stripped(key).type, oids.TEXT) or pattern.type != oids.TEXT:
             return default
 
@@ -310,7 +318,7 @@ class Estimates(Shares):
         return self._by_value((convert, default), key, (pattern,), measure, default)
 
     def share(self, condition: logical.Expression | None) -> float:
-        """The share of rows that passes a condition."""
+        """Estimate the fraction of rows that satisfy a condition."""
         result = 1.0
         ranges: dict[logical.Expression, list[logical.Expression | None]] = {}
         for part in conjuncts(condition):
@@ -361,13 +369,13 @@ class Estimates(Shares):
         return RANGE_SHARE
 
     def matching(self, conditions: Sequence[logical.Expression]) -> float:
-        """The share of pairs of rows that pass the conditions of a join."""
+        """Estimate the fraction of row pairs that satisfy the conditions of a join."""
         share = 1.0
         others: list[logical.Expression] = []
         for part in conditions:
             if isinstance(part, logical.Call) and part.operator == "=" and len(part.arguments) == 2:
                 if references(part) <= self._fixed:
-                    continue  # by the same value
+                    continue  # both sides are already fixed to the same value
                 share /= max([self.distinct(side) for side in part.arguments if references(side)], default=1.0)
             else:
                 others.append(part)
@@ -376,7 +384,7 @@ class Estimates(Shares):
     def joined(
         self, kind: str, left: logical.Plan, right: logical.Plan, conditions: Sequence[logical.Expression]
     ) -> float:
-        """Rows of a join."""
+        """Estimate the number of rows that a join produces."""
         left_rows, right_rows = self.rows(left), self.rows(right)
         pairs = left_rows * right_rows * self.matching(conditions)
         if kind == "inner":
@@ -388,7 +396,7 @@ class Estimates(Shares):
         return max(pairs, right_rows) if kind in ("right", "full") else pairs
 
     def _matched(self, right: logical.Plan, conditions: Sequence[logical.Expression]) -> float:
-        """The share of the left rows that has a match."""
+        """Estimate the fraction of left rows that have a match in `right`."""
         share = 1.0
         inner = produced(right)
         for part in conditions:
@@ -402,7 +410,7 @@ class Estimates(Shares):
         return share
 
     def _remaining(self, expression: logical.Expression, rows: float) -> float:
-        """How many different values an expression has in so many rows of its table, taken by chance."""
+        """Estimate the number of distinct values of an expression in `rows` random rows of its table."""
         distinct = self.distinct(expression)
         origin = self._origin(expression)
         everything = rows if origin is None else self.statistics.rows(origin[0])
@@ -413,12 +421,12 @@ class Estimates(Shares):
     # ── rows ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def note(self, node: logical.Plan, rows: float) -> logical.Plan:
-        """Remember what is known better than the node tells; gives it back."""
+        """Override the row estimate of a node, and return the node."""
         self._rows[id(node)] = rows, node
         return node
 
     def rows(self, node: logical.Plan) -> float:
-        """Estimated rows of a physical (or logical) plan."""
+        """Estimate the number of rows that a physical or logical plan produces."""
         known = self._rows.get(id(node))
         if known is not None:
             return known[0]
@@ -484,7 +492,7 @@ class Estimates(Shares):
         return self.probes.estimate(call.signature, call.arguments, measure, default, FEW_ROWS)
 
     def wanted_rows(self, node: logical.Limit) -> float | None:
-        """Estimate how many rows a LIMIT asks for, those that it skips included; None: all."""
+        """Estimate how many rows a LIMIT reads, including those that OFFSET skips. None means all rows."""
         if node.count is None or (isinstance(node.count, logical.Constant) and node.count.value is None):
             return None
         terms = (node.count,) if node.offset is None else (node.count, node.offset)
@@ -506,7 +514,7 @@ class Estimates(Shares):
         return min(groups, rows)
 
     def _join_rows(self, node: HashJoin | NestedLoop | logical.Join) -> float:
-        if isinstance(node, HashJoin):  # one that was not noted: EXPLAIN's
+        if isinstance(node, HashJoin):  # no estimate was recorded with `note`, as in EXPLAIN
             equal = 1.0
             for mine, other in zip(node.left_keys, node.right_keys, strict=True):
                 equal /= max(self.distinct(mine), self.distinct(other))
@@ -524,7 +532,7 @@ class Estimates(Shares):
     # ── cost ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def cost(self, node: logical.Plan) -> Cost:
-        """Cost of running a physical plan once."""
+        """Estimate the cost of running a physical plan once."""
         known = self._costs.get(id(node))
         if known is None:
             known = self._costs[id(node)] = self._find_cost(node), node
@@ -540,7 +548,7 @@ class Estimates(Shares):
             return Cost(0.0, LOOKUP_COST if node.path is not None else FUNCTION_ROWS * LOOP_COST)
         if isinstance(node, NestedLoop):
             return self._loop_cost(node)
-        if isinstance(node, HashLookup):  # each time but the first ones
+        if isinstance(node, HashLookup):  # cost per lookup once the hash table is built
             return Cost(PROBE_COST, PROBE_COST + self.rows(node) * OUTPUT_COST)
         if isinstance(node, HashJoin):
             left, right = self.cost(node.left), self.cost(node.right)
@@ -570,7 +578,11 @@ class Estimates(Shares):
         return Cost(total.startup, total.total + self.rows(node) * OUTPUT_COST)
 
     def _filter_cost(self, node: logical.Filter, source: Cost) -> Cost:
-        """Conditions are asked in their order, each of the rows that have passed those before it. What depends on no row is found once."""
+        """Estimate the cost of a Filter.
+
+        Conditions run in order, each on the rows that passed the earlier ones. Uncorrelated subqueries are counted
+        once.
+        """
         rows = self.rows(node.input)
         once = 0.0
         total = source.total
@@ -606,7 +618,10 @@ _MATCHES = {"~~": True, "~~*": True, "~": True, "~*": True, "!~~": False, "!~~*"
 
 
 def _bound(part: logical.Expression) -> tuple[logical.Expression, int, logical.Expression] | None:
-    """(expression, 0: from, 1: up to, value) of an inequality between rows and a value of no row."""
+    """Decompose an inequality with a row-independent value into (key, 0 for lower or 1 for upper, value).
+
+    Return None for any other condition.
+    """
     if not isinstance(part, logical.Call) or len(part.arguments) != 2 or part.operator not in (*_LOWER, *_UPPER):
         return None
     first, second = part.arguments
@@ -619,13 +634,13 @@ def _bound(part: logical.Expression) -> tuple[logical.Expression, int, logical.E
         return None
     try:
         hash(key)
-    except TypeError:  # with a constant of a type without hash
+    except TypeError:  # the key contains an unhashable constant
         return None
     return key, int(is_upper), value
 
 
 def fixed_columns(condition: logical.Expression | None) -> list[logical.ColumnRef]:
-    """The columns that a condition holds to one value."""
+    """Return the columns that a condition equates to a constant or parameter."""
     found = []
     for part in conjuncts(condition):
         if isinstance(part, logical.Call) and part.operator == "=" and len(part.arguments) == 2:
@@ -662,5 +677,5 @@ def _unchanged(_: object, value: Any) -> Any:
 
 
 def reference_to(column: logical.Column) -> logical.ColumnRef:
-    """An expression that is a node's column."""
+    """Return an expression that refers to `column`."""
     return logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)

@@ -1,9 +1,9 @@
-"""WITH queries in the place of their scans, beyond the plain case that `rewrite` handles.
+"""Inlining of WITH queries, beyond the simple case that `rewrite` handles.
 
-    NOT MATERIALIZED, used several times    each scan gets a copy with column ids of its own
-    materialized, read once under a LIMIT   its rows are computed as they are needed; no condition moves into it
+    NOT MATERIALIZED, used several times    each scan gets a copy with its own column ids
+    materialized, read once under a LIMIT   rows are computed on demand; no condition is pushed into the query
 
-Precondition of both: the query is not recursive, writes and locks nothing, and calls nothing volatile.
+Both require that the query is not recursive, does not write or lock rows, and calls no volatile function.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from typing import Any
 
 from frontend.sql.plan import logical, walk
 
-_new_ids = count(1 << 32)  # above those of the binder
+_new_ids = count(1 << 32)  # higher than any id that the binder assigns
 
 
 def can_be_copied(cte: logical.CteDefinition) -> bool:
-    """Check whether a WITH query asks to be inlined everywhere and `renumbered` can copy it."""
+    """Check whether a WITH query is NOT MATERIALIZED and can be copied by `renumbered`."""
     return cte.materialized is False and not any(isinstance(item, logical.With) for item in walk.walk(cte.plan))
 
 
 def renumbered(plan: logical.Plan) -> logical.Plan:
-    """Return a copy of a query without WITH in which all columns that it produces have new ids."""
+    """Copy a plan that contains no WITH, giving new ids to all columns that it produces."""
     made = {column.id for item in walk.walk(plan) if isinstance(item, logical.Plan) for column in item.columns}
     ids = {old: next(_new_ids) for old in sorted(made)}
 
@@ -40,7 +40,7 @@ def renumbered(plan: logical.Plan) -> logical.Plan:
 
 
 def in_place_of(scan: logical.CteScan, plan: logical.Plan) -> logical.Plan:
-    """Return the rows of a WITH query's plan under the column ids of one of its scans."""
+    """Project a WITH query's plan onto the column ids of one of its scans."""
     expressions = [
         logical.ColumnRef(type=column.type, typmod=column.typmod, collation=column.collation, id=plan.columns[place].id)
         for column, place in zip(scan.columns, scan.positions, strict=True)
@@ -49,7 +49,7 @@ def in_place_of(scan: logical.CteScan, plan: logical.Plan) -> logical.Plan:
 
 
 def streamed(node: logical.With) -> logical.Plan | None:
-    """Return the node without a WITH query that only a LIMIT reads, once; None if it has no such query."""
+    """Inline a WITH query that is read only once, under a LIMIT. Return None if there is no such query."""
     scan, is_limited = node.body, False
     while isinstance(scan, logical.Project | logical.Filter | logical.Limit):
         scan, is_limited = scan.input, is_limited or isinstance(scan, logical.Limit)

@@ -1,6 +1,7 @@
-"""A date beside a moment that is known: `day < date '1994-01-01' + interval '1 year'` compares a date with a timestamp.
+"""Rewrites the comparison of a date with a constant timestamp as a comparison of two dates.
 
-Two dates are compared in a third of the time, and an index on the date can answer it.
+An example is `day < date '1994-01-01' + interval '1 year'`. Comparing two dates takes a third of the time and can use
+an index on the date column.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from storage.optimizations import ENABLED
 
 _FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _WITHIN_A_DAY = {"<": "<=", "<=": "<=", ">": ">", ">=": ">"}
-"""What a date is to the day of a moment that is not its beginning, by what it is to the moment."""
+"""Maps `date op timestamp` to the operator to use with the timestamp's day, if the timestamp is not midnight."""
 
 
 def by_date(expression: logical.Expression) -> logical.Expression:
-    """The comparison of a date with a constant timestamp as one of two dates; anything else as it is."""
+    """Rewrite a comparison of a date with a constant timestamp. Return other expressions unchanged."""
     if (
         not isinstance(expression, logical.Call)
         or expression.operator not in _FLIPPED
@@ -33,16 +34,16 @@ def by_date(expression: logical.Expression) -> logical.Expression:
     ):
         return expression
     operator = expression.operator
-    date, moment = expression.arguments
+    date, timestamp = expression.arguments
     if date.type == oids.TIMESTAMP:
-        date, moment, operator = moment, date, _FLIPPED[operator]
-    if date.type != oids.DATE or moment.type != oids.TIMESTAMP or not ENABLED.date_comparisons:
+        date, timestamp, operator = timestamp, date, _FLIPPED[operator]
+    if date.type != oids.DATE or timestamp.type != oids.TIMESTAMP or not ENABLED.date_comparisons:
         return expression
-    if not isinstance(moment, logical.Constant) or moment.value is None:
+    if not isinstance(timestamp, logical.Constant) or timestamp.value is None:
         return expression
-    day = {TIMESTAMP_INFINITY: DATE_INFINITY, TIMESTAMP_NEGATIVE_INFINITY: DATE_NEGATIVE_INFINITY}.get(moment.value)
+    day = {TIMESTAMP_INFINITY: DATE_INFINITY, TIMESTAMP_NEGATIVE_INFINITY: DATE_NEGATIVE_INFINITY}.get(timestamp.value)
     if day is None:
-        day, rest = divmod(moment.value, MICROSECONDS_PER_DAY)
+        day, rest = divmod(timestamp.value, MICROSECONDS_PER_DAY)
         if rest:
             if operator == "=":
                 return expression
@@ -54,6 +55,6 @@ def by_date(expression: logical.Expression) -> logical.Expression:
         expression,
         proc_oid=found.function,
         signature=procs.signature_of(procedure),
-        arguments=(date, logical.Constant(type=oids.DATE, position=moment.position, value=day)),
+        arguments=(date, logical.Constant(type=oids.DATE, position=timestamp.position, value=day)),
         operator=operator,
     )

@@ -1,6 +1,7 @@
-"""Columns that joins hold equal: a = b and b = c say a = c as well, so that the relations of `a` and `c` can be joined before that of `b` is there.
+"""Equivalence classes of join columns.
 
-Which of these conditions are needed depends on the order of the joins: `independent` leaves out what others say already.
+From a = b and b = c follows a = c, so the relations of `a` and `c` can be joined before that of `b`. Which equalities
+are needed depends on the join order; `independent` removes the redundant ones.
 """
 
 from __future__ import annotations
@@ -16,31 +17,31 @@ from frontend.types.registry import hash_key
 from storage.optimizations import ENABLED
 
 CLASS_MAX = 8
-"""With more columns that are all equal nothing is derived: it would be many conditions."""
+"""No equalities are derived for a larger class, because there would be too many."""
 
 
 class _Classes:
-    """Sets of equal columns, by their ids."""
+    """A union-find structure over the ids of equal columns."""
 
     def __init__(self) -> None:
         self._parents: dict[int, int] = {}
 
     def find(self, column: int) -> int:
-        """One column for all of a set."""
+        """Return the representative of the column's class."""
         parents = self._parents
         while (parent := parents.get(column, column)) != column:
             column = parent
         return column
 
     def join(self, first: int, second: int) -> bool:
-        """Note that two are equal; False: that was known."""
+        """Merge the classes of two columns. Return False if they were already in the same class."""
         first, second = self.find(first), self.find(second)
         self._parents[first] = second
         return first != second
 
 
 def _columns(part: logical.Expression) -> tuple[logical.ColumnRef, logical.ColumnRef] | None:
-    """The two columns of one type that a condition holds equal."""
+    """Return the operands of an equality between two different columns of one type, otherwise None."""
     if not isinstance(part, logical.Call) or not is_plain_equality(part):
         return None
     first, second = part.arguments
@@ -48,15 +49,18 @@ def _columns(part: logical.Expression) -> tuple[logical.ColumnRef, logical.Colum
         not isinstance(first, logical.ColumnRef)
         or not isinstance(second, logical.ColumnRef)
         or first.type != second.type
-        or first.id == second.id  # x = x says that x is not NULL, which no set of columns does
+        or first.id == second.id  # x = x means x IS NOT NULL, which a class cannot express
     ):
         return None
     return first, second
 
 
 def separates_equal_values(condition: object, ids: Container[int]) -> bool:
-    """Check whether a condition may differ for equal values of these columns, as `x::text = '1.0'` does for 1.00."""
-    uses = 0  # other than as the operand of a comparison within their own type
+    """Check whether a condition can distinguish equal values of these columns.
+
+    For example, `x::text = '1.0'` distinguishes the numeric values 1.0 and 1.00.
+    """
+    uses = 0  # uses other than as an operand of a same-type comparison
     for item in walk.walk(condition):
         if _has_equal_forms(item, ids):
             uses += 1
@@ -71,11 +75,11 @@ def _has_equal_forms(node: object, ids: Container[int]) -> bool:
 
 
 def implied(parts: Sequence[logical.Expression]) -> list[logical.Expression]:
-    """The equalities that follow from those among `parts`, without these."""
+    """Return the additional equalities that follow by transitivity from those in `parts`."""
     classes = _Classes()
     known: dict[int, logical.ColumnRef] = {}
     said: set[frozenset[int]] = set()
-    example: dict[int, logical.Expression] = {}  # a condition by the type that it compares
+    example: dict[int, logical.Expression] = {}  # a template equality for each compared type
     for part in parts:
         if (columns := _columns(part)) is not None:
             first, second = columns
@@ -96,7 +100,7 @@ def implied(parts: Sequence[logical.Expression]) -> list[logical.Expression]:
 
 
 def independent(parts: Iterable[logical.Expression], applied: Iterable[logical.Expression]) -> list[logical.Expression]:
-    """Those of `parts` that say something which `applied` and those before them do not."""
+    """Return `parts` without the equalities already implied by `applied` and by earlier parts."""
     classes = _Classes()
     for part in applied:
         if (columns := _columns(part)) is not None:

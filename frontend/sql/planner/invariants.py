@@ -1,11 +1,11 @@
-"""What planning must preserve, checked for every plan when the node runs with `check_plans`, as it does in the tests.
+"""Invariants that planning must preserve. They are checked for every plan if `check_plans` is on, as in the tests.
 
-    outer references    every column is provided by something; only a LATERAL join's right side uses its left side;
-                        what is computed once for many outer rows refers to none of them
-    volatility          no call of a volatile function is copied, and none becomes a key of an index or a hash table
-    security barriers   nothing from outside a barrier that could reveal a row is evaluated before the barrier's conditions
+- Outer references: every referenced column has a producer. Only the right side of a LATERAL join refers to its left
+  side. A result that is computed once for many outer rows refers to none of them.
+- Volatility: no call of a volatile function is duplicated or used as an index or hash table key.
+- Security barriers: no outside expression that could leak a row is evaluated before the barrier's conditions.
 
-The checks compare the bound plan with the final one, so they hold for every rewrite without knowing any.
+The checks compare the bound plan with the final plan, so they cover every rewrite without depending on any.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def _check_outer_references(bound: logical.Plan, planned: logical.Plan) -> None:
 
 
 def _origin(expression: logical.Expression) -> tuple[object, ...]:
-    """Identify an operation of the statement's text, whatever a rewrite has done to its operands."""
+    """Return a key that identifies an operation in the SQL text, even after its operands are rewritten."""
     return type(expression), expression.type, expression.position, getattr(expression, "signature", "")
 
 
@@ -65,7 +65,7 @@ def _check_volatility(bound: logical.Plan, planned: logical.Plan) -> None:
 
 
 def _evaluated(plan: logical.Plan) -> Iterator[logical.Expression]:
-    """Yield the conditions and other expressions of a plan in the order in which a row meets them."""
+    """Yield the conditions and other expressions of a plan in the order of their evaluation for a row."""
     if isinstance(plan, OneTimeFilter):
         yield from _evaluated_by(plan)
         yield from _evaluated(plan.input)
@@ -111,7 +111,7 @@ def _provided(node: object) -> set[int]:
 
 
 def _place(guard: logical.Expression, order: list[logical.Expression]) -> int:
-    """Return where a condition of a barrier is evaluated; 0 if planning has changed it beyond recognition."""
+    """Return the index of a barrier condition in `order`, or 0 if it is no longer recognizable."""
     inner = _provided(guard)  # a subquery changes its form, but keeps its column ids
     for place, expression in enumerate(order):
         if expression == guard or (inner and walk.free_columns(expression) & inner):

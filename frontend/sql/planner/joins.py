@@ -1,13 +1,14 @@
-"""Joins: their order, and how each is done.
+"""Join planning: the join order and the method for each join.
 
-    order         inner joins are taken apart into relations and conditions, and put together again one by one, each time the one that costs
-                  least to read and to go on with; from several beginnings, of which the cheapest plan counts. Outer and semi joins stay
-                  where they are and are relations to those around them
-    each join     whichever costs less: an index nested loop, where the right side has a path for the left's values; a hash join, for
-                  equalities; a nested loop
+Order: inner joins are flattened into relations and conditions, then rebuilt greedily. Each step adds the relation with
+the lowest cost of reading it and processing the result. Several starting relations are tried, and the cheapest plan
+wins. Outer and semi joins stay in place and count as single relations for the joins around them.
 
-Where only the first rows are wanted, or rows in the order of the left side, that is told to each join: it never changes sides then, and its cost
-counts in part.
+Method: each join uses the cheapest of an index nested loop (if the right side has an access path for the left side's
+values), a hash join (for equalities) and a plain nested loop.
+
+If only the first rows are needed, or the order of the left side must be preserved, each join receives that goal. It
+then never swaps its sides, and only the needed fraction of its cost counts.
 """
 
 from __future__ import annotations
@@ -31,18 +32,18 @@ from storage.catalog.objects import Catalog
 from storage.optimizations import ENABLED
 
 BEGINNINGS_MAX = 3
-"""Relations that a join of many may begin with: the smallest."""
+"""The number of starting relations, smallest first, that are tried for a join of many relations."""
 
 FEW_RELATIONS = 5
-"""With so many, each may be the first."""
+"""Up to this many relations, each one is tried as the starting relation."""
 
 SEARCHED_COST_MIN = 50_000.0
-"""What joins must be believed to take, in µs, for a search among all orders: it takes some ten milliseconds."""
+"""Minimum estimated join cost in µs for an exhaustive join order search, which takes tens of milliseconds."""
 
 SEARCHED_RELATIONS_MAX = 9
 
 REPLANNED_COST_MIN = 500.0
-"""Estimated µs of a join's side from which it is worth planning a second time, for each row of the other side."""
+"""Minimum estimated cost in µs of a join input for replanning it as a subplan that runs per outer row."""
 
 _PASS_CONDITIONS = (
     logical.SetOperation,
@@ -53,32 +54,33 @@ _PASS_CONDITIONS = (
     logical.Sort,
 )
 _NOT_REPEATED = (logical.LockRows, logical.With, logical.Limit, logical.VirtualScan, *walk.SUBQUERIES)
-"""Nodes that have an effect, may give other rows when they run again, or have costs that are not estimated well."""
+"""Nodes that have side effects, may return different rows when rerun, or have unreliable cost estimates."""
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
-    """What is wanted of a join.
+class JoinGoal:
+    """The requirements that a consumer places on a join's output.
 
     Attributes:
-        part: the share of its rows that anybody will ask for.
-        ordered: they come in the order of the left side.
+        part: The fraction of the join's rows that will be read.
+        ordered: Whether the rows must keep the order of the left side.
     """
 
     part: float = 1.0
     ordered: bool = False
 
 
-EVERYTHING = Wish()
+EVERYTHING = JoinGoal()
 
 
 class _Joined(NamedTuple):
-    """Some of the relations, joined.
+    """A partial join of some of the relations.
 
     Attributes:
-        have: ids of their columns.
-        applied: the conditions that they have passed; `parts` are those that wait for others.
-        cost: what it takes to read them and to go on with them.
+        have: The column ids of the joined relations.
+        applied: The conditions applied so far.
+        parts: The conditions that need relations not joined yet.
+        cost: The cost of producing the rows and processing them further.
     """
 
     plan: logical.Plan
@@ -88,7 +90,7 @@ class _Joined(NamedTuple):
     cost: float
 
     def next_ones(self, waiting: Sequence[logical.Plan], everything: frozenset[int]) -> list[logical.Plan]:
-        """The relations that may be joined now: those that a condition leads to, if there are any."""
+        """Return the relations that can be joined next, preferring those linked by a join condition."""
         ready = [(item, references(item) & everything - produced(item)) for item in waiting]
         ready = [(item, needs) for item, needs in ready if needs <= self.have]
         linked = [
@@ -100,19 +102,19 @@ class _Joined(NamedTuple):
 
 
 class JoinPlanner(Estimates):
-    """The part of the planner that joins."""
+    """The planner's base class, which chooses join orders and join methods."""
 
     @abstractmethod
     def physical(self, node: logical.Plan) -> logical.Plan:
-        """The node and everything below it."""
+        """Return the physical plan for a node and its inputs."""
 
     @abstractmethod
     def expressions(self, node: Any) -> Any:
-        """Expressions with the plans of their subqueries made physical."""
+        """Return the expressions with physical plans for their subqueries."""
 
     @abstractmethod
     def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
-        """Plan a node under conditions with outer columns, by indexes only."""
+        """Plan a node to run once per outer row, with `conditions` pushed in, or return None."""
 
     @abstractmethod
     def with_path(
@@ -122,25 +124,25 @@ class JoinPlanner(Estimates):
         path: AccessPath,
         answered: Sequence[logical.Expression],
     ) -> logical.Plan:
-        """A scan along a path, under the conditions that the path does not answer."""
+        """Plan a scan along `path`, with a filter for the conditions that are not in `answered`."""
 
     @abstractmethod
     def looked_up(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
-        """A scan of a virtual relation with a key to look up."""
+        """Return the virtual scan with a lookup key, or None if the conditions provide none."""
 
     # ── order ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def join_tree(
         self, node: logical.Join, conditions: Sequence[logical.Expression], wanted: float | None = None
     ) -> logical.Plan:
-        """A join with all that it joins, under conditions. `wanted`: so many rows will be asked for; None: all."""
+        """Plan a tree of joins with `conditions`. `wanted` is the number of rows needed, or None for all."""
         if not joins_each_once(node, self.catalog) or not ENABLED.join_reordering:
             joined = self._outer_join(node, wanted)
             return filtered(joined, self.expressions(tuple(conditions)))
-        relations, parts, fixed = taken_apart(node, conditions, self.catalog)
-        wish = Wish(self._part(wanted, relations, parts))
+        relations, parts, fixed = flatten_inner_joins(node, conditions, self.catalog)
+        goal = JoinGoal(self._part(wanted, relations, parts))
         beginnings = [relation for relation in relations if not self.depends(relation, relations)]
         beginnings.sort(key=lambda relation: self.rows(self.physical(relation)))
         if len(relations) > FEW_RELATIONS:
@@ -148,12 +150,12 @@ class JoinPlanner(Estimates):
         best: logical.Plan | None = None
         least = inf
         for first in beginnings:
-            plan = self._joined_from(first, None, relations, parts, wish, least)
-            if plan is not None and (cost := self.cost(plan).partial(wish.part)) < least:
+            plan = self._joined_from(first, None, relations, parts, goal, least)
+            if plan is not None and (cost := self.cost(plan).partial(goal.part)) < least:
                 best, least = plan, cost
         assert best is not None
         if least > SEARCHED_COST_MIN and FEW_RELATIONS <= len(relations) <= SEARCHED_RELATIONS_MAX:
-            best = (self._searched(relations, parts, wish, least) if ENABLED.join_search else None) or best
+            best = (self._searched(relations, parts, goal, least) if ENABLED.join_search else None) or best
         return filtered(best, self.expressions(tuple(fixed)))
 
     def join_in_order(
@@ -164,14 +166,14 @@ class JoinPlanner(Estimates):
         parts: list[logical.Expression],
         wanted: float | None,
     ) -> logical.Plan:
-        """Inner joins of `first`, which `start` gives in order, with all other relations: in the same order."""
-        wish = Wish(self._part(wanted, relations, parts), ordered=True)
-        joined = self._joined_from(first, start, relations, parts, wish)
+        """Inner-join all other relations to `first`, preserving the order of `start`, its physical plan."""
+        goal = JoinGoal(self._part(wanted, relations, parts), ordered=True)
+        joined = self._joined_from(first, start, relations, parts, goal)
         assert joined is not None
         return joined
 
     def result_rows(self, relations: Sequence[logical.Plan], parts: Sequence[logical.Expression]) -> float:
-        """Rows of inner joins, whatever their order."""
+        """Estimate the row count of the inner join of `relations`, which is independent of the join order."""
         rows = 1.0
         for relation in relations:
             rows *= self.rows(self.physical(relation))
@@ -183,7 +185,7 @@ class JoinPlanner(Estimates):
         return 1.0 if wanted is None else min(wanted / max(self.result_rows(relations, parts), 1.0), 1.0)
 
     def depends(self, relation: logical.Plan, relations: Sequence[logical.Plan]) -> bool:
-        """Whether it is LATERAL: refers to columns of others."""
+        """Check whether a relation is LATERAL, that is, refers to columns of the other relations."""
         everything = frozenset().union(*[produced(item) for item in relations])
         return bool(references(relation) & everything - produced(relation))
 
@@ -193,23 +195,23 @@ class JoinPlanner(Estimates):
         start: logical.Plan | None,
         relations: Sequence[logical.Plan],
         parts: list[logical.Expression],
-        wish: Wish,
+        goal: JoinGoal,
         cost_max: float = inf,
     ) -> logical.Plan | None:
-        """The relations joined one after the other; None as soon as that costs more than `cost_max`."""
+        """Join the relations greedily, starting with `first`. Return None once the cost exceeds `cost_max`."""
         everything = frozenset().union(*[produced(relation) for relation in relations], produced(start or first))
         joined = self._begin(first, start, parts, everything)
         waiting = [relation for relation in relations if relation is not first]
         while waiting:
             best = min(
                 [
-                    (self._joined_with(joined, item, everything, wish), item)
+                    (self._joined_with(joined, item, everything, goal), item)
                     for item in joined.next_ones(waiting, everything)
                 ],
                 key=lambda found: found[0].cost,
             )
             joined, relation = best
-            if self.cost(joined.plan).partial(wish.part) > cost_max:
+            if self.cost(joined.plan).partial(goal.part) > cost_max:
                 return None
             waiting = [item for item in waiting if item is not relation]
         return filtered(joined.plan, self.expressions(tuple(joined.parts)))
@@ -226,22 +228,27 @@ class JoinPlanner(Estimates):
         plan = self.physical(first) if start is None else start
         return _Joined(filtered(plan, self.expressions(tuple(now))), have, now, rest, 0.0)
 
-    def _joined_with(self, joined: _Joined, relation: logical.Plan, everything: frozenset[int], wish: Wish) -> _Joined:
-        """One relation more."""
+    def _joined_with(
+        self, joined: _Joined, relation: logical.Plan, everything: frozenset[int], goal: JoinGoal
+    ) -> _Joined:
+        """Extend a partial join by one relation."""
         have = joined.have | produced(relation)
         now, rest = usable(joined.parts, have, everything)
         now = independent(now, joined.applied)
         columns = (*joined.plan.columns, *relation.columns)
         lateral = bool(references(relation) & everything - produced(relation))
-        plan = self.join("inner", joined.plan, relation, now, columns, lateral, wish)
-        cost = self.cost(plan).partial(wish.part) + self.rows(plan) * wish.part
+        plan = self.join("inner", joined.plan, relation, now, columns, lateral, goal)
+        cost = self.cost(plan).partial(goal.part) + self.rows(plan) * goal.part
         return _Joined(plan, have, [*joined.applied, *now], rest, cost)
 
     def _searched(
-        self, relations: Sequence[logical.Plan], parts: Sequence[logical.Expression], wish: Wish, cost_max: float
+        self, relations: Sequence[logical.Plan], parts: Sequence[logical.Expression], goal: JoinGoal, cost_max: float
     ) -> logical.Plan | None:
-        """The cheapest of all orders, each set of relations joined in the way that is best for it (Selinger et al., «Access path selection in a
-        relational database management system», 1979). None where all cost more than `cost_max`."""
+        """Find the cheapest join order by dynamic programming, or return None if all exceed `cost_max`.
+
+        The search keeps the best plan for each set of relations (Selinger et al., "Access path selection in a
+        relational database management system", 1979).
+        """
         everything = frozenset().union(*[produced(relation) for relation in relations])
         best = {
             1 << place: self._begin(relation, None, parts, everything)
@@ -253,8 +260,8 @@ class JoinPlanner(Estimates):
             for places, joined in best.items():
                 waiting = [relation for place, relation in enumerate(relations) if not places >> place & 1]
                 for relation in joined.next_ones(waiting, everything):
-                    found = self._joined_with(joined, relation, everything, wish)
-                    if self.cost(found.plan).partial(wish.part) >= cost_max:
+                    found = self._joined_with(joined, relation, everything, goal)
+                    if self.cost(found.plan).partial(goal.part) >= cost_max:
                         continue
                     place = next(place for place, item in enumerate(relations) if item is relation)
                     known = larger.get(places | 1 << place)
@@ -272,11 +279,11 @@ class JoinPlanner(Estimates):
         planned = self.physical(left)
         part = 1.0 if wanted is None else min(wanted / max(self.rows(planned), 1.0), 1.0)
         conditions = conjuncts(node.condition)
-        joined = self.join(kind, planned, right, conditions, node.columns, lateral, Wish(part))
+        joined = self.join(kind, planned, right, conditions, node.columns, lateral, JoinGoal(part))
         distinct = self._distinct_side(left, right, conditions) if kind == "semi" and not lateral else None
         if distinct is None:
             return joined
-        inner = self.join("inner", self.physical(distinct), left, conditions, node.columns, False, Wish(part))
+        inner = self.join("inner", self.physical(distinct), left, conditions, node.columns, False, JoinGoal(part))
         self.note(inner, self.rows(joined))
         return min([joined, inner], key=lambda plan: self.cost(plan).partial(part))
 
@@ -306,23 +313,23 @@ class JoinPlanner(Estimates):
         conditions: list[logical.Expression],
         columns: tuple[logical.Column, ...],
         lateral: bool,
-        wish: Wish = EVERYTHING,
+        goal: JoinGoal = EVERYTHING,
     ) -> logical.Plan:
-        """One join; `left` is physical already, `right` is not."""
+        """Choose the cheapest method for one join. `left` is already a physical plan; `right` is logical."""
         if lateral:
-            return self._lateral_join(kind, left, right, conditions, columns, wish)
+            return self._lateral_join(kind, left, right, conditions, columns, goal)
         planned_right = self.physical(right)
         rows = self.joined(kind, left, planned_right, conditions)
-        plans = [self._joined_in_memory(kind, left, planned_right, conditions, columns, wish)]
+        plans = [self._joined_in_memory(kind, left, planned_right, conditions, columns, goal)]
         if kind in ("inner", "left", "semi", "anti") and ENABLED.index_joins:
             looped = self._index_loop(kind, left, right, conditions, columns)
-            if looped is None and self._is_worth_a_loop(self.rows(left) * wish.part, planned_right):
+            if looped is None and self._is_worth_a_loop(self.rows(left) * goal.part, planned_right):
                 looped = self._subplan_loop(kind, left, right, conditions, columns)
             if looped is not None:
                 plans.append(looped)
         for plan in plans:
             self.note(plan, rows)
-        return min(reversed(plans), key=lambda plan: self.cost(plan).partial(wish.part))
+        return min(reversed(plans), key=lambda plan: self.cost(plan).partial(goal.part))
 
     def _lateral_join(
         self,
@@ -331,10 +338,10 @@ class JoinPlanner(Estimates):
         right: logical.Plan,
         conditions: list[logical.Expression],
         columns: tuple[logical.Column, ...],
-        wish: Wish,
+        goal: JoinGoal,
     ) -> logical.Plan:
         if kind == "inner" and ENABLED.lateral_flattening:
-            flat = self._without_lateral(left, right, conditions, columns, wish)
+            flat = self._without_lateral(left, right, conditions, columns, goal)
             if flat is not None:
                 return flat
         inner = filtered(right, conditions) if kind == "inner" else right
@@ -350,12 +357,12 @@ class JoinPlanner(Estimates):
         right: logical.Plan,
         conditions: list[logical.Expression],
         columns: tuple[logical.Column, ...],
-        wish: Wish,
+        goal: JoinGoal,
     ) -> logical.Plan:
-        """A hash join, or a loop over the right side's rows where there is no equality. Both sides are physical."""
+        """Build a hash join of two physical plans, or a nested loop if there is no equality condition."""
         left_ids, right_ids = produced(left), produced(right)
         left_keys, right_keys, types, residual = equalities(conditions, left_ids, right_ids)
-        may_swap = kind == "inner" and not wish.ordered and wish.part == 1.0
+        may_swap = kind == "inner" and not goal.ordered and goal.part == 1.0
         left_rows, right_rows = self.rows(left), self.rows(right)
         if not left_keys or not (ENABLED.hash_joins or kind == "full"):
             condition = conjunction(self.expressions(tuple(conditions)))
@@ -389,9 +396,12 @@ class JoinPlanner(Estimates):
         right: logical.Plan,
         conditions: list[logical.Expression],
         columns: tuple[logical.Column, ...],
-        wish: Wish,
+        goal: JoinGoal,
     ) -> logical.Plan | None:
-        """LATERAL (SELECT … FROM t WHERE t.x = left.y) as the plain join that it is; None where more than conditions names the left side."""
+        """Plan `LATERAL (SELECT … FROM t WHERE t.x = left.y)` as a plain join.
+
+        Return None if the subquery's input refers to the left side other than through its filter conditions.
+        """
         project = right if isinstance(right, logical.Project) else None
         below = right if project is None else project.input
         if not isinstance(below, logical.Filter) or below.security or walk.is_volatile(right):
@@ -400,11 +410,11 @@ class JoinPlanner(Estimates):
             return None
         joining = [*conjuncts(below.condition), *conditions]
         if project is None:
-            return self.join("inner", left, below.input, joining, columns, False, wish)
+            return self.join("inner", left, below.input, joining, columns, False, goal)
         computed = dict(zip([column.id for column in project.columns], project.expressions, strict=True))
         joining = [walk.substitute(condition, computed) for condition in joining]
         inner = (*left.columns, *below.input.columns)
-        joined = self.join("inner", left, below.input, joining, inner, False, wish)
+        joined = self.join("inner", left, below.input, joining, inner, False, goal)
         shown = [computed.get(column.id) or reference_to(column) for column in columns]
         return logical.Project(columns=columns, input=joined, expressions=self.expressions(tuple(shown)))
 
@@ -416,7 +426,7 @@ class JoinPlanner(Estimates):
         conditions: list[logical.Expression],
         columns: tuple[logical.Column, ...],
     ) -> logical.Plan | None:
-        """The loop in which the right side is looked up by the left's values; None where no path uses them."""
+        """Plan an index nested loop, or return None if no access path uses the left side's values."""
         projections: list[logical.Project] = []
         scan = right
         own: list[logical.Expression] = []
@@ -436,7 +446,7 @@ class JoinPlanner(Estimates):
             scan = scan.input
         if any(walk.is_volatile(part) for part in own):
             return None
-        every = [*own, *joining]  # own ones first: row level security is among them
+        every = [*own, *joining]  # the right side's own conditions go first, since they include row-level security
         if isinstance(scan, logical.VirtualScan):
             looked_up = self.looked_up(scan, joining)
             if looked_up is None:
@@ -468,7 +478,7 @@ class JoinPlanner(Estimates):
             return None
         nodes = list(walk.walk((right, tuple(conditions))))
         if not any(isinstance(item, _PASS_CONDITIONS) for item in nodes):
-            return None  # `_index_loop` has tried
+            return None  # `_index_loop` already covered this case
         if any(isinstance(item, _NOT_REPEATED) for item in nodes) or walk.is_volatile((right, tuple(conditions))):
             return None
         if separates_equal_values(tuple(conditions), produced(right)):
@@ -484,14 +494,17 @@ class JoinPlanner(Estimates):
         projections: Sequence[logical.Project],
         columns: tuple[logical.Column, ...],
     ) -> logical.Plan:
-        """The right side, with what is computed above it, run for each left row."""
+        """Build a nested loop that runs `inner` and its projections for each left row."""
         for projection in reversed(projections):
             inner = replace(projection, input=inner, expressions=self.expressions(projection.expressions))
         return NestedLoop(columns=columns, kind=kind, left=left, right=inner, condition=None, lateral=True)
 
 
 def joins_each_once(node: logical.Plan, catalog: Catalog | None) -> bool:
-    """Whether a join is an inner one, or a semi join that gives the same rows as one, since no left row has two matches."""
+    """Check whether a node is an inner join, or a semi join with at most one match per left row.
+
+    Such a semi join returns the same rows as an inner join.
+    """
     if not isinstance(node, logical.Join) or node.kind not in ("inner", "semi"):
         return False
     if node.kind == "inner":
@@ -502,10 +515,10 @@ def joins_each_once(node: logical.Plan, catalog: Catalog | None) -> bool:
     return bool(keys) and is_unique(node.right, keys, catalog)
 
 
-def taken_apart(
+def flatten_inner_joins(
     node: logical.Join, conditions: Sequence[logical.Expression], catalog: Catalog | None
 ) -> tuple[list[logical.Plan], list[logical.Expression], list[logical.Expression]]:
-    """Inner joins as (relations, conditions between them, volatile conditions, which stay above)."""
+    """Flatten inner joins into (relations, join conditions, volatile conditions that must stay above)."""
     relations: list[logical.Plan] = []
     parts = list(conditions)
 
@@ -528,7 +541,7 @@ def taken_apart(
 def usable(
     parts: Sequence[logical.Expression], have: frozenset[int], everything: frozenset[int]
 ) -> tuple[list[logical.Expression], list[logical.Expression]]:
-    """(conditions that these columns suffice for, the others)"""
+    """Split conditions into (those that the columns in `have` suffice to evaluate, the rest)."""
     now = [part for part in parts if references(part) & everything <= have]
     return now, [part for part in parts if not any(part is item for item in now)]
 
@@ -536,7 +549,7 @@ def usable(
 def equalities(
     conditions: Sequence[logical.Expression], left_ids: frozenset[int], right_ids: frozenset[int]
 ) -> tuple[list[logical.Expression], list[logical.Expression], list[int], list[logical.Expression]]:
-    """Keys on the left, keys on the right, their types, and all other conditions."""
+    """Split join conditions into (left hash keys, right hash keys, key types, residual conditions)."""
     left_keys: list[logical.Expression] = []
     right_keys: list[logical.Expression] = []
     types: list[int] = []
@@ -566,7 +579,7 @@ def equalities(
 
 
 def is_single(node: logical.Plan, catalog: Catalog | None) -> bool:
-    """Whether a relation has one row at most."""
+    """Check whether a relation is known to have at most one row."""
     fixed: list[logical.Expression] = []
     while isinstance(node, logical.Filter | logical.Project):
         if isinstance(node, logical.Filter):
@@ -578,7 +591,7 @@ def is_single(node: logical.Plan, catalog: Catalog | None) -> bool:
 
 
 def is_unique(node: logical.Plan, keys: Sequence[logical.Expression], catalog: Catalog | None) -> bool:
-    """Whether no two rows of the node agree in these keys (NULLs aside)."""
+    """Check whether `keys` is known to be unique among the node's rows, ignoring NULLs."""
     wanted = [stripped(key) for key in keys]
     while isinstance(node, logical.Filter | logical.Project | logical.Sort):
         if isinstance(node, logical.Project):

@@ -1,7 +1,8 @@
-"""Which conditions tell nothing about a row but by their result, so that they may be asked of rows that security hides.
+"""Identifies leakproof conditions, which may be evaluated on rows that a security barrier hides.
 
-A function that is not leakproof (pg_proc.proleakproof) may put its arguments into an error message. Comparisons of built-in types never
-fail here, whatever PostgreSQL says of some of them, so indexes serve secured tables as well.
+A leakproof condition reveals nothing about a row except through its result. A function that is not leakproof
+(pg_proc.proleakproof) may expose its arguments in an error message. Comparisons of built-in types never fail in Boreal,
+so all of them count as leakproof even where PostgreSQL's flag differs. This lets secured tables use indexes.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _PLAIN = (
     logical.InList,
     logical.Quantified,
 )
-"""Expressions that do nothing beyond their parts."""
+"""Expression types that are leakproof if their operands are."""
 
 
 @cache
@@ -41,12 +42,15 @@ def _leakproof_functions() -> frozenset[int]:
 
 
 def is_leakproof(condition: logical.Expression) -> bool:
-    """Whether the condition may be evaluated for rows that the statement must not see."""
+    """Check whether the condition may be evaluated for rows that the statement must not see."""
     return not any(map(may_leak, walk.walk(condition)))
 
 
 def stable_operand(condition: logical.Expression) -> logical.Expression | None:
-    """Return the operand without columns of a comparison that is otherwise leakproof, as in `at > now() - $1`."""
+    """Return the column-free operand of an otherwise leakproof comparison, or None.
+
+    In `at > now() - $1`, this is `now() - $1`.
+    """
     if isinstance(condition, logical.Call) and len(condition.arguments) == 2 and not may_leak(condition):
         for column, value in (condition.arguments, condition.arguments[::-1]):
             if walk.free_columns(column) and is_leakproof(column) and is_known_at_start(value):
@@ -55,7 +59,7 @@ def stable_operand(condition: logical.Expression) -> logical.Expression | None:
 
 
 def may_leak(node: object) -> bool:
-    """Tell whether this very node can fail, or reveal its operands in another way than by its result."""
+    """Check whether this node itself can fail or reveal its operands other than through its result."""
     if isinstance(node, logical.Call):
         compares = node.operator in COMPARISONS and all(
             form_of(part.type) < oids.FIRST_USER_OID for part in node.arguments

@@ -1,10 +1,11 @@
-"""Logical plans that produce only the first rows of a UNION ALL or of a window's input.
+"""LIMIT pushdown: logical plans that produce only the first rows of a UNION ALL or of a window's input.
 
-    ORDER BY … LIMIT n over UNION ALL     each arm is sorted and cut after n rows
-    LIMIT n over a window                 its input is sorted and cut after n rows, their peers and what they look ahead to
-    row_number() <= n                     the same, without PARTITION BY
+    ORDER BY … LIMIT n over UNION ALL     each arm is sorted and limited to n rows
+    LIMIT n over a window                 the input is sorted and limited to n rows, their peers and any lookahead
+    row_number() <= n                     the same, if there is no PARTITION BY
 
-Precondition: nothing that is skipped is volatile. The functions here only add limits; `choices` decides by cost.
+The skipped work must not be volatile. These functions only add limits; `frontend.sql.planner.optimizer` decides by cost
+whether to use the result.
 """
 
 from __future__ import annotations
@@ -29,9 +30,10 @@ _IGNORE_FRAME = ("row_number(", "rank(", "dense_rank(", "lag(", "lead(")
 
 
 def row_count(terms: Sequence[logical.Expression | None]) -> logical.Expression | None:
-    """Return the sum of row counts as an expression that cannot fail; None if one cannot be evaluated twice.
+    """Build an expression that sums row counts and cannot fail.
 
-    A term that is None is left out. One whose value is NULL counts as all rows, a negative one as none.
+    Terms that are None are omitted. A NULL value counts as all rows and a negative value as zero. Return None if a term
+    cannot safely be evaluated twice.
     """
     if not is_known_at_start(tuple(terms)):
         return None
@@ -58,9 +60,9 @@ def _arithmetic(operator: str, left: logical.Expression, right: logical.Expressi
 
 
 def first_rows(node: logical.Plan, keys: Sequence[logical.SortKey], count: logical.Expression) -> logical.Plan | None:
-    """Return a plan with at least the first `count` rows of `node` in the order of `keys`; None if there is none.
+    """Return a reduced plan that includes the first `count` rows of `node` ordered by `keys`, or None.
 
-    Without keys, any `count` rows will do.
+    Without keys, any `count` rows are sufficient.
     """
     if isinstance(node, logical.Project):
         computed = dict(zip([column.id for column in node.columns], node.expressions, strict=True))
@@ -68,9 +70,10 @@ def first_rows(node: logical.Plan, keys: Sequence[logical.SortKey], count: logic
         return None if inner is None else replace(node, input=inner)
     if isinstance(node, logical.SetOperation) and node.operation == "union" and node.all and keys:
         return replace(node, left=_arm(node, node.left, keys, count), right=_arm(node, node.right, keys, count))
-    if isinstance(node, logical.Window) and not isinstance(node.input, logical.Limit):  # not cut already
+    if isinstance(node, logical.Window) and not isinstance(node.input, logical.Limit):  # not limited yet
         cut = _first_of_window(node, keys, count)
-        # A sort above would evaluate its expressions for the rows with wrong results, and could fail for them.
+        # Drop the lookahead rows: their window results are wrong, and the expressions of a sort above could fail on
+        # them.
         return _top(cut, (), count, with_ties=False) if cut is not None and _rows_ahead(node) else cut
     return None
 
@@ -93,10 +96,10 @@ def _top(
 def _first_of_window(
     node: logical.Window, keys: Sequence[logical.SortKey], count: logical.Expression, *, counts_peers_once: bool = False
 ) -> logical.Plan | None:
-    """Cut the input of a window without partitions.
+    """Limit the input of a window without partitions, or return None if that is not possible.
 
-    The rows near the cut get wrong results if they look ahead. The window emits them after the first `count` rows, and
-    the caller drops them, provided that it asks for the window's own order or none.
+    Rows near the cutoff get wrong results if the window functions look ahead. The window emits those rows after the
+    first `count`, so the caller drops them, provided that it requests the window's own order or no order.
     """
     ahead = _rows_ahead(node)
     if ahead is None or node.partition_by or tuple(keys) not in ((), node.order_by):
@@ -109,7 +112,7 @@ def _first_of_window(
 
 
 def _rows_ahead(node: logical.Window) -> list[logical.Expression] | None:
-    """Return how many rows past the current one and its peers the calls may read; None where there is no bound."""
+    """Return how many rows past the current one and its peers the calls may read, or None if unbounded."""
     ahead: list[logical.Expression] = []
     frame = node.frame
     for call in node.calls:
@@ -130,7 +133,7 @@ def _rows_ahead(node: logical.Window) -> list[logical.Expression] | None:
 
 
 def up_to_rank(node: logical.Plan, conditions: Sequence[logical.Expression]) -> logical.Plan | None:
-    """Cut the input of a window whose row number or rank the conditions bound; None if they do not."""
+    """Limit the input of a window if `conditions` bound its row number or rank; otherwise return None."""
     if not isinstance(node, logical.Window):
         return None
     calls = zip(node.columns[len(node.columns) - len(node.calls) :], node.calls, strict=True)

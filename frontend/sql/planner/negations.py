@@ -1,7 +1,7 @@
-"""NOT moved inward, so that indexes and estimates see plain comparisons: `NOT (a < 1 OR b)` is `a >= 1 AND NOT b`.
+"""Pushes NOT inward, so that index matching and estimates see plain comparisons.
 
-Precondition: the compared types have a total order, so that exactly one of `<` and `>=` holds for values that are not
-NULL. The order of evaluation does not change.
+For example, `NOT (a < 1 OR b)` becomes `a >= 1 AND NOT b`. The compared types must have a total order, so that exactly
+one of `<` and `>=` holds for non-NULL values. The order of evaluation does not change.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _OPPOSITES = {"=": "<>", "<>": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
 
 
 def inward(expression: logical.Expression) -> logical.Expression | None:
-    """Return the equivalent of a NOT with the negation moved into its operand; None for any other expression."""
+    """Push a NOT into its operand. Return None for any other expression."""
     if not isinstance(expression, logical.Not) or not ENABLED.negation_pushdown:
         return None
     return _negated(expression.operand)

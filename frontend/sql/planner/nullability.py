@@ -1,4 +1,4 @@
-"""Which columns of a plan are never NULL, as far as its form tells."""
+"""Infers from the structure of a plan which of its columns are never NULL."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _PASSING = (logical.Filter, logical.Sort, logical.Limit, logical.Distinct, logic
 
 
 def never_null(plan: logical.Plan, column: int) -> bool:
-    """Whether the column with this id has a value in all rows of the plan."""
+    """Check whether the column with this id is provably non-NULL in every row of the plan."""
     if isinstance(plan, logical.Scan):
         found = dict(zip([item.id for item in plan.columns], plan.attributes, strict=True)).get(column, 0)
         return found > 0 and (plan.table.columns[found - 1].not_null or found in plan.table.row_key)

@@ -1,6 +1,6 @@
-"""Conditions that refer to no column (`WHERE 1 = 0`, `WHERE $1`) are tested once, before anything is read.
+"""One-time filters: conditions without columns (`WHERE 1 = 0`, `WHERE $1`) are tested once, before any read.
 
-Precondition: the condition is not volatile. It may be moved above a security barrier, since it sees no row.
+The condition must not be volatile. It may be moved above a security barrier, since it does not depend on any row.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def is_one_time(condition: logical.Expression) -> bool:
 
 
 def with_one_time_filters(plan: logical.Plan) -> logical.Plan:
-    """Return a physical plan with such conditions lifted above the scans and joins that they make unnecessary."""
+    """Lift the one-time conditions of a physical plan above the scans and joins that they can skip."""
     return walk.rewrite_plans(plan, _lifted, subqueries=True)
 
 
@@ -43,7 +43,7 @@ def _lifted(node: logical.Plan) -> logical.Plan:
 
 
 def _emptying_inputs(node: logical.Plan) -> tuple[str, ...]:
-    """Return the fields of the inputs without whose rows the node has none."""
+    """Return the field names of the inputs that make the node's result empty if they are empty."""
     if isinstance(node, logical.Filter | logical.Project):
         return ("input",)
     if isinstance(node, HashJoin | NestedLoop) and node.kind not in ("right", "full"):

@@ -1,13 +1,15 @@
-"""From the bound plan to one that can be compiled: joins ordered, access paths chosen, sorts avoided.
+"""The cost-based optimizer: turns a bound plan into a physical plan by ordering joins and choosing access paths.
 
-plan(statement, catalog, statistics)
-  rewrite       see rewrite.py; what depends on the values of parameters, see specialization.py
-  joins         see joins.py
-  each scan     the cheapest path that the conditions allow (access_paths.py)
-  order         the order of an index carries through projections, joins, DISTINCT and GROUP BY, so that a LIMIT reads what it shows; or the
-                rows are sorted, of which a LIMIT keeps the first: whichever costs less (cost.py)
-  LIMIT         is planned into what it reads, and repeated below unions and windows (limits.py)
-  min, max      of indexed columns read one row each
+`plan(statement, catalog, statistics)` covers these steps:
+
+- Rewrites: see rewrite.py, and specialization.py for those that depend on parameter values.
+- Joins: see joins.py.
+- Scans: each uses the cheapest path that its conditions allow (`frontend.sql.planner.access_paths`).
+- Ordering: index order is preserved through projections, joins, DISTINCT and GROUP BY, so that a LIMIT reads only the
+  rows it returns. The alternative is a sort, of which a LIMIT keeps the first rows. The cheaper one is chosen
+  (`frontend.sql.planner.cost`).
+- LIMIT: its input is planned for the first rows, and the limit is repeated below unions and windows (limits.py).
+- min and max of indexed columns read one row each.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ from frontend.sql.planner.access_paths import (
 )
 from frontend.sql.planner.cost import RECURSION, SMALL_ROWS, reference_to
 from frontend.sql.planner.ctes import streamed
-from frontend.sql.planner.joins import JoinPlanner, Wish, equalities, is_single, taken_apart, usable
+from frontend.sql.planner.joins import JoinGoal, JoinPlanner, equalities, flatten_inner_joins, is_single, usable
 from frontend.sql.planner.leakproof import is_leakproof, may_leak
 from frontend.sql.planner.limits import first_rows, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
@@ -61,12 +63,12 @@ from storage.optimizations import ENABLED
 
 GROUP_KEYS_TRIED = 2
 FILTERED_ORDER_RISK = 2.0
-"""How many times further than estimated an ordered scan is assumed to read until enough rows have passed its filter."""
+"""Safety factor: how many times more rows than estimated a filtered, ordered scan is assumed to read."""
 EXTREMES_MAX = 8
-REPLANNED_MAX = 16  # subplans of one statement; nested joins would have exponentially many
+REPLANNED_MAX = 16  # subplans replanned per statement; nested joins would need exponentially many
 
 _EXTREMES = {"min": False, "bool_and": False, "every": False, "max": True, "bool_or": True}
-"""Aggregates that are the first value in an order, and whether that order descends."""
+"""Aggregates whose result is the first value in some order, and whether that order is descending."""
 
 
 def plan(
@@ -75,10 +77,11 @@ def plan(
     statistics: TableStatistics | None = None,
     probes: Probes | None = None,
 ) -> logical.BoundStatement:
-    """The statement with a physical plan. `catalog` None: only primary keys are known.
+    """Return the statement with a physical plan and its estimated cost.
 
     Args:
-        probes: gives what is known about values, and records what else the planner would like to know.
+        catalog: Supplies the indexes. With None, only primary keys are used.
+        probes: Supplies known properties of run-time values, and records further ones that could affect the plan.
     """
     planner = Planner(catalog, statistics or NoStatistics(), probes)
     rewritten = statement.plan
@@ -105,9 +108,10 @@ def _fenced(node: logical.Plan) -> logical.Plan:
 
 
 def _hashed_exists(exists: logical.Exists) -> logical.Expression:
-    """EXISTS (… WHERE inner column = outer value AND …) without an index for it, as membership in a set that is made once.
+    """Rewrite an EXISTS with unindexed equality correlation as a membership test in a set built once.
 
-    Otherwise its tables would be read again for each outer row. NULL equals nothing, and EXISTS is never NULL: hence IS NOT NULL, and IS TRUE.
+    Otherwise the subquery's tables would be rescanned for each outer row. IS NOT NULL and IS TRUE are added because
+    NULL equals nothing and EXISTS is never NULL. Return `exists` unchanged if the rewrite does not apply.
     """
     plan = exists.plan
     while isinstance(plan, logical.Project):
@@ -116,7 +120,7 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
         return exists
     made = frozenset().union(*[produced(item) for item in walk.walk(plan.input) if isinstance(item, logical.Plan)])
     if references(plan.input) - made:
-        return exists  # a look-up for each outer row
+        return exists  # already an index lookup per outer row
     inner = {column.id: column for column in plan.input.columns}
     equalities: list[logical.Call] = []
     columns: list[logical.Column] = []
@@ -125,7 +129,7 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
     for part in conjuncts(plan.condition):
         if references(part) <= made:
             if operands and not is_leakproof(part):
-                return exists  # it could fail for a row that the equalities before it leave out
+                return exists  # it could fail for a row that the preceding equalities exclude
             rest.append(part)
             continue
         if not isinstance(part, logical.Call) or not is_plain_equality(part):
@@ -175,7 +179,7 @@ def _is_present(expression: logical.Expression) -> logical.NullTest:
 
 
 class Planner(JoinPlanner):
-    """Plans one statement."""
+    """The planner for one statement."""
 
     def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
         super().__init__(catalog, statistics, probes)
@@ -186,7 +190,7 @@ class Planner(JoinPlanner):
     # ── the walk ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def physical(self, node: logical.Plan) -> logical.Plan:
-        """The node and everything below it, subqueries of its expressions included."""
+        """Return the physical plan for a node and its inputs, including subqueries in its expressions."""
         key = id(node), self._may_look_up
         known = self._planned.get(key)
         if known is None:
@@ -201,7 +205,10 @@ class Planner(JoinPlanner):
                 yield from shape.predicate
 
     def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
-        """Plan a node under conditions with outer columns, by indexes only; None if unsafe or tried too often."""
+        """Plan a node to run once per outer row, with `conditions` pushed in and no hash lookups.
+
+        Return None if that is unsafe or the statement has exceeded `REPLANNED_MAX`.
+        """
         self._replanned += 1
         if self._replanned > REPLANNED_MAX:
             return None
@@ -233,7 +240,7 @@ class Planner(JoinPlanner):
         return self._others(node)
 
     def _others(self, node: logical.Plan, source: logical.Plan | None = None) -> logical.Plan:
-        """Plan the inputs and expressions of a node; `source` is its only input where that is planned already."""
+        """Plan the inputs and expressions of a node. `source` is its only input, if already planned."""
         changes: dict[str, Any] = {}
         for name in walk.child_fields(type(node)):
             value = getattr(node, name)
@@ -246,7 +253,7 @@ class Planner(JoinPlanner):
         return replace(node, **changes) if changes else node
 
     def expressions(self, node: Any) -> Any:
-        """Expressions with the plans of their subqueries made physical."""
+        """Return the expressions with physical plans for their subqueries."""
 
         def inner(expression: logical.Expression) -> logical.Expression | None:
             if not isinstance(expression, walk.SUBQUERIES):
@@ -301,14 +308,14 @@ class Planner(JoinPlanner):
         return filtered(source, self.expressions(tuple(conditions)))
 
     def _cheapest(self, plans: Sequence[logical.Plan], wanted: float | None) -> logical.Plan:
-        """Return the plan that costs least up to `wanted` rows (None: all); the first one of equals."""
+        """Return the plan that is cheapest for the first `wanted` rows (None: all). Ties go to the first."""
         part = 1.0 if wanted is None else min(wanted / max(self.rows(plans[0]), 1.0), 1.0)
         return min(plans, key=lambda plan: self.cost(plan).partial(part))
 
     # ── scans ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _scan(self, scan: logical.Scan, conditions: Sequence[logical.Expression]) -> logical.Plan:
-        """A scan under conditions, by its cheapest path."""
+        """Plan a scan with `conditions`, using the cheapest access path."""
         best = self._best(scan, conditions)
         looked_up = self._looked_up_by_hash(scan, conditions, best) if self._may_look_up else None
         if looked_up is not None:
@@ -322,7 +329,11 @@ class Planner(JoinPlanner):
     def _looked_up_by_hash(
         self, scan: logical.Scan, conditions: Sequence[logical.Expression], best: Candidate | None
     ) -> logical.Plan | None:
-        """Where conditions compare columns with values from outside, and no path answers them. What has such conditions runs for each outer row."""
+        """Plan a correlated scan as a hash table lookup, or return None if that does not apply.
+
+        It applies when conditions compare the scan's columns with outer values and no access path satisfies them. Such
+        a scan would otherwise be repeated for each outer row.
+        """
         own = produced(scan)
         outer = [part for part in conditions if _from_outside(part, own)]
         if not outer or (best is not None and any(item is part for item in best.answered for part in outer)):
@@ -330,8 +341,8 @@ class Planner(JoinPlanner):
         outside = frozenset().union(*[_from_outside(part, own) for part in outer])
         if walk.is_volatile(tuple(conditions)) or not ENABLED.hash_lookups:
             return None
-        # The hash table is built from rows that no outer row may ask for. So an expression that can fail is evaluated
-        # there only if no condition that was to protect it has to wait for the look-up.
+        # The hash table includes rows that no outer row may match. An expression that can fail is therefore evaluated
+        # during the build only if none of the earlier conditions that might guard it is deferred to the lookup.
         inside: list[logical.Expression] = []
         keyed: list[logical.Expression] = []
         rest: list[logical.Expression] = []
@@ -370,10 +381,10 @@ class Planner(JoinPlanner):
         keyed: Sequence[logical.Expression],
         rest: Sequence[logical.Expression],
     ) -> logical.Plan:
-        """Return a look-up by the conditions `keyed`, filtered by `rest`.
+        """Combine a lookup by the `keyed` conditions with a filter for `rest`.
 
-        A look-up computes its keys before any filter. In `o.kind = 'n' AND t.id = o.value::int` that can fail, so the
-        earlier conditions on the outer row are tested before the look-up.
+        A lookup computes its keys before any filter runs, which can fail in `o.kind = 'n' AND t.id = o.value::int`.
+        Earlier conditions on the outer row are therefore tested before the lookup.
         """
         fallible = [place for place, part in enumerate(conditions) if part in keyed and not is_leakproof(part)]
         guards = [
@@ -386,7 +397,10 @@ class Planner(JoinPlanner):
         return plan if guard is None else OneTimeFilter(columns=plan.columns, input=plan, condition=guard)
 
     def _repeated(self, scan: logical.Scan) -> frozenset[int]:
-        """The numeric attributes of a large table whose values it is worth to keep (`executor/numeric_cache.py`)."""
+        """Return the numeric attributes of a large table that have few enough distinct values to cache.
+
+        See `frontend.sql.executor.numeric_cache`.
+        """
         if self.statistics.rows(scan.table) < SMALL_ROWS or not ENABLED.numeric_cache:
             return frozenset()
         numbers = [
@@ -407,7 +421,7 @@ class Planner(JoinPlanner):
             return best
         if rows >= SMALL_ROWS:
             return best if best.cost < rows * ROW_COST else None
-        # A small table may grow, and who reads less of it is in fewer ways: it is read as if it were larger.
+        # A small table may grow, and reading less of it causes fewer conflicts, so plan it as if it were larger.
         is_range = any(not path.equals and path.ordered for path in best.path.arms or (best.path,))
         return None if is_range and best.path.rows / rows * ENTRY_COST > ROW_COST else best
 
@@ -416,11 +430,11 @@ class Planner(JoinPlanner):
     ) -> logical.Plan:
         if scan.relation.conditioned:
             path = virtual_path(scan, conditions)
-            told = [
+            pushed = [
                 replace(item, values=self.expressions(item.values), array=self.expressions(item.array))
                 for item in path.conditions
             ]
-            scan = replace(scan, path=replace(path, conditions=tuple(told), reverse=reverse))
+            scan = replace(scan, path=replace(path, conditions=tuple(pushed), reverse=reverse))
         else:
             scan = self.looked_up(scan, conditions) or scan
         return filtered(scan, self.expressions(tuple(conditions)))
@@ -428,7 +442,7 @@ class Planner(JoinPlanner):
     def looked_up(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
-        """The scan with a key to look up; None where the conditions give none."""
+        """Return the virtual scan with a lookup key, or None if the conditions provide none."""
         path = virtual_key(scan, conditions)
         if path is None or path.key is None:
             return None
@@ -438,7 +452,7 @@ class Planner(JoinPlanner):
 
     def _limit(self, node: logical.Limit) -> logical.Plan:
         source = node.input
-        # A projection does not change how many rows there are: below the limit's place it is computed for fewer.
+        # A projection preserves the row count, so move it above the limit, where it is computed for fewer rows.
         if isinstance(source, logical.Project) and not walk.is_volatile(source.expressions) and ENABLED.limit_pushdown:
             inner = replace(node, columns=source.input.columns, input=source.input)
             return replace(source, input=self._limit(inner), expressions=self.expressions(source.expressions))
@@ -451,7 +465,7 @@ class Planner(JoinPlanner):
         else:
             planned = self._sort(source, wanted) if ENABLED.early_stop else self._others(source)
             keys = self.expressions(source.keys)
-            if not isinstance(planned, logical.Sort) or planned.keys != keys:  # the limit finds its ties by these
+            if not isinstance(planned, logical.Sort) or planned.keys != keys:  # the limit detects ties by these keys
                 planned = PresortedSort(columns=source.columns, input=planned, keys=keys, presorted=len(keys))
         plans: list[logical.Plan] = [replace(node, input=planned, count=count, offset=offset)]
         cut = self._cut(node)
@@ -460,7 +474,7 @@ class Planner(JoinPlanner):
         return self._cheapest(plans, None)
 
     def _cut(self, node: logical.Limit) -> logical.Plan | None:
-        """Plan the input of a LIMIT with that limit repeated further down (`limits`); None where it cannot be."""
+        """Plan the input of a LIMIT with the limit pushed further down (`limits`), or return None."""
         if node.count is None or node.with_ties or not ENABLED.repeated_limits:
             return None
         source = node.input
@@ -481,7 +495,7 @@ class Planner(JoinPlanner):
         return wanted * self.rows(self.physical(source)) / max(self.rows(self.physical(node)), 1.0)
 
     def _partly(self, source: logical.Plan, wanted: float | None) -> logical.Plan:
-        """The physical plan of what is read up to so many rows."""
+        """Plan `source` for a consumer that reads only the first `wanted` rows (None: all)."""
         conditions: list[logical.Expression] = []
         joined = source
         if isinstance(source, logical.Filter) and not source.security:
@@ -497,7 +511,7 @@ class Planner(JoinPlanner):
         return self._cheapest([whole, *plans], wanted)
 
     def _streamed(self, node: logical.Plan, wanted: float) -> list[logical.Plan]:
-        """Return plans of a node that passes rows on as they come, with its inputs planned for their first rows."""
+        """Return plans for a streaming node in which its inputs are optimized for their first rows."""
         if isinstance(node, logical.Sort):
             return [self._sort(node, wanted)]
         if isinstance(node, logical.Limit) and node.count is None and not node.with_ties:
@@ -516,7 +530,10 @@ class Planner(JoinPlanner):
         return [] if inner is self.physical(node.input) else [self._others(node, inner)]
 
     def _group_by_group(self, node: logical.Plan, wanted: float) -> list[logical.Plan]:
-        """Plans of GROUP BY, DISTINCT ON or a window that have their first rows before they have read all, since an index gives the order of a key."""
+        """Return streaming plans for GROUP BY, DISTINCT ON or a window, based on the index order of a key.
+
+        These plans produce their first rows before they have read all input.
+        """
         plans: list[logical.Plan | None] = []
         if isinstance(node, logical.Aggregate):
             for column in node.columns[: min(len(node.keys), GROUP_KEYS_TRIED)]:
@@ -532,7 +549,10 @@ class Planner(JoinPlanner):
         return [plan for plan in plans if plan is not None]
 
     def _sort(self, node: logical.Sort, wanted: float | None) -> logical.Plan:
-        """A sort, or nothing where rows in order cost less. `wanted`: how many of them are asked for; None: all."""
+        """Plan a Sort, omitting it if already ordered input is cheaper.
+
+        `wanted` is the number of rows that will be read, or None for all.
+        """
         keys = self.expressions(node.keys)
         best: logical.Plan = replace(node, input=self.physical(node.input), keys=keys)
         if all(_is_constant(key.expression) for key in node.keys):
@@ -547,7 +567,7 @@ class Planner(JoinPlanner):
                     break
                 ordered = PresortedSort(columns=node.columns, input=ordered, keys=keys, presorted=count)
             elif wanted is not None and walk.is_volatile(node.input):
-                return ordered  # a queue's pg_try_advisory_lock(id) would take all rows before they are sorted
+                return ordered  # sorting would run a job queue's pg_try_advisory_lock(id) on every row
             needed = min(part * FILTERED_ORDER_RISK, 1.0) if _is_gamble(ordered, best) else part
             if self.cost(ordered).partial(needed) <= self.cost(best).partial(part):
                 return ordered
@@ -557,7 +577,7 @@ class Planner(JoinPlanner):
     def _ordered(
         self, source: logical.Plan, keys: Sequence[logical.SortKey], wanted: float | None
     ) -> logical.Plan | None:
-        """`source` such that its rows come in the order of `keys` by themselves; None where that is not possible."""
+        """Plan `source` so that it yields rows ordered by `keys` without an added sort, or return None."""
         if walk.is_volatile(tuple(keys)):
             return None
         if isinstance(source, logical.Project):
@@ -603,7 +623,7 @@ class Planner(JoinPlanner):
     def _ordered_window(
         self, node: logical.Window, keys: Sequence[logical.SortKey], wanted: float
     ) -> logical.Plan | None:
-        """Compute a window one partition after the other, in the order of keys that it is partitioned by."""
+        """Plan a window that streams partitions ordered by the partition `keys`, or return None."""
         if not all(key.expression in node.partition_by for key in keys) or walk.has_effects(node):
             return None
         inner = self._ordered(node.input, keys, wanted)
@@ -664,7 +684,7 @@ class Planner(JoinPlanner):
         keys: Sequence[logical.SortKey],
         wanted: float | None,
     ) -> logical.Plan | None:
-        """Read the table that has the order along its index, and join the others to its rows as they come."""
+        """Plan a join that preserves the index order of its driving table, or return None."""
         used = frozenset().union(*[references(key.expression) for key in keys])
         if node.kind == "right" and not references(node.right) & produced(node.left):
             node = replace(node, kind="left", left=node.right, right=node.left)
@@ -676,18 +696,18 @@ class Planner(JoinPlanner):
                 return None
             part = 1.0 if wanted is None else min(wanted / max(self.rows(left), 1.0), 1.0)
             lateral = bool(references(node.right) & produced(left))
-            wish = Wish(part, ordered=True)
-            joined = self.join(node.kind, left, node.right, conjuncts(node.condition), node.columns, lateral, wish)
+            goal = JoinGoal(part, ordered=True)
+            joined = self.join(node.kind, left, node.right, conjuncts(node.condition), node.columns, lateral, goal)
             return filtered(joined, self.expressions(tuple(conditions)))
         if node.kind != "inner":
             return None
-        relations, parts, fixed = taken_apart(node, conditions, self.catalog)
+        relations, parts, fixed = flatten_inner_joins(node, conditions, self.catalog)
         first = next((relation for relation in relations if used <= produced(relation)), None)
         if first is None or self.depends(first, relations):
             return None
         single = next((item for item in relations if item is not first and is_single(item, self.catalog)), None)
         if single is not None and not self.depends(single, relations):
-            # A single row beside it does not change the order, and may say where to begin.
+            # Joining a single row first does not change the order, and may supply the scan's start key.
             everything = frozenset().union(*[produced(relation) for relation in relations])
             now, parts = usable(parts, produced(single) | produced(first), everything)
             start = self._ordered(push(first, now), keys, wanted)
@@ -706,7 +726,7 @@ class Planner(JoinPlanner):
     def _ordered_groups(
         self, node: logical.Aggregate, keys: Sequence[logical.SortKey], wanted: float | None
     ) -> logical.Plan | None:
-        """Groups that are complete when the next one begins, since the rows come in the order of their keys."""
+        """Plan a streaming aggregation over input ordered by grouping keys, or return None."""
         if node.grouping_sets is not None or not node.keys or not ENABLED.ordered_groups:
             return None
         places = {column.id: place for place, column in enumerate(node.columns[: len(node.keys)])}
@@ -727,7 +747,7 @@ class Planner(JoinPlanner):
         )  # fmt: skip
 
     def _aggregate(self, node: logical.Aggregate) -> logical.Plan:
-        """Only min and max: each is the first row in its argument's order, where an index makes that cheaper."""
+        """Plan an Aggregate. If it has only min and max, read one row each from an index when cheaper."""
         whole = self._others(node)
         if node.keys or node.grouping_sets is not None or not 0 < len(node.aggregates) <= EXTREMES_MAX:
             return whole
@@ -757,7 +777,7 @@ class Planner(JoinPlanner):
         key = logical.SortKey(expression=argument, descending=descending, nulls_first=descending)
         one = logical.Constant(type=oids.INT8, value=1)
         source = push(source, [present])
-        # With NULLs filtered out, an index serves wherever it puts them.
+        # With NULLs filtered out, an index with either NULL ordering can be used.
         for either in (key, replace(key, nulls_first=not descending)):
             ordered = self._ordered(source, [either], 1.0)
             if ordered is not None:
@@ -783,14 +803,14 @@ def _may_fail_early(node: logical.Plan, outer: frozenset[int]) -> bool:
 
 
 def _is_gamble(ordered: logical.Plan, alternative: logical.Plan) -> bool:
-    """Check whether an ordered plan counts on finding matches early, where the alternative reads only the matches."""
+    """Check whether an ordered plan relies on finding matches early while the alternative reads only matches."""
     scans = [item for item in walk.walk(alternative, logical.Expression) if isinstance(item, logical.Scan)]
     is_filtered = any(isinstance(item, logical.Filter) for item in walk.walk(ordered, logical.Expression))
     return is_filtered and all(scan.path is not None for scan in scans)
 
 
 def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozenset[int]:
-    """Columns that neither the relation has nor a subquery in the condition."""
+    """Return the columns in a condition that come from neither the relation nor one of its subqueries."""
     inner = [produced(item) for item in walk.walk(condition) if isinstance(item, logical.Plan)]
     return references(condition) - own.union(*inner)
 

@@ -1,13 +1,14 @@
-"""Probes: what the planner would like to know about values that exist only when a statement starts.
+"""Probes: checks of run-time values, evaluated at statement start, that select among cached plan variants.
 
 Parameters, lifted literals and stable expressions such as `now() - interval '1 day'` have no value at planning time.
 Where such a value matters, the planner records a probe and continues with a default:
 
     plan ──▶ generic plan + probes ──each execution──▶ outcomes ──▶ the plan that was made for these outcomes
 
-An outcome is coarse (a selectivity rounded to a power of four, the truth of `$1 IS NULL`), so a few plans serve all
-values, and a plan depends only on the outcomes, not on which values came first. A plan may rely on an outcome for
-its results, since it runs only when the probe gives that outcome again (`frontend.gateway.plan_variants`).
+An outcome is coarse, such as a selectivity rounded to a power of four or the truth of `$1 IS NULL`. A few plans
+therefore serve all values, and a plan depends only on the outcomes, not on which values were seen first. A plan may
+rely on an outcome for correctness, because it runs only when the probe gives that outcome again
+(`frontend.gateway.plan_variants`).
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.value_identity import identity
 
 PROBES_MAX = 24
-"""Probes of one plan; each costs a few microseconds per execution."""
+"""Maximum number of probes per plan. Each costs a few microseconds per execution."""
 
 STEP = 4.0
 """The ratio between two estimates that get different plans."""
@@ -31,25 +32,25 @@ _ASSIGNS_TRANSACTION_ID = ("txid_current(", "pg_current_xact_id(")
 
 
 class Probe(NamedTuple):
-    """One property of some values. `subject` tells probes with the same arguments apart."""
+    """A property of some run-time values. `subject` distinguishes probes that have the same arguments."""
 
     subject: Hashable
     arguments: tuple[logical.Expression, ...]
 
 
 Classify = Callable[..., Hashable]
-"""(execution context, values of the arguments) → outcome; None means that the default was good enough."""
+"""Maps (execution context, *argument values) to an outcome. None means that the default is adequate."""
 
 
 class Probes:
     """The probes of one planning run.
 
     Args:
-        outcomes: of the probes that earlier runs have recorded.
-        limit: how many more may be recorded; 0 for a plan that runs without probing.
+        outcomes: The outcomes of the probes that earlier runs recorded.
+        limit: The maximum number of new probes to record. 0 gives a plan that runs without probing.
 
     Attributes:
-        open: the probes that this run has recorded.
+        open: The probes that this run has recorded.
     """
 
     def __init__(self, outcomes: Mapping[Probe, Hashable] | None = None, limit: int = 0) -> None:
@@ -72,11 +73,11 @@ class Probes:
         default: float,
         floor: float,
     ) -> float:
-        """Return a positive quantity that depends on the arguments' values, or `default` while they are unknown.
+        """Return a positive estimate that depends on the arguments' values, or `default` if they are unknown.
 
         Args:
-            measure: computes it from the execution context and the values; None where it cannot.
-            floor: all smaller quantities lead to the same plan.
+            measure: Computes the estimate from the execution context and the values, or returns None if it cannot.
+            floor: The estimate below which all values lead to the same plan.
         """
         if not is_known_at_start(arguments):
             return default
@@ -90,7 +91,7 @@ class Probes:
         return self._outcome(Probe(subject, arguments), classify) or default
 
     def value_of(self, condition: logical.Expression) -> logical.Constant | None:
-        """Return the value that an immutable condition has whenever the plan runs; None while it is unknown."""
+        """Return the value that an immutable condition has whenever the plan runs, or None if unknown."""
         if not is_known_at_start(condition, immutable=True):
             return None
         found = self._outcome(Probe("value", (condition,)), lambda _, value: (value,))
@@ -110,10 +111,10 @@ class Probes:
 
 
 def is_known_at_start(node: object, *, immutable: bool = False) -> bool:
-    """Check whether expressions can be evaluated before the statement runs, without reading rows or having an effect.
+    """Check whether expressions can be evaluated at statement start, without reads or side effects.
 
     Args:
-        immutable: also require that the value depends on nothing but parameters.
+        immutable: Also require that the value depends only on parameters.
     """
     for item in walk.walk(node):
         if isinstance(item, logical.ColumnRef | logical.Plan | logical.SetReturningCall):
@@ -126,7 +127,7 @@ def is_known_at_start(node: object, *, immutable: bool = False) -> bool:
                 return False
         elif isinstance(item, logical.Cast):
             path = item.path.element or item.path
-            if path.method == "domain":  # its CHECK may call anything
+            if path.method == "domain":  # a domain's CHECK may call any function
                 return False
             function = registry.SCALARS.get(path.signature or "")
             if immutable and (path.method == "io" or (function is not None and function.context)):

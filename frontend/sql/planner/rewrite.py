@@ -1,15 +1,16 @@
-"""Rewrites that never look at tables: constants folded, WITH queries and subqueries pulled in, filters pushed down.
+"""Logical rewrites that need no statistics: constant folding, CTE inlining, subquery pull-up and filter pushdown.
 
-    simplify      constant calls (immutable ones; errors stay where they would happen), AND/OR/NOT/CASE/COALESCE with constants,
-                  x = 1 OR x = 2 → x IN (1, 2)
-    inline        a WITH query used once and without side effects becomes part of its user
-    pull up       WHERE EXISTS / IN (SELECT …) → semi join, NOT EXISTS → anti join, where the correlation is in its filters
-    push down     conditions through projections, joins, unions, groups, sorts, to where they can be answered soonest, but past
-                  row level security only those that are leakproof;
-                  an outer join whose NULL rows a condition refuses becomes an inner one;
-                  of an OR over both sides of a join each side gets what all arms ask of it
+- Simplify: fold immutable calls on constants, leaving errors to occur at run time. Simplify AND, OR, NOT and CASE with
+  constant operands. Turn x = 1 OR x = 2 into x IN (1, 2).
+- Inline: a WITH query that is used once and has no side effects is merged into the query that uses it.
+- Pull up: WHERE EXISTS and IN (SELECT …) become semi joins and NOT EXISTS becomes an anti join, if the subquery is
+  correlated only in its filters.
+- Push down: conditions move through projections, joins, unions, grouping and sorts to the earliest point where they can
+  be evaluated. Only leakproof conditions move past row-level security. An outer join becomes an inner join if a
+  condition rejects its NULL-extended rows. For an OR over both sides of a join, each side gets the restriction that all
+  arms place on it.
 
-All are functions from plan to plan; column ids are kept, so that nothing above has to be renamed.
+Each rewrite is a function from plan to plan. Column ids are preserved, so the nodes above need no renaming.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from dataclasses import replace
 
 from frontend.builtin import registry
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import Heavy
+from frontend.evaluation.large_values import ValueTooLarge
 from frontend.evaluation.safepoints import OPTIONAL
 from frontend.sql.compiler.expressions import is_plain_equality
 from frontend.sql.compiler.pipeline import produced, references
@@ -42,7 +43,7 @@ FALSE = logical.Constant(type=oids.BOOL, value=False)
 
 
 def rewrite(plan: logical.Plan) -> logical.Plan:
-    """All rewrites, in order; subquery plans inside expressions included."""
+    """Apply all rewrites in order, including to the subquery plans inside expressions."""
     plan = _rewrite_subqueries(plan)
     plan = walk.rewrite_plans(plan, _simplify_node)
     plan = walk.rewrite_plans(plan, _inline_with)
@@ -50,7 +51,7 @@ def rewrite(plan: logical.Plan) -> logical.Plan:
 
 
 def _rewrite_subqueries(plan: logical.Plan) -> logical.Plan:
-    """Rewrites the plans that expressions hold."""
+    """Rewrite the subquery plans inside the plan's expressions."""
 
     def inner(expression: logical.Expression) -> logical.Expression | None:
         if not isinstance(expression, walk.SUBQUERIES):
@@ -71,7 +72,7 @@ def _simplify_node(plan: logical.Plan) -> logical.Plan:
 
 
 def _simplify_tree(node: object) -> object:
-    """Bottom-up over one node's expressions, not into subquery plans."""
+    """Simplify one node's expressions bottom-up, without descending into subquery plans."""
     if isinstance(node, logical.Plan | logical.Constant | logical.ColumnRef | logical.ParameterRef):
         return node
     node = walk.map_children(node, _simplify_tree)
@@ -79,7 +80,7 @@ def _simplify_tree(node: object) -> object:
 
 
 def simplify(expression: logical.Expression) -> logical.Expression:
-    """One expression whose parts are simple already."""
+    """Simplify one expression whose operands are already simplified."""
     if isinstance(expression, logical.Call):
         return by_date(_fold(expression))
     if not ENABLED.boolean_simplification and not isinstance(expression, logical.Cast | logical.ApplyTypmod):
@@ -110,14 +111,18 @@ def simplify(expression: logical.Expression) -> logical.Expression:
 
 
 def _fold(expression: logical.Call | logical.Cast | logical.ApplyTypmod) -> logical.Expression:
-    """The value of a function of constants. Errors are raised when, and only if, it is evaluated; so is what takes long."""
+    """Fold a call or cast of constants.
+
+    An expression that raises an error or is expensive is left unchanged, so that this happens only if it is evaluated
+    at run time.
+    """
     if not ENABLED.constant_folding:
         return expression
     try:
         if isinstance(expression, logical.ApplyTypmod):
             return _value_with_typmod(expression)
         return _value_of_cast(expression) if isinstance(expression, logical.Cast) else _value_of_call(expression)
-    except (SqlError, Heavy):
+    except (SqlError, ValueTooLarge):
         return expression
 
 
@@ -146,7 +151,7 @@ def _value_of_cast(cast: logical.Cast) -> logical.Expression:
     if not isinstance(operand, logical.Constant):
         return cast
     if operand.value is None:
-        return cast if cast.path.method == "domain" else _constant(cast, None)  # which a domain may refuse
+        return cast if cast.path.method == "domain" else _constant(cast, None)  # a domain may reject NULL
     implementation = cast.path.implementation
     if implementation.context or implementation.typed:
         return cast
@@ -197,7 +202,7 @@ def _simplify_boolean(expression: logical.BooleanOperation) -> logical.Expressio
 
 
 def _with_shared_parts(expression: logical.BooleanOperation) -> logical.Expression:
-    """(a AND b) OR (a AND c) → a AND (b OR c): what all arms share can be answered by an index, or by a join."""
+    """Factor (a AND b) OR (a AND c) into a AND (b OR c), so that an index or a join can use `a`."""
     arms = [conjuncts(argument) for argument in expression.arguments]
     shared = [
         part
@@ -208,24 +213,24 @@ def _with_shared_parts(expression: logical.BooleanOperation) -> logical.Expressi
         return expression
     rest = [[part for part in arm if not any(part == other for other in shared)] for arm in arms]
     if not all(rest):
-        return conjunction(shared) or TRUE  # an arm that asks for nothing more
+        return conjunction(shared) or TRUE  # one arm consists only of the shared conditions
     either = replace(expression, arguments=tuple([conjunction(arm) or TRUE for arm in rest]))
     return conjunction([*shared, either]) or TRUE
 
 
 def _is_known(expression: logical.Expression, seen: set[logical.Expression]) -> bool:
-    """Whether an equal one is in `seen`, where it is from now on."""
+    """Check whether an equal expression is in `seen`, and add it if not."""
     try:
         if expression in seen:
             return True
         seen.add(expression)
-    except TypeError:  # a constant of a type without hash (an array, a document): it stands twice, which is as right
+    except TypeError:  # unhashable constant (an array or JSON document); keeping a duplicate is harmless
         return False
     return False
 
 
 def _equalities_to_list(parts: list[logical.Expression]) -> list[logical.Expression]:
-    """x = 1 OR x = $2 → x IN (1, $2), where all are the same operator on the same operand."""
+    """Merge x = 1 OR x = $2 into x IN (1, $2), for equalities with the same operator and operand."""
     groups: dict[tuple[int, logical.Expression], list[logical.Call]] = {}
     for part in parts:
         if (
@@ -334,12 +339,18 @@ def _movable(condition: logical.Expression) -> bool:
 
 
 def _evaluation_order(condition: logical.Expression) -> int:
-    """Put first the conditions that cannot fail, which may protect others (kind = 'n' AND value::int > 2), and subqueries last."""
+    """Return a sort key that puts conditions that cannot fail first, and subqueries last.
+
+    A condition that cannot fail may guard another, as in kind = 'n' AND value::int > 2.
+    """
     return 2 if has_subquery(condition) else 0 if is_leakproof(condition) else 1
 
 
 def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan:
-    """The plan under `conditions` (a conjunction over its columns and outer ones), each as deep as it may go."""
+    """Apply `conditions` to a plan, pushing each one down as far as possible.
+
+    The conditions are conjuncts over the plan's columns and outer columns.
+    """
     if conditions:
         conditions = [condition for condition in conditions if condition != TRUE]
         conditions.sort(key=_evaluation_order)
@@ -391,11 +402,12 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
 
 
 def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -> logical.Plan:
-    """Conditions that could tell something about rows which do not pass stay above, also when this is pushed again."""
+    """Push conditions into a security barrier. Those that could leak hidden rows always stay above it."""
     down, above = split(conditions, lambda item: _movable(item) and is_leakproof(item))
     for condition in list(above) if ENABLED.one_time_filters else ():
         if (value := stable_operand(condition)) is not None:
-            # Evaluated once before any row is read, the value fails for all rows or none: its error reveals nothing.
+            # The value is evaluated once before any row is read, so it fails for all rows or none and its error reveals
+            # nothing.
             tests = tuple([logical.NullTest(type=oids.BOOL, operand=value, negated=flag) for flag in (False, True)])
             above[above.index(condition)] = logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tests)
             down.append(condition)
@@ -443,7 +455,7 @@ def _simplified(expression: logical.Expression) -> logical.Expression:
 
 
 def _rejects_null(condition: logical.Expression, ids: frozenset[int]) -> bool:
-    """Whether the condition cannot be TRUE where all these columns are NULL."""
+    """Check whether the condition cannot be TRUE when all columns in `ids` are NULL."""
     if isinstance(condition, logical.Call):
         return condition.strict and any(_is_null_with(argument, ids) for argument in condition.arguments)
     if isinstance(condition, logical.NullTest):
@@ -451,7 +463,7 @@ def _rejects_null(condition: logical.Expression, ids: frozenset[int]) -> bool:
     if isinstance(condition, logical.InList):
         return _is_null_with(condition.operand, ids)
     if isinstance(condition, logical.Quantified):
-        return not condition.all and _is_null_with(condition.operand, ids)  # ALL is TRUE of an empty array
+        return not condition.all and _is_null_with(condition.operand, ids)  # ALL is TRUE for an empty array
     if isinstance(condition, logical.ColumnRef):
         return condition.id in ids
     if isinstance(condition, logical.BooleanOperation):
@@ -461,7 +473,7 @@ def _rejects_null(condition: logical.Expression, ids: frozenset[int]) -> bool:
 
 
 def _is_null_with(expression: logical.Expression, ids: frozenset[int]) -> bool:
-    """Whether the expression is NULL where these columns are."""
+    """Check whether the expression is NULL whenever the columns in `ids` are NULL."""
     if isinstance(expression, logical.ColumnRef):
         return expression.id in ids
     if isinstance(expression, logical.Call):
@@ -528,7 +540,7 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
 def _implied(
     known: Sequence[logical.Expression], joining: Sequence[logical.Expression], other: frozenset[int]
 ) -> list[logical.Expression]:
-    """x = 5 on this side, and x = y joins it to the other one: y = 5 there."""
+    """Derive conditions for the other side of a join: x = 5 and the join condition x = y imply y = 5."""
     values: dict[int, logical.Expression] = {}
     for condition in known:
         if isinstance(condition, logical.Call) and is_plain_equality(condition):
@@ -549,7 +561,10 @@ def _implied(
 
 
 def _sides_of_or(joining: Sequence[logical.Expression], side: logical.Plan) -> list[logical.Expression]:
-    """(a.x = 1 AND b.y = 2) OR (a.x = 3 AND b.y = 4) keeps of `a` only rows with x = 1 OR x = 3, which can be known before they are joined."""
+    """Derive filters for one side of a join from OR conditions that span both sides.
+
+    For example, (a.x = 1 AND b.y = 2) OR (a.x = 3 AND b.y = 4) lets `a` be filtered by x = 1 OR x = 3 before the join.
+    """
     ids = produced(side)
     found: list[logical.Expression] = []
     for condition in joining:
@@ -568,7 +583,7 @@ def _sides_of_or(joining: Sequence[logical.Expression], side: logical.Plan) -> l
 
 
 def _below(plan: logical.Plan) -> Iterator[logical.Plan]:
-    """The nodes of a plan, without those of subqueries in expressions."""
+    """Yield the nodes of a plan, excluding those of subqueries in expressions."""
     yield plan
     for source in walk.inputs_of(plan):
         yield from _below(source)
@@ -576,7 +591,7 @@ def _below(plan: logical.Plan) -> Iterator[logical.Plan]:
 
 def _push_set_operation(plan: logical.SetOperation, conditions: list[logical.Expression]) -> logical.Plan:
     def may_pass(condition: logical.Expression) -> bool:
-        # The condition must neither fail for the rows that EXCEPT removes, nor keep them from meeting their equals.
+        # The condition must not fail for the rows that EXCEPT removes, or prevent them from matching their equal rows.
         if plan.operation == "except":
             return is_leakproof(condition) and not separates_equal_values(condition, produced(plan))
         return not has_subquery(condition)

@@ -1,9 +1,10 @@
-"""What ANALYZE finds out of a sample of a table's rows: how many different values a column has, the most common ones, how the rest is spread.
+"""Column statistics that ANALYZE computes from a row sample: distinct count, most common values and histogram.
 
-    rows ──some, by chance──▶ sample ──column by column──▶ ColumnStatistics
+    rows ──random sampling──▶ sample ──column by column──▶ ColumnStatistics
 
-The number of different values in all rows is estimated as PostgreSQL does it (P. Haas, L. Stokes, «Estimating the number of classes in a finite
-population», 1998: the estimator Duj1): values that the sample has once stand for others that it does not have.
+The number of distinct values in the whole table is estimated as in PostgreSQL, with the Duj1 estimator (P. Haas, L.
+Stokes, "Estimating the number of classes in a finite population", 1998). Values that occur only once in the sample
+indicate how many others the sample missed.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
-from frontend.evaluation.large_values import Heavy
+from frontend.evaluation.large_values import ValueTooLarge
 from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.planner.access_paths import bound_parts
 from frontend.types.registry import hash_key, sort_key
@@ -33,33 +34,36 @@ SAMPLE_ROWS = 1000
 COMMON_MAX = 100
 HISTOGRAM_MAX = 101
 VALUE_BYTES_MAX = 1000
-"""Longer values are not kept."""
+"""Columns with a larger average width get no most common values and no histogram."""
 
 _ROWS_PER_STEP = 100
 
 _COMMON_RATIO = 1.25
-"""How much more common than the average value one must be to be kept."""
+"""A value is kept as a most common value only if it is this many times more frequent than average."""
 
 _SKEWED_SHARE_MIN = 0.02
-"""Rarer values are all found by an index, and how often a sample has them is mostly chance."""
+"""A column is skewed if one value exceeds this fraction of the rows.
+
+Rarer values are all best found through an index, and their sample frequency is mostly noise.
+"""
 
 _BIN_SHARE_MIN = 0.05
-"""Of one bin, for a range in which the sample has nothing: the table may have rows there all the same."""
+"""The minimum fraction of one histogram bin to estimate for a range, since the table may have unsampled rows there."""
 
 _UNIQUE_SHARE = 0.1
-"""A column with more different values than this share of the rows gets more of them as the table grows."""
+"""If the distinct count exceeds this fraction of the rows, it is assumed to grow with the table."""
 
 
 class ColumnStatistics(msgspec.Struct, frozen=True):
-    """What is known of a column's values.
+    """Statistics about the values of one column.
 
     Attributes:
-        distinct: how many different ones there are; negative: as a share of the rows, times -1, as pg_stats has it.
-        nulls: the share of rows in which it is NULL.
-        width: average bytes of the others.
-        frequencies: the share of rows that each of the most common values has.
-        values: the encoded row of the most common values and then of the histogram's bounds.
-        correlation: between the order of the values and that of the rows, from -1 to 1.
+        distinct: The number of distinct values or, if negative, minus their fraction of the rows, as in pg_stats.
+        nulls: The fraction of rows in which the column is NULL.
+        width: The average size of the non-NULL values in bytes.
+        frequencies: The fraction of rows for each of the most common values.
+        values: The most common values followed by the histogram bounds, encoded as one row.
+        correlation: The correlation between value order and row order, from -1 to 1.
     """
 
     distinct: float
@@ -71,7 +75,7 @@ class ColumnStatistics(msgspec.Struct, frozen=True):
     correlation: float = 0.0
 
     def known_values(self, column: Column) -> tuple[list[Any], list[Any]]:
-        """(the most common values, the histogram's bounds)"""
+        """Decode and return (most common values, histogram bounds)."""
         if not self.values_count:
             return [], []
         values = row_decoder([column.type] * self.values_count, [None] * self.values_count)(self.values)
@@ -79,12 +83,12 @@ class ColumnStatistics(msgspec.Struct, frozen=True):
 
 
 class Analysis(msgspec.Struct, frozen=True):
-    """What is known of a table.
+    """The statistics of one table.
 
     Attributes:
-        rows: when it was looked at.
-        columns: by attribute number.
-        expressions: of the expressions in its indexes, by `IndexedExpression.name`.
+        rows: The row count when the table was analyzed.
+        columns: Column statistics by attribute number.
+        expressions: Statistics of index expressions, by `IndexedExpression.name`.
     """
 
     rows: int
@@ -93,28 +97,28 @@ class Analysis(msgspec.Struct, frozen=True):
 
 
 class IndexedExpression(NamedTuple):
-    """An expression in the key of an index, which is analyzed like a column. `text` is the catalog's."""
+    """An index key expression, which is analyzed like a column. `text` is its SQL text in the catalog."""
 
     type: int
     text: str
 
     @property
     def name(self) -> str:
-        """Its key in `Analysis.expressions`."""
+        """Return the expression's key in `Analysis.expressions`."""
         return f"{self.type} {self.text}"
 
     @property
     def column(self) -> Column:
-        """A column that could hold its values."""
+        """Return a synthetic column with the expression's type."""
         return Column(number=0, name=self.name, type=self.type)
 
 
 def analyzed_column(column: Column, values: Sequence[Any], rows: int) -> ColumnStatistics:
-    """Statistics of a column.
+    """Compute the statistics of one column.
 
     Args:
-        values: of the sample's rows, in the order of the rows.
-        rows: of the table.
+        values: The column's sampled values, in row order.
+        rows: The number of rows in the table.
     """
     present = [value for value in values if value is not None]
     if not present:
@@ -150,7 +154,7 @@ def _width(value: object) -> int:
 
 
 def _distinct(counts: Counter[Any], sampled: int, rows: float) -> float:
-    """Different values in all rows (Duj1)."""
+    """Estimate the number of distinct values in the whole table (Duj1)."""
     once = sum([count == 1 for count in counts.values()])
     found = len(counts)
     if once == sampled and sampled > 1:
@@ -166,15 +170,15 @@ def _scaled(distinct: float, rows: int) -> float:
 
 
 def _common(counts: Counter[Any], sampled: int, distinct: float, rows: int) -> dict[Any, int]:
-    """The most common values with how often the sample has them, the most common first."""
+    """Return the most common values with their sample counts, most frequent first."""
     if len(counts) <= COMMON_MAX and (sampled >= rows or all(count > 1 for count in counts.values())):
-        return dict(counts.most_common())  # these are all values that there are
+        return dict(counts.most_common())  # the sample appears to contain every distinct value
     least = max(sampled / distinct * _COMMON_RATIO, 2.0)
     return {key: count for key, count in counts.most_common(COMMON_MAX) if count >= least}
 
 
 def _histogram(values: list[Any]) -> list[Any]:
-    """Bounds of ranges that have about as many rows each; `values` in order."""
+    """Return the bounds of an equi-depth histogram over the sorted `values`."""
     if len(values) < 2:
         return []
     bounds = min(HISTOGRAM_MAX, len(values))
@@ -182,7 +186,7 @@ def _histogram(values: list[Any]) -> list[Any]:
 
 
 def _correlation(keys: list[Any]) -> float:
-    """Of the places of values in their order with those of their rows."""
+    """Return the correlation between the sort order of the values and their row order."""
     count = len(keys)
     if count < 2:
         return 0.0
@@ -193,8 +197,11 @@ def _correlation(keys: list[Any]) -> float:
 
 
 class Sampler:
-    """Takes some rows of a table that is read from its beginning to its end, from one to two times `SAMPLE_ROWS`: by chance, since every n-th may
-    be of one kind, but the same ones each time."""
+    """Samples the rows of a full table scan, keeping about one to two times `SAMPLE_ROWS` of a large table.
+
+    Rows are chosen at random, because taking every n-th row could be biased. The seed is fixed, so the sample is
+    repeatable.
+    """
 
     def __init__(self, table: Table, catalog: Catalog | None) -> None:
         self._catalog = catalog
@@ -206,7 +213,7 @@ class Sampler:
         self.rows = 0
 
     def take(self, chunk: Sequence[tuple[bytes, bytes]]) -> None:
-        """The next rows, as a scan gives them."""
+        """Add the next batch of (key, encoded row) pairs from the scan."""
         self._sample += [self._decode(value) for _, value in self._some(chunk, self._every)]
         self.rows += len(chunk)
         while len(self._sample) >= 2 * SAMPLE_ROWS:
@@ -214,14 +221,14 @@ class Sampler:
             self._every *= 2
 
     def _some(self, items: Sequence[Item], every: int) -> list[Item]:
-        """One of so many, in their order."""
+        """Choose one in `every` items at random, preserving their order."""
         if every == 1:
             return list(items)
         count = len(items) // every + (self._chance.randrange(every) < len(items) % every)
         return [items[place] for place in sorted(self._chance.sample(range(len(items)), count))]
 
     def analyze(self) -> Generator[None, None, Analysis]:
-        """What the sample tells; a column or some milliseconds a step."""
+        """Compute the table's statistics, yielding after each column or every few milliseconds of work."""
         columns: dict[int, ColumnStatistics] = {}
         for column in self._table.columns:
             if not column.dropped:
@@ -236,8 +243,8 @@ class Sampler:
                     values += compute(row)
                     if len(values) % _ROWS_PER_STEP == 0:
                         yield
-            except (SqlError, Heavy):
-                continue  # the predicate of a partial index may keep out the rows for which its expression fails
+            except (SqlError, ValueTooLarge):
+                continue  # a partial index's predicate may exclude the rows for which its expression fails
             expressions[expression.name] = analyzed_column(expression.column, values, self.rows)
         return Analysis(self.rows, columns, expressions)
 
@@ -253,12 +260,12 @@ class Sampler:
 
 
 class KnownColumn:
-    """A column's statistics as the planner asks them.
+    """A column's statistics, decoded for selectivity estimation.
 
     Attributes:
-        distinct: how many different values there are.
-        nulls: the share of rows in which it is NULL.
-        is_skewed: some values are so much more common than others that they need another plan.
+        distinct: The number of distinct values.
+        nulls: The fraction of rows in which the column is NULL.
+        is_skewed: Whether some values are so much more common than others that they need a different plan.
     """
 
     __slots__ = (
@@ -291,18 +298,18 @@ class KnownColumn:
         self.is_skewed = most > _SKEWED_SHARE_MIN
 
     def equal(self, value: object) -> float:
-        """The share of rows that have this value."""
+        """Estimate the fraction of rows that have this value."""
         if value is None:
             return 0.0
         known = self._common.get(value if self._hashing is None else self._hashing(value))
         return known if known is not None else self._rest / max(self.distinct - len(self._common), 1.0)
 
     def typical(self) -> float:
-        """The share of rows that have some value which is not known yet."""
+        """Estimate the fraction of rows that equal a value not known at planning time."""
         return (1.0 - self.nulls) / self.distinct
 
     def between(self, low: object, high: object) -> float:
-        """The share of rows whose value is from `low` to `high`; None: no bound on that side."""
+        """Estimate the fraction of rows with a value from `low` to `high`. None means an unbounded side."""
         order = self._order or _itself
         from_key = None if low is None else order(low)
         to_key = None if high is None else order(high)
@@ -329,9 +336,9 @@ class KnownColumn:
 
 
 def _fraction(below: Any, key: Any, above: Any) -> float:
-    """Return where a sort key lies between two others, from 0 to 1; the middle for types without a distance."""
+    """Return a key's relative position between two others, from 0 to 1, or 0.5 if it has no distance."""
     if isinstance(key, str):
-        # After the common prefix, characters are digits in the base of those that occur.
+        # After the common prefix, treat characters as digits whose base is the range of characters that occur.
         start = len(commonprefix([below, above]))
         texts = [text[start : start + 8] for text in (below, key, above)]
         codes = [ord(character) for character in "".join(texts)] or [0]

@@ -1,9 +1,9 @@
-"""Rewrites that depend on the values of parameters, by way of `probes`.
+"""Rewrites that specialize a plan for parameter values, using `probes`.
 
-    optional filters     `$1 IS NULL OR owner = $1`, `owner = coalesce($1, owner)`: the part without columns is folded
-    index expressions    `doc ->> $1` becomes the indexed `doc ->> 'kind'` where $1 is 'kind'; the same for predicates
+    optional filters     `$1 IS NULL OR owner = $1`, `owner = coalesce($1, owner)`: the column-free part is folded
+    index expressions    `doc ->> $1` becomes the indexed `doc ->> 'kind'` if $1 is 'kind'; likewise for predicates
 
-Precondition of both: the replaced part is immutable and refers to no column, and the plan runs only with parameters
+Both require that the replaced part is immutable and refers to no column, and that the plan runs only with parameters
 for which the probe has the same outcome.
 """
 
@@ -19,12 +19,12 @@ from frontend.types import oids
 
 
 def fold_optional_filters(plan: logical.Plan, probes: Probes) -> logical.Plan:
-    """Return the bound plan with the known alternatives of its conditions replaced by their values."""
+    """Replace the column-free parts of the plan's conditions by their probed values, where known."""
 
     def in_node(node: logical.Plan) -> logical.Plan:
         if not isinstance(node, logical.Filter | logical.Join) or node.condition is None:
             return node
-        if isinstance(node, logical.Join) and node.kind == "full":  # must keep a condition that can be hashed
+        if isinstance(node, logical.Join) and node.kind == "full":  # FULL JOIN needs a hashable condition
             return node
         folded = _folded(node.condition, probes)
         return node if folded is node.condition else dataclasses.replace(node, condition=folded)
@@ -49,14 +49,14 @@ def _folded(condition: logical.Expression, probes: Probes) -> logical.Expression
             first, second = item.arguments
             is_null = probes.value_of(logical.NullTest(type=oids.BOOL, operand=first, negated=False))
             return item if is_null is None else second if is_null.value else first
-        # Other nodes may supply CaseValues, which mean nothing outside of them.
+        # Do not descend into other nodes: they may supply CaseValues, which have no meaning outside them.
         return None if isinstance(item, logical.Call | logical.Not | logical.Cast) else item
 
     return walk.rewrite(condition, fold)
 
 
 def match_index_expressions(plan: logical.Plan, indexed: Iterable[logical.Expression], probes: Probes) -> logical.Plan:
-    """Return the plan with expressions replaced by those of `indexed` that differ only in how a value is given."""
+    """Replace expressions by the matching ones in `indexed`, where probes show that their values agree."""
     patterns = [item for item in indexed if any(isinstance(part, logical.Constant) for part in walk.walk(item))]
     if not patterns:
         return plan
@@ -65,7 +65,8 @@ def match_index_expressions(plan: logical.Plan, indexed: Iterable[logical.Expres
         for pattern in patterns:
             pairs: list[tuple[logical.Expression, logical.Expression]] = []
             if type(pattern) is type(expression) and _unify(expression, pattern, pairs):
-                outcomes = [probes.are_identical(*pair) for pair in pairs]  # a list, so that all are recorded at once
+                # a list, so that every probe is recorded in this run
+                outcomes = [probes.are_identical(*pair) for pair in pairs]
                 if all(outcomes):
                     return pattern
         return None
@@ -74,7 +75,7 @@ def match_index_expressions(plan: logical.Plan, indexed: Iterable[logical.Expres
 
 
 def _unify(given: Any, pattern: Any, pairs: list[tuple[logical.Expression, logical.Expression]]) -> bool:
-    """Check whether two trees are equal if the expressions of each pair, which this adds, have the same value."""
+    """Check whether two trees are equal, given that each pair appended to `pairs` has equal values."""
     if given == pattern:
         return True
     if isinstance(given, tuple) and isinstance(pattern, tuple):

@@ -1,11 +1,11 @@
-"""What the planner knows of tables: how many rows there are, and what values their columns have.
+"""Table statistics for the planner: row counts and column value distributions.
 
-Rows are counted while they are written (`storage.mvcc.row_counts`). Values are known from samples: ANALYZE stores what it has found in the reserved relation
-of statistics, like any other row, so that it travels with the journal; beside that each node looks at its tables by itself, when much has
-changed (`frontend.gateway.auto_analyze`). The newer one counts.
+Rows are counted as they are written (`storage.mvcc.row_counts`). Value distributions come from samples. ANALYZE stores its
+results as ordinary rows in a reserved statistics relation, so they are replicated through the journal. In addition,
+each node samples a table locally after many changes (`frontend.gateway.auto_analyze`). The newer result is used.
 
-**Plans** are kept, and are right for tables of the size that they were made for. `version` changes when tables have become several times larger or
-smaller, or their values are others; then plans are made anew, each when it is asked for.
+Cached plans suit the table sizes that they were made for. `version` changes when a table has grown or shrunk
+severalfold or its value distribution has changed. Each plan is then rebuilt on its next use.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
     from storage.catalog.objects import Table
     from storage.local.temporary_tables import TemporaryStore
-    from storage.view import View
+    from storage.view import StorageView
 
 ROWS_DEFAULT = 1000.0
 FEW_ROWS = 1000.0
-"""Tables with fewer are all alike to those plans that are kept."""
+"""Smaller tables count as having this many rows when deciding whether cached plans are stale."""
 
 DRIFT = 3.0
-"""How many times larger or smaller a table, or the number of a column's values, is before plans are made anew."""
+"""The factor by which a row count or distinct count must change to invalidate cached plans."""
 
 ANALYZED_ROWS_MIN = 500
-"""Smaller tables are planned well enough by their number of rows."""
+"""Smaller tables are not analyzed automatically, because the row count is enough to plan them."""
 
 CHANGED_SHARE = 0.2
-"""What share of its rows must have been written anew before a table is looked at again."""
+"""The fraction of a table's rows that must have changed before it is automatically analyzed again."""
 
 _OID_INT8, _OID_BYTEA = 20, 17
 _decode = row_decoder([_OID_INT8, _OID_BYTEA], [None, None])
@@ -48,59 +48,66 @@ _decode_analysis = msgspec.msgpack.Decoder(Analysis).decode
 
 
 class TableStatistics(Protocol):
-    """What the planner asks."""
+    """The statistics interface that the planner uses."""
 
     def rows(self, table: Table) -> float:
-        """Number of rows, at least 1."""
+        """Return the table's row count, at least 1."""
 
     def column(self, table: Table, attribute: int | IndexedExpression) -> KnownColumn | None:
-        """What is known of a column's values; None where nothing is."""
+        """Return the statistics of a column or index expression, or None if there are none."""
 
 
 def statistics_key(table: Table) -> bytes:
-    """Where a table's statistics are: those of a temporary one are beside its rows, under an index that it cannot have."""
+    """Return the storage key of a table's statistics.
+
+    A temporary table keeps them in its own storage, under an index number that no real index can have.
+    """
     if is_temporary(table.oid):
         return prefix(table.storage, 0xFFFF)
     return prefix(STATISTICS_STORAGE_ID, 0) + table.oid.to_bytes(4, "big")
 
 
 def record(transaction: Transaction, table: Table, analysis: Analysis) -> None:
-    """ANALYZE: note what was found, as part of the transaction."""
+    """Store the result of ANALYZE as part of the transaction."""
     transaction.put(statistics_key(table), encode_row([analysis.rows, _encode_analysis(analysis)]), UNCHECKED)
 
 
 class Statistics:
-    """What is known of the tables of a view, and of the node's temporary ones.
+    """Statistics for the tables of one storage view and for the node's temporary tables.
 
     Attributes:
-        version: another one where plans that were made before should not be used any more.
+        version: Incremented when previously cached plans should be discarded.
     """
 
-    def __init__(self, view: View, temporary: TemporaryStore) -> None:
+    def __init__(self, view: StorageView, temporary: TemporaryStore) -> None:
         self._view = view
         self._temporary = temporary
         self.version = 0
-        self._own: dict[int, Analysis] = {}  # by storage: what this node has found by itself
-        self._stored: dict[int, tuple[bytes, Analysis]] = {}  # by storage: what ANALYZE has, decoded
-        self._asked: dict[int, tuple[int, Analysis | None]] = {}  # by storage: (snapshot, what was known then)
-        self._looked_at: dict[int, int] = {}  # by storage: rows written by then (`storage.mvcc.row_counts`)
-        self._looks: dict[
+        self._own: dict[int, Analysis] = {}  # by storage id: the result of this node's auto-analyze
+        # by storage id: the result of ANALYZE, encoded and decoded
+        self._stored: dict[int, tuple[bytes, Analysis]] = {}
+        self._by_snapshot: dict[
+            int, tuple[int, Analysis | None]
+        ] = {}  # by storage id: (snapshot, analysis at that snapshot)
+        # by storage id: the change count at the last analysis (`storage.mvcc.row_counts`)
+        self._changes_at_analysis: dict[int, int] = {}
+        self._auto_analyze_runs: dict[
             int, tuple[int, int]
-        ] = {}  # by storage: how often this node has looked, and when last (ns since the Unix epoch)
+        ] = {}  # by storage id: (auto-analyze count, last auto-analyze in ns since the Unix epoch)
         self._columns: dict[tuple[int, int | IndexedExpression], tuple[Analysis, KnownColumn]] = {}
-        self._planned_rows: dict[int, float] = {}  # by storage: what plans were made for
+        self._planned_rows: dict[int, float] = {}  # by storage id: the row count that cached plans assumed
 
     def analysis(self, table: Table) -> Analysis | None:
-        """What the newest sample has told, None where there is none."""
+        """Return the table's newest analysis, or None if it has never been analyzed."""
         snapshot = self._view.snapshot
         if is_temporary(table.oid):
             return self._newest(table, snapshot)
-        asked = self._asked.get(table.storage)
-        if asked is not None and asked[0] == snapshot:  # by the same statement, most often
+        asked = self._by_snapshot.get(table.storage)
+        if asked is not None and asked[0] == snapshot:  # usually a repeated call for the same statement
             return asked[1]
         found = self._newest(table, snapshot)
-        self._asked[table.storage] = snapshot, found
-        if asked is not None and found is not asked[1] and _differs(asked[1], found):  # ANALYZE has run, at any node
+        self._by_snapshot[table.storage] = snapshot, found
+        if asked is not None and found is not asked[1] and _differs(asked[1], found):  # ANALYZE has run on some node
             self._renew()
         return found
 
@@ -114,54 +121,57 @@ class Statistics:
             known = data, Analysis(rows) if encoded is None else _decode_analysis(encoded)
             self._stored[table.storage] = known
             self._own.pop(table.storage, None)
-            self._looked_at[table.storage] = self._view.row_count(table.storage).changes
+            self._changes_at_analysis[table.storage] = self._view.row_count(table.storage).changes
         return self._own.get(table.storage) or known[1]
 
     def analyzed_rows(self, table: Table) -> int | None:
-        """How many rows there are, None where nobody has looked at them yet: what pg_class shows."""
+        """Return the row count to show in pg_class, or None if the table has never been analyzed."""
         analysis = self.analysis(table)
         if analysis is None or is_temporary(table.oid):
             return None if analysis is None else analysis.rows
         return self._view.row_count(table.storage).rows
 
     def activity(self, table: Table) -> TableActivity:
-        """What has happened to a table's rows."""
+        """Return a table's row count, write counters and analyze history."""
         if is_temporary(table.oid):
             return TableActivity(self._temporary.count(table.storage, 0))
         view = self._view
         rows, changes = view.row_count(table.storage)
-        self.analysis(table)  # it may be another node's, and new
+        self.analysis(table)  # pick up a new ANALYZE result, possibly from another node
         analyzed = view.store.get_version(statistics_key(table), view.snapshot)
-        count, looked_ns = self._looks.get(table.storage, (0, 0))
+        count, looked_ns = self._auto_analyze_runs.get(table.storage, (0, 0))
         return TableActivity(
             rows,
             *view.row_writes(table.storage),
-            changes - self._looked_at.get(table.storage, 0),
+            changes - self._changes_at_analysis.get(table.storage, 0),
             analyzed[0] if analyzed is not None and analyzed[1] else None,
             looked_ns // 1000 if count else None,
             count,
         )
 
     def is_due(self, table: Table) -> bool:
-        """Whether so much has changed in a table since somebody looked at its values that they may be others."""
+        """Check whether a table has changed enough since its last analysis to need auto-analyze."""
         rows, changes = self._view.row_count(table.storage)
         if rows < ANALYZED_ROWS_MIN:
             return False
         known = self.analysis(table)
-        return known is None or changes - self._looked_at.get(table.storage, 0) > rows * CHANGED_SHARE
+        return known is None or changes - self._changes_at_analysis.get(table.storage, 0) > rows * CHANGED_SHARE
 
     def note(self, table: Table, analysis: Analysis, changes: int) -> None:
-        """This node has looked at a table by itself, when so many rows had been written to it."""
+        """Record the result of a local auto-analyze. `changes` is the table's change count at that time."""
         before = self.analysis(table)
         self._own[table.storage] = analysis
-        self._asked.pop(table.storage, None)
-        self._looked_at[table.storage] = changes
-        self._looks[table.storage] = self._looks.get(table.storage, (0, 0))[0] + 1, time.time_ns()
+        self._by_snapshot.pop(table.storage, None)
+        self._changes_at_analysis[table.storage] = changes
+        self._auto_analyze_runs[table.storage] = (
+            self._auto_analyze_runs.get(table.storage, (0, 0))[0] + 1,
+            time.time_ns(),
+        )
         if _differs(before, analysis):
             self._renew()
 
     def rows(self, table: Table) -> float:
-        """Number of rows, at least 1."""
+        """Return the table's row count, at least 1, and remember it for detecting stale plans."""
         if is_temporary(table.oid):
             return max(float(self._temporary.count(table.storage, 0)), 1.0)
         rows = max(float(self._view.row_count(table.storage).rows), 1.0)
@@ -169,7 +179,7 @@ class Statistics:
         return rows
 
     def column(self, table: Table, attribute: int | IndexedExpression) -> KnownColumn | None:
-        """What is known of a column's values; None where nothing is."""
+        """Return the statistics of a column or index expression, or None if there are none."""
         analysis = self.analysis(table)
         if analysis is None:
             return None
@@ -185,8 +195,8 @@ class Statistics:
             self._columns[table.storage, attribute] = known
         return known[1]
 
-    def look(self) -> None:
-        """Compare the tables that plans were made for with what they are now."""
+    def check_row_count_drift(self) -> None:
+        """Invalidate cached plans if any table's row count has changed by more than `DRIFT` since planning."""
         for storage, planned in self._planned_rows.items():
             now = max(float(self._view.row_count(storage).rows), FEW_ROWS)
             before = max(planned, FEW_ROWS)
@@ -199,8 +209,15 @@ class Statistics:
         self._planned_rows.clear()
 
     def forget(self, storages: set[int]) -> None:
-        """Keep nothing of other storages than these, which tables have."""
-        for kept in (self._own, self._stored, self._asked, self._looked_at, self._looks, self._planned_rows):
+        """Discard the state of all storage ids except `storages`, the ones that tables still use."""
+        for kept in (
+            self._own,
+            self._stored,
+            self._by_snapshot,
+            self._changes_at_analysis,
+            self._auto_analyze_runs,
+            self._planned_rows,
+        ):
             for storage in kept.keys() - storages:
                 del kept[storage]
         for storage, attribute in list(self._columns):
@@ -209,7 +226,7 @@ class Statistics:
 
 
 def _differs(before: Analysis | None, after: Analysis | None) -> bool:
-    """Whether a plan might be another one with what is known now."""
+    """Check whether the statistics have changed enough that a plan might change."""
     if before is None or after is None or before.columns.keys() != after.columns.keys():
         return True
     if before.expressions.keys() != after.expressions.keys():
@@ -226,12 +243,12 @@ def _differs(before: Analysis | None, after: Analysis | None) -> bool:
 
 
 class NoStatistics:
-    """Every table looks alike; for tests and for plans made before there is a view."""
+    """Default statistics for every table. Used in tests and for plans made before a storage view exists."""
 
     def rows(self, table: Table) -> float:
-        """The default."""
+        """Return `ROWS_DEFAULT`."""
         return ROWS_DEFAULT
 
     def column(self, table: Table, attribute: int | IndexedExpression) -> KnownColumn | None:
-        """Nothing."""
+        """Return None, since there are no column statistics."""
         return None

@@ -1,8 +1,8 @@
-"""Subqueries in conditions as joins, and joins that only ask for what is missing.
+"""Conversion of subquery conditions and of outer joins to semi and anti joins.
 
-WHERE EXISTS / IN (SELECT …)                        semi join, where the correlation is in its filters
+WHERE EXISTS / IN (SELECT …)                        semi join, if correlated only in its filters
 WHERE NOT EXISTS; NOT IN without NULLs              anti join
-LEFT JOIN … WHERE a column of it is NULL            anti join, beside NULLs
+LEFT JOIN … WHERE a right-side column IS NULL       anti join, padded with NULLs
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _SUPPLIES_VALUES = (
 def split(
     conditions: Sequence[logical.Expression], test: Callable[[logical.Expression], bool]
 ) -> tuple[list[logical.Expression], list[logical.Expression]]:
-    """(those for which the test is true, the others)"""
+    """Split conditions into (those that pass `test`, the rest)."""
     yes: list[logical.Expression] = []
     no: list[logical.Expression] = []
     for condition in conditions:
@@ -36,7 +36,7 @@ def split(
 
 
 def pulled_up(source: logical.Plan, condition: logical.Expression) -> logical.Plan | None:
-    """A join of `source` that has the rows for which a subquery condition is TRUE; None where it stays an expression."""
+    """Convert a subquery condition on `source` to a semi or anti join, or return None if not possible."""
     if not ENABLED.subquery_joins:
         return None
     if isinstance(condition, logical.Exists):
@@ -53,7 +53,7 @@ def pulled_up(source: logical.Plan, condition: logical.Expression) -> logical.Pl
 
 
 def _compares_values(source: logical.Plan, members: logical.QuantifiedSubquery) -> bool:
-    """Whether NOT IN meets no NULL on either side: then it is NOT EXISTS."""
+    """Check whether both sides of NOT IN are never NULL, which makes it equivalent to NOT EXISTS."""
     return all(
         isinstance(operand, logical.ColumnRef) and never_null(source, operand.id) for operand in members.operands
     ) and all(never_null(members.plan, column.id) for column in members.plan.columns)
@@ -62,13 +62,13 @@ def _compares_values(source: logical.Plan, members: logical.QuantifiedSubquery) 
 def _exists_join(source: logical.Plan, exists: logical.Exists, kind: str) -> logical.Plan | None:
     plan = exists.plan
     while isinstance(plan, logical.Project):
-        plan = plan.input  # nobody looks at the columns of EXISTS
+        plan = plan.input  # EXISTS ignores the output columns
     opened = _opened(source, plan)
     if opened is None:
         return None
     right, conditions = opened
     if not conditions:
-        return None  # not correlated: once as an expression is best
+        return None  # uncorrelated: best evaluated once as an expression
     return logical.Join(
         columns=source.columns,
         kind=kind,  # type: ignore[arg-type]
@@ -84,7 +84,7 @@ def _in_join(
     if has_subquery(quantified.operands) or walk.is_volatile(quantified.operands):
         return None
     if any(isinstance(item, _SUPPLIES_VALUES) for item in walk.walk(quantified.comparison)):
-        return None  # has CaseValues of its own
+        return None  # the comparison has its own CaseValues
     wanted = tuple(
         [
             logical.ColumnRef(type=column.type, typmod=column.typmod, collation=column.collation, id=column.id)
@@ -114,16 +114,17 @@ def _in_join(
 
 
 def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, list[logical.Expression]] | None:
-    """(the subquery without its correlated filters, those filters); None where outer columns are used elsewhere in it.
+    """Decorrelate a subquery and return (subquery without its correlated filters, those filters).
 
-    A projection is widened by the columns that the filters need. What lies above a filter must not depend on how many rows
-    pass it, so only projections are opened.
+    Return None if the subquery uses outer columns anywhere else. Projections are extended with the columns that the
+    filters need. A filter can be pulled up only through nodes that do not depend on how many rows pass it, such as
+    projections.
     """
     outer = produced(source)
     if not references(plan) & outer:
         return plan, []
     if walk.has_effects(plan):
-        return None  # it has to run for each outer row
+        return None  # it must run for each outer row
     if isinstance(plan, logical.Project):
         inner = _opened(source, plan.input)
         if inner is None or references(plan.expressions) & outer:
@@ -156,7 +157,7 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
         if inner is None:
             return None
         right, conditions = inner
-        if plan.security:  # the barrier stays, so the conditions that are taken out cannot come back below it
+        if plan.security:  # keep the barrier, so that the extracted conditions cannot be pushed back below it
             kept = conjunction(down) or logical.Constant(type=oids.BOOL, value=True)
             return replace(plan, columns=right.columns, input=right, condition=kept), [*conditions, *correlated]
         return filtered(right, down), [*conditions, *correlated]
@@ -172,14 +173,17 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
 
 
 def without_match(plan: logical.Join, conditions: Sequence[logical.Expression]) -> logical.Plan | None:
-    """LEFT JOIN … WHERE a column is NULL that every match has: the left rows without one, beside NULLs. None where no condition says so."""
+    """Convert LEFT JOIN … WHERE column IS NULL to an anti join whose right columns are NULL.
+
+    The column must be a right-side column that is never NULL in a match. Return None if there is no such condition.
+    """
     right_ids = produced(plan.right)
     for condition in conditions:
         if (
             ENABLED.anti_joins
             and isinstance(condition, logical.NullTest)
             and not condition.negated
-            and not condition.row  # a composite value whose fields are all NULL is NULL, too
+            and not condition.row  # a composite value whose fields are all NULL also satisfies IS NULL
             and isinstance(condition.operand, logical.ColumnRef)
             and condition.operand.id in right_ids
             and never_null(plan.right, condition.operand.id)

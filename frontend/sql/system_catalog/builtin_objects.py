@@ -1,7 +1,7 @@
-"""Relations whose rows are PostgreSQL's own built-in objects and nothing else: functions, operators, casts, classes …
+"""System relations that list only PostgreSQL's built-in objects: functions, operators, casts and so on.
 
-They never change, so each is prepared once a process and shared by all catalogs. PL/pgSQL and its handlers are left out,
-since Boreal has neither.
+These rows never change, so each relation is prepared once per process and shared by all catalogs. PL/pgSQL and its
+handlers are omitted because Boreal has neither.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""pg_depend and pg_shdepend, derived from the catalog's records: what pg_dump, \\d and ORMs follow from object to object."""
+"""pg_depend and pg_shdepend, derived from catalog records. pg_dump, \\d and ORMs use them to find related objects."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Functions over the system catalogue: definitions as SQL text, sizes, statistics counters, partitions (of which there are none).
+"""SQL functions over the system catalog: object definitions, sizes, statistics counters and partitions.
 
-Registered as pg_proc's own entries like every other function; `frontend.sql.functions.load` imports this module.
+Boreal has no partitions, so the partition functions return nothing. Like all other functions, these are registered
+under their pg_proc entries; `frontend.sql.functions.load` imports this module.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import DatabaseActivity, TableActivity
 from frontend.sql.system_catalog import object_ddl, object_names, registry
 from frontend.sql.system_catalog.information_schema import type_columns
-from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_LETTER
+from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_CODE
 from frontend.sql.system_catalog.publications import describe_entry
 from frontend.sql.system_catalog.relations import (
     ATTRDEF_OID,
@@ -101,7 +102,10 @@ def pg_get_viewdef_by_name(context: Context, name: str, pretty: bool = False) ->
 
 @scalar("pg_get_expr(pg_node_tree,oid)", "pg_get_expr(pg_node_tree,oid,bool)", context=True)
 def pg_get_expr(context: Context, text: str, relation: int, pretty: bool = False) -> str | None:
-    """The catalogue keeps SQL text where PostgreSQL keeps a tree; what remains is to drop schemas that are not needed."""
+    """Return a stored expression without unnecessary schemas.
+
+    The catalog stores SQL text where PostgreSQL stores a node tree, so the expression does not have to be deparsed.
+    """
     if text == "<>":
         return None
     if text.startswith("({QUERY"):
@@ -154,13 +158,13 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
     "pg_get_function_sqlbody(oid)",
 )
 def no_such_definition(*arguments: object) -> None:
-    """Definitions of objects that do not exist here: triggers, extended statistics, partitions."""
+    """Return NULL for objects that Boreal does not have: triggers, extended statistics and partitions."""
     return
 
 
 @scalar("gin_clean_pending_list(regclass)", context=True)
 def gin_clean_pending_list(context: Context, oid: int) -> int:
-    """Entries are written with their rows: no page of a list is ever cleaned."""
+    """Return 0. GIN entries are written together with their rows, so there is no pending list to clean."""
     index = context.catalog.objects.get(oid)
     if not isinstance(index, Index) or index.method != "gin":
         kind = "a GIN index" if isinstance(index, Index) else "an index"
@@ -185,7 +189,7 @@ def pg_get_keywords() -> Iterator[tuple[str, str, bool, str, str]]:
         yield (word, category, bare, _KEYWORD_CATEGORIES[category], described)
 
 
-# ── functions' own definitions ──────────────────────────────────────────────────────────────────────────────────────
+# ── function definitions ────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _proc(oid: int) -> Proc | None:
@@ -329,7 +333,7 @@ def pg_database_size(context: Context, database: str | int) -> int | None:
             raise SqlError("3D000", f'database "{database}" does not exist')
         return None
     principal = context.principal
-    if "c" not in principal.held(access_of(found)) and not principal.has_rights_of(READ_ALL_STATS_ROLE_OID):
+    if "c" not in principal.held(access_of(found)) and not principal.has_privileges_of(READ_ALL_STATS_ROLE_OID):
         raise denied("database", found.name)
     return context.system.database_bytes(found.oid)
 
@@ -347,11 +351,11 @@ def pg_relation_filenode(context: Context, oid: int) -> int | None:
 
 @scalar("pg_relation_filepath(regclass)", "pg_tablespace_location(oid)")
 def no_path(oid: int) -> str | None:
-    """Rows lie in the view's database, not in files of their own."""
+    """Return an empty path. Rows are kept in the storage view's database, not in per-relation files."""
     return ""
 
 
-# ── what relations are ──────────────────────────────────────────────────────────────────────────────────────────────
+# ── relation properties ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
 _ALL_EVENTS = 4 | 8 | 16
@@ -375,7 +379,7 @@ def pg_column_is_updatable(context: Context, oid: int, number: int, triggers: bo
 
 @set_returning("pg_partition_ancestors(regclass)")
 def pg_partition_ancestors(oid: int) -> Iterator[int]:
-    """No table is a partition."""
+    """Return no rows, because no table is a partition."""
     return iter(())
 
 
@@ -512,7 +516,7 @@ _VIEW_FUNCTIONS = {
     "pg_timezone_abbrevs": "pg_timezone_abbrevs",
     "pg_timezone_names": "pg_timezone_names",
 }
-"""Here it is the other way round: each function returns columns of its view."""
+"""Maps each function to its view. Unlike in PostgreSQL, the function is computed from the view's columns."""
 
 
 def _register_view_function(proc: Proc, view: str) -> None:
@@ -536,7 +540,7 @@ for _function, _view_name in _VIEW_FUNCTIONS.items():
 
 @set_returning("pg_stat_get_progress_info(text)")
 def pg_stat_get_progress_info(command: str) -> Iterator[tuple[Any, ...]]:
-    """VACUUM has no work to do, so none is ever in progress."""
+    """Return no rows for VACUUM, which has no work to do. Raise 0A000 for other commands."""
     if command.upper() != "VACUUM":
         raise unsupported(f"pg_stat_get_progress_info for {command}")
     return iter(())
@@ -544,7 +548,7 @@ def pg_stat_get_progress_info(command: str) -> Iterator[tuple[Any, ...]]:
 
 @set_returning("pg_ls_waldir()")
 def pg_ls_waldir() -> Iterator[tuple[Any, ...]]:
-    """There are no WAL files. The node's metrics have the size of the journal."""
+    """Return no rows: there are no WAL files. The node's metrics report the size of the journal."""
     return iter(())
 
 
@@ -566,7 +570,7 @@ def aclexplode(context: Context, items: list[str | None]) -> Iterator[tuple[int,
                 yield (
                     _role_oid(context, grantor),
                     grantee_oid,
-                    PRIVILEGES_BY_LETTER[letter],
+                    PRIVILEGES_BY_CODE[letter],
                     letters[place + 1 : place + 2] == "*",
                 )
 
@@ -667,7 +671,7 @@ _PARTS: dict[int, Callable[[Context], Iterator[tuple[int, str]]]] = {
     REWRITE_OID: _view_rules,
     TYPE_OID: _types,
 }
-"""What is no object of its own in the catalog: (OID, description) of all that there is, by system relation."""
+"""For objects without their own catalog record: by system relation, a function that yields (OID, description)."""
 
 
 # ── counters ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -705,9 +709,9 @@ _ACTIVITY: dict[str, Callable[[TableActivity], int | None]] = {
     "tuples_deleted": lambda activity: activity.deleted,
     "mod_since_analyze": lambda activity: activity.changed,
     "analyze_count": analyze_count,
-    "autoanalyze_count": lambda activity: activity.looked_at_count,
+    "autoanalyze_count": lambda activity: activity.auto_analyze_count,
     "last_analyze_time": lambda activity: postgres_time(activity.analyzed_at),
-    "last_autoanalyze_time": lambda activity: postgres_time(activity.looked_at),
+    "last_autoanalyze_time": lambda activity: postgres_time(activity.auto_analyzed_at),
 }
 _NOTHING = TableActivity(0)
 
@@ -752,7 +756,7 @@ for _name, _count in _DATABASE_ACTIVITY.items():
 
 @scalar("age(xid)", "mxid_age(xid)")
 def age(xid: int) -> int:
-    """Transaction ids never wrap around here, so nothing grows old."""
+    """Return 0. Transaction ids never wrap around, so their age does not matter."""
     return 0
 
 
@@ -763,26 +767,30 @@ def txid_current_if_assigned(context: Context) -> int | None:
 
 @scalar("sys.transaction_status(int8)", context=True, blocking=True)
 def transaction_status(context: Context, txid: int) -> Generator[float, None, str]:
-    """What became of a transaction: `committed`, `aborted`, `in progress` (open on the node that is asked) or `unknown`.
+    """Return a transaction's outcome: `committed`, `aborted`, `in progress` (open on this node) or `unknown`.
 
-    The question decides it: a transaction that has not committed by then, wherever it is, never will (its COMMIT gets 40001), so
-    `aborted` means that it is safe to try again. `unknown` is what a node without a majority says, and where the journal retains
-    too little. A transaction that wrote nothing is not in the journal. `txid_status` and `pg_xact_status` are PostgreSQL's names
-    for the same, with NULL for what is not known; `txid_current()` tells the id beforehand, and DETAIL of 40003 afterwards.
+    Calling the function decides the outcome: a transaction on any node that has not committed by then never will (its
+    COMMIT gets 40001), so `aborted` means that it is safe to retry. The result is `unknown` if the node cannot reach a
+    quorum, or if the journal does not retain enough history. A transaction that wrote nothing is not in the journal.
+    `txid_status` and `pg_xact_status` are PostgreSQL's names for this function, and return NULL instead of `unknown`.
+    Get the transaction id from `txid_current()` before the commit, or from the DETAIL of error 40003 afterwards.
     """
     return context.system.transaction_status(txid)
 
 
 @scalar("sys.wait_for_job(text)", context=True, blocking=True)
 def wait_for_job(context: Context, job_id: str) -> Generator[float, None, bool]:
-    """Wait until a job of `sys.jobs` is complete; an error says why it has failed. `CALL sys.wait_for_job(…)` does the same, as in Aurora DSQL."""
+    """Wait until a job in `sys.jobs` completes, or raise an error with the reason why it failed.
+
+    `CALL sys.wait_for_job(…)` does the same, as in Aurora DSQL.
+    """
     yield from context.system.wait_for_job(job_id)
     return True
 
 
 @scalar("txid_status(int8)", "pg_xact_status(xid8)", context=True, blocking=True)
 def pg_xact_status(context: Context, txid: int) -> Generator[float, None, str | None]:
-    """PostgreSQL's names for it; what is not known is NULL there."""
+    """Return the result of `sys.transaction_status`, with NULL instead of `unknown` as in PostgreSQL."""
     status = yield from context.system.transaction_status(txid)
     return None if status == "unknown" else status
 

@@ -1,4 +1,4 @@
-"""information_schema.routines and parameters, over pg_proc's built-in functions."""
+"""information_schema.routines and information_schema.parameters, for the built-in functions in pg_proc."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""information_schema: the SQL standard's views of tables, columns, constraints, sequences, privileges.
+"""information_schema: the SQL standard's views of tables, columns, constraints, sequences and privileges.
 
-Rows are built by column name (`information_row`), since these relations are wide and mostly NULL; they are kept for as long as the
-catalog is the same. Like PostgreSQL's, they show system relations in `tables` and `columns` too.
+These relations are wide and mostly NULL, so rows are built by column name (`information_row`). They are cached until
+the catalog changes. As in PostgreSQL, `tables` and `columns` also list the system relations.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
-from frontend.access.acl import ALL_LETTERS, PUBLIC, Acl, access_of, letters_of, merged
+from frontend.access.acl import ALL_PRIVILEGES, PUBLIC, Acl, access_of, merged, parse_privileges
 from frontend.access.memberships import roles_of
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
@@ -25,7 +25,7 @@ from frontend.sql.system_catalog.object_ddl import (
     schema_name,
     view_definition,
 )
-from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_LETTER
+from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_CODE
 from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
 from frontend.sql.system_catalog.updatability import writable_columns
 from frontend.sql.system_catalog.views import owner_name
@@ -61,7 +61,7 @@ def _positions(name: str) -> tuple[int, dict[str, int]]:
 
 
 def information_row(relation: str, **values: Any) -> Row:
-    """A row of `relation` with the named columns; the others are NULL."""
+    """Build a row of the information_schema `relation` from the named columns. All others are NULL."""
     width, positions = _positions(relation)
     row: list[Any] = [None] * width
     for name, value in values.items():
@@ -78,7 +78,7 @@ def _system_relations(objects: Objects) -> Iterator[VirtualRelation]:
 
 
 def _relations(context: Context, objects: Objects | None = None) -> Iterator[tuple[str, Table | View]]:
-    """Yield the tables and views among `objects` (None: the whole catalog), each with its schema's name."""
+    """Yield (schema name, relation) for the tables and views in `objects`, or in the catalog if it is None."""
     for item in context.catalog.objects.values() if objects is None else objects:
         if isinstance(item, Table | View) and not isinstance(item, MaterializedView):
             yield schema_name(context.catalog, item), item
@@ -184,7 +184,7 @@ def _view_column_usage(context: Context) -> Iterator[Row]:
 
 
 def type_columns(catalog: Catalog, type_oid: int, typmod: int) -> dict[str, Any]:
-    """The columns that describe a type in columns, attributes, parameters and routines."""
+    """Return, by column name, the values that describe a type in information_schema views such as `columns`."""
     fact = type_facts().get(type_oid)
     values: dict[str, Any] = {"udt_schema": "pg_catalog"}
     if fact is None:
@@ -225,7 +225,7 @@ def type_columns(catalog: Catalog, type_oid: int, typmod: int) -> dict[str, Any]
 
 
 def _of_column(catalog: Catalog, column: Column) -> dict[str, Any]:
-    """The same of a column's type; a domain as what it is over."""
+    """Return `type_columns` for a column's type, or for the base type if the type is a domain."""
     record = catalog.user_type(column.type)
     if isinstance(record, Domain) and record.oid == column.type:
         return type_columns(catalog, record.type, record.typmod)
@@ -461,7 +461,7 @@ def _constraint_column_usage(context: Context) -> Iterator[Row]:
 
 @rows_of(SCHEMA, "column_column_usage")
 def _column_column_usage(context: Context) -> Iterator[Row]:
-    """Which columns generated ones are computed from."""
+    """Yield the base columns that each generated column depends on."""
     for schema, item in _relations(context):
         for column in item.columns if isinstance(item, Table) else ():
             if column.generated and not column.dropped:
@@ -492,7 +492,7 @@ def _sequences(context: Context) -> Iterator[Row]:
             continue
         table = catalog.objects.get(item.owned_by_table)
         if isinstance(table, Table) and table.columns[item.owned_by_column - 1].identity:
-            continue  # an identity column's sequence is an implementation detail
+            continue  # An identity column's sequence is an implementation detail.
         yield (
             context.database_name, schema_name(catalog, item), item.name, format_type(item.type), _INTEGER_BITS[item.type], 2, 0,
             str(item.start), str(item.minimum), str(item.maximum), str(item.increment), _yes(item.cycle),
@@ -521,10 +521,10 @@ def _applicable_roles(context: Context) -> Iterator[Row]:
 
 
 def _granted(catalog: Catalog, acl: Acl, owner: int) -> Iterator[tuple[str, str, str, str]]:
-    """(grantor, grantee, letter, is grantable) of an access list."""
+    """Yield (grantor, grantee, privilege code, is_grantable) for each privilege in an ACL."""
     for grantee, grantor, text in acl:
         to = "PUBLIC" if grantee == PUBLIC else owner_name(catalog, grantee)
-        held = letters_of(text)
+        held = parse_privileges(text)
         for letter in text.replace("*", ""):
             yield owner_name(catalog, grantor), to, letter, _yes(letter + "*" in held or grantee == owner)
 
@@ -534,13 +534,13 @@ def _table_privileges(context: Context, objects: Objects) -> Iterator[Row]:
     database = context.database_name
     for schema, item in _relations(context, objects):
         for grantor, grantee, letter, grantable in _granted(context.catalog, access_of(item).acl, item.owner):
-            privilege = PRIVILEGES_BY_LETTER[letter]
+            privilege = PRIVILEGES_BY_CODE[letter]
             yield (grantor, grantee, database, schema, item.name, privilege, grantable, _yes(letter == "r"))
 
 
 @rows_by_object(SCHEMA, "column_privileges", "role_column_grants", keys=("table_name",))
 def _column_privileges(context: Context, objects: Objects) -> Iterator[Row]:
-    """What is granted on the whole relation counts for each column."""
+    """Yield the column privileges. A privilege on the whole relation applies to each of its columns."""
     database = context.database_name
     for schema, item in _relations(context, objects):
         for column in item.columns:
@@ -548,8 +548,8 @@ def _column_privileges(context: Context, objects: Objects) -> Iterator[Row]:
                 continue
             acl = merged(access_of(item).acl, column.acl or ())
             for grantor, grantee, letter, grantable in _granted(context.catalog, acl, item.owner):
-                if letter in ALL_LETTERS["column"]:
-                    privilege = PRIVILEGES_BY_LETTER[letter]
+                if letter in ALL_PRIVILEGES["column"]:
+                    privilege = PRIVILEGES_BY_CODE[letter]
                     yield (grantor, grantee, database, schema, item.name, column.name, privilege, grantable)
 
 

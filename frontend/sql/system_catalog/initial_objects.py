@@ -1,13 +1,15 @@
-"""What every database has from the start, for pg_dump to leave it out: first privileges, and the schema sys as an extension's.
+"""Describes the initial contents of every database, so that pg_dump omits them.
 
-That extension is PL/pgSQL's, which every PostgreSQL lists: what a program writes down of a schema here, with the extensions that it has, loads into any other.
+These are the initial privileges, and the schema sys, which is reported as part of an extension. That extension is
+plpgsql, which every PostgreSQL installation lists, so a schema dumped from Boreal with its list of extensions loads
+into any PostgreSQL.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from frontend.access.privileges import OWN_RELATION_ACL, first_acls
+from frontend.access.privileges import OWN_RELATION_ACL, initial_acls
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.procs import SYS_PROCS
@@ -37,7 +39,7 @@ _CLASSES = {"schema": NAMESPACE_OID, "relation": CLASS_OID, "function": PROC_OID
 @rows_of("pg_catalog", "pg_init_privs")
 def _pg_init_privs(context: Context) -> Iterator[Row]:
     first = bootstrap_catalog()
-    for (kind, oid), acl in first_acls().items():
+    for (kind, oid), acl in initial_acls().items():
         yield (oid, _CLASSES[kind], 0, "i", acl_texts(first, acl))
     for relation in registry.all_relations():
         if relation.schema == "sys":
@@ -46,7 +48,7 @@ def _pg_init_privs(context: Context) -> Iterator[Row]:
     if public is not None and (public.is_initial or public.oid == PUBLIC_OID):
         yield (public.oid, NAMESPACE_OID, 0, "i", acl_texts(first, first.objects[PUBLIC_OID].acl))
     for extension in context.catalog.extensions.values():
-        for oid in extension.relations:  # a dump has what differs from this
+        for oid in extension.relations:  # pg_dump writes only the privileges that differ from these.
             yield (oid, CLASS_OID, 0, "e", acl_texts(context.catalog, context.catalog.objects[oid].acl))
 
 
@@ -86,7 +88,7 @@ def _pg_available_extension_versions(context: Context) -> Iterator[Row]:
 
 
 def extension_members(context: Context) -> Iterator[Row]:
-    """Rows of pg_depend for what belongs to extensions."""
+    """Yield the pg_depend rows for objects that belong to extensions."""
     members = [(NAMESPACE_OID, SYS_SCHEMA_OID)]
     members += [(CLASS_OID, relation.oid) for relation in registry.all_relations() if relation.schema == "sys"]
     members += [(PROC_OID, proc.oid) for proc in SYS_PROCS]

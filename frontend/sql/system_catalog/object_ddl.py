@@ -1,6 +1,7 @@
-"""SQL text that defines catalog objects, as PostgreSQL's pg_get_constraintdef, pg_get_indexdef and pg_get_viewdef print it.
+"""The DDL text of catalog objects, as PostgreSQL's pg_get_constraintdef, pg_get_indexdef and pg_get_viewdef print it.
 
-Names are qualified where the search path does not find them, except where PostgreSQL always qualifies (the table of an index).
+A name is schema-qualified if it is not visible in the search path, and wherever PostgreSQL always qualifies it (the
+table of an index).
 """
 
 from __future__ import annotations
@@ -42,14 +43,14 @@ _FUNCTION_CALL = re.compile(r'[a-z_"][\w".]*\(.*\)\Z', re.IGNORECASE | re.DOTALL
 
 
 def schema_name(catalog: Catalog, item: Relation | UserType) -> str:
-    """The name of the relation's or type's schema."""
+    """Return the name of the schema that contains a relation or type."""
     schema = catalog.objects[item.schema]
     assert isinstance(schema, Schema)
     return schema.name
 
 
 def is_visible(context: Context, item: Relation) -> bool:
-    """Whether the relation is what its name alone means under the search path."""
+    """Check whether the relation's unqualified name resolves to it under the search path."""
     catalog = context.catalog
     for name in context.search_path:
         schema = catalog.schema(name)
@@ -60,25 +61,25 @@ def is_visible(context: Context, item: Relation) -> bool:
 
 
 def relation_text(context: Context, item: Relation) -> str:
-    """The relation's name as SQL text, qualified unless it is visible."""
+    """Return the relation's name as SQL text, schema-qualified unless it is visible in the search path."""
     if is_visible(context, item):
         return quote_identifier(item.name)
     return f"{quote_identifier(schema_name(context.catalog, item))}.{quote_identifier(item.name)}"
 
 
 def column_list(columns: Items[Column], numbers: Items[int]) -> str:
-    """Column names by attribute number, separated by commas."""
+    """Return the quoted names of the columns with these attribute numbers, separated by commas."""
     return ", ".join(quote_identifier(columns[number - 1].name) for number in numbers)
 
 
 _CAST_TO_QUALIFIED = re.compile(
     r"""'(?:[^']|'')*'|"(?:[^"]|"")*"(?!\.)|::((?:"(?:[^"]|"")*"|[\w$]+)\.(?:"(?:[^"]|"")*"|[\w$]+))"""
 )
-"""String literals and quoted names, which are passed over, or the type of a cast with its schema."""
+"""Matches the schema-qualified type of a cast. Also matches string literals and quoted names, to skip them."""
 
 
 _VALUE = re.compile(r"""'(?:[^']|'')*'|"(?:[^"]|"")*"|\bvalue\b""")
-"""The same, or what a domain's check is about."""
+"""Matches `value` in a domain's CHECK expression. Also matches string literals and quoted names, to skip them."""
 
 
 def _with_short_types(context: Context, text: str) -> str:
@@ -95,21 +96,24 @@ def _with_short_types(context: Context, text: str) -> str:
 
 
 def type_text(context: Context, oid: int, typmod: int | None = None) -> str:
-    """format_type: a type's name as SQL text, qualified unless the search path finds it."""
+    """Return a type's name as format_type does, schema-qualified unless it is visible in the search path."""
     from frontend.sql.binder.types import Types
 
     return Types(context.catalog).written(oid, context.search_path, typmod)
 
 
 def expression_text(context: Context, text: str) -> str:
-    """A stored expression as it reads under the search path: types, regclass constants and functions lose a schema that is not needed."""
+    """Return a stored expression without the schema qualifiers that the search path makes unnecessary.
+
+    This applies to types, regclass constants and functions.
+    """
     if context.catalog.extensions or any(isinstance(item, UserRange) for item in context.catalog.types):
         text = _without_schemas(context, text)
     return _shortened(context, text)
 
 
 def _shortened(context: Context, text: str) -> str:
-    """An expression or a query without the schemas of types and regclass constants that are found anyway."""
+    """Remove unnecessary schemas from the types and regclass constants in an expression or query."""
     text = _with_short_types(context, text)
     if "::regclass" not in text:
         return text
@@ -127,13 +131,13 @@ def _shortened(context: Context, text: str) -> str:
 
 
 def _without_schemas(context: Context, text: str) -> str:
-    """The text without the schemas of functions that are found anyway. All else stays as it is printed: only the names are cut out."""
+    """Remove unnecessary schemas from function calls, leaving the rest of the text exactly as it is."""
     from frontend.sql.deparse.stored_text import parsed_expression, walk
 
     places = [
         (node.position - 1, f"{quote_identifier(node.names[0])}.")
         for node in walk(parsed_expression(text))
-        if isinstance(node, FunctionCall) and is_found_anyway(context, node.names)
+        if isinstance(node, FunctionCall) and is_function_visible(context, node.names)
     ]
     for place, qualifier in sorted(places, reverse=True):
         if text.startswith(qualifier, place):
@@ -141,8 +145,8 @@ def _without_schemas(context: Context, text: str) -> str:
     return text
 
 
-def is_found_anyway(context: Context, names: Items[str]) -> bool:
-    """Whether a function of an extension or of a range type is found without the schema that it is written with."""
+def is_function_visible(context: Context, names: Items[str]) -> bool:
+    """Check whether a qualified extension function or range constructor also resolves without its schema."""
     if len(names) != 2:
         return False
     if extension_function(context.catalog, context.search_path, names[1:]) is not None:
@@ -158,12 +162,12 @@ def is_found_anyway(context: Context, names: Items[str]) -> bool:
 def constraint_definition(
     context: Context, table: Table | Domain, constraint: Constraint, *, readable: bool = False
 ) -> str:
-    """pg_get_constraintdef."""
+    """Return a constraint's definition, as pg_get_constraintdef does. `readable` selects pretty-printing."""
     if constraint.kind == "c":
         condition = parenthesised(expression_text(context, constraint.expression or ""))
         if readable:
             condition = pretty(condition)
-        if isinstance(table, Domain):  # printed anew it looks like a column
+        if isinstance(table, Domain):  # Pretty-printing turns VALUE into lowercase, like a column name.
             condition = _VALUE.sub(lambda match: match[0].upper() if match[0] == "value" else match[0], condition)
         text = f"CHECK ({condition})"
         return text + " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not constraint.validated)
@@ -204,7 +208,7 @@ def constraint_definition(
 
 
 def _stands_alone(text: str) -> bool:
-    """Whether a stored condition is a column or a call."""
+    """Check whether a stored condition is a single column or function call."""
     from frontend.sql.binder.stored_expressions import parse_stored
     from frontend.sql.deparse.statements import is_call
     from frontend.sql.parser import syntax
@@ -214,12 +218,12 @@ def _stands_alone(text: str) -> bool:
 
 
 def parenthesised(text: str) -> str:
-    """The expression in one pair of parentheses of its own."""
+    """Return the expression enclosed in parentheses, adding a pair only if it has none."""
     return text if _is_parenthesised(text) else f"({text})"
 
 
 def pretty(text: str) -> str:
-    """A stored expression with parentheses that only make precedence plain left out, as PostgreSQL's pretty-printing does."""
+    """Return a stored expression without redundant parentheses, as PostgreSQL's pretty-printing does."""
     from frontend.sql.binder.stored_expressions import parse_stored
     from frontend.sql.deparse.statements import deparse_expression
 
@@ -227,7 +231,7 @@ def pretty(text: str) -> str:
 
 
 def _is_parenthesised(text: str) -> bool:
-    """Whether the first parenthesis closes with the last character."""
+    """Check whether the text starts with a parenthesis that is closed by its last character."""
     if not text.startswith("(") or not text.endswith(")"):
         return False
     depth = 0
@@ -261,7 +265,7 @@ def _option_value(value: str) -> str:
 
 
 def index_column_definition(context: Context, index: Index, position: int, *, readable: bool = False) -> str:
-    """pg_get_indexdef with a column number (from 1): the key or included column without its options."""
+    """Return a key or included column without its options, as pg_get_indexdef does for a 1-based `position`."""
     table = context.catalog.table(index.table)
     if position <= len(index.key):
         return _key_text(context, table, index.key[position - 1], readable=readable)
@@ -293,7 +297,10 @@ def _operator_class_text(context: Context, name: str) -> str:
 
 
 def index_definition(context: Context, index: Index, *, qualified: bool = True) -> str:
-    """pg_get_indexdef."""
+    """Return the CREATE INDEX statement of an index, as pg_get_indexdef does.
+
+    With `qualified` False, return the pretty-printed form, which qualifies the table name only if necessary.
+    """
     catalog = context.catalog
     table = catalog.table(index.table)
     name = f"{quote_identifier(schema_name(catalog, table))}.{quote_identifier(table.name)}"
@@ -332,7 +339,7 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
 
 
 def view_definition(context: Context, view: AnyView, *, readable: bool = False) -> str:
-    """pg_get_viewdef: the query, with schemas only where the search path needs them, and a semicolon."""
+    """Return a view's query as pg_get_viewdef does: schemas only where needed, and a final semicolon."""
     from frontend.sql.deparse.layout import deparse_view
     from frontend.sql.deparse.stored_text import parse_view, walk
     from frontend.sql.parser.syntax import TableItem
@@ -348,7 +355,7 @@ def view_definition(context: Context, view: AnyView, *, readable: bool = False) 
                 tables[id(node)] = [column.name for column in found.columns if not column.dropped]
             if (found is not None and is_visible(context, found)) or node.relation.schema == "pg_catalog":
                 node.relation.schema = None
-        elif isinstance(node, FunctionCall) and is_found_anyway(context, node.names):
+        elif isinstance(node, FunctionCall) and is_function_visible(context, node.names):
             node.names = node.names[1:]
     names = [column.name for column in view.columns]
     text = deparse_view(query, names, lambda item: tables.get(id(item), ()), pretty=readable)
@@ -356,13 +363,13 @@ def view_definition(context: Context, view: AnyView, *, readable: bool = False) 
 
 
 def acl_texts(catalog: Catalog, acl: Items[tuple[int, int, str]] | None) -> list[str] | None:
-    """Format an ACL as aclitem texts, without HISTORY."""
+    """Format an ACL as aclitem strings, omitting the HISTORY privilege. Return None for a default ACL."""
     if acl is None:
         return None
     return [
         f"{'' if grantee == 0 else _role_name(catalog, grantee)}={letters}/{_role_name(catalog, grantor)}"
         for grantee, grantor, stored in acl
-        if (letters := stored.partition(HISTORY)[0])  # it is the last code of an entry
+        if (letters := stored.partition(HISTORY)[0])  # HISTORY is always the last privilege code of an entry.
     ]
 
 
@@ -372,5 +379,5 @@ def _role_name(catalog: Catalog, oid: int) -> str:
 
 
 def not_null_name(table: Table, column: Column) -> str:
-    """The name that PostgreSQL 16 makes up for a NOT NULL."""
+    """Return the name that PostgreSQL 16 generates for a NOT NULL constraint."""
     return f"{table.schema}_{table.oid}_{column.number}_not_null"

@@ -1,7 +1,7 @@
-"""Names of catalog objects as reg* values print and read them: regclass, regnamespace, regrole, regtype, regproc(edure), regoper…
+"""Text input and output of the reg* types: regclass, regnamespace, regrole, regtype, regprocedure, regoper and others.
 
-`regclass` prints the name alone where the search path finds it, with its schema otherwise, as PostgreSQL does. Importing the
-module installs the resolvers into the types registry.
+As in PostgreSQL, `regclass` prints a name without its schema if it is visible in the search path. Importing this module
+installs the resolvers in the type registry.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from storage.catalog.objects import CompositeType, Relation, Role, Schema
 
 
 def split_name(text: str) -> list[str]:
-    """A possibly qualified and quoted name as its parts; 42602 where it is malformed."""
+    """Split a possibly qualified and quoted name into its parts. Raise 42602 if it is malformed."""
     parts: list[str] = []
     place, length = 0, len(text)
     while True:
@@ -59,7 +59,7 @@ def split_name(text: str) -> list[str]:
 
 
 def _builtin_name(text: str) -> str | None:
-    """The last part of a name of something that only pg_catalog has; None where another schema is named."""
+    """Return the last part of a pg_catalog object's name, or None if the name has another schema."""
     parts = split_name(text)
     return parts[-1] if len(parts) == 1 or parts[-2] == "pg_catalog" else None
 
@@ -68,7 +68,7 @@ def _builtin_name(text: str) -> str | None:
 
 
 def composite_of(relation: int, context: Context) -> CompositeType | None:
-    """The composite type whose row of pg_class this is."""
+    """Return the composite type whose pg_class entry has the OID `relation`, or None."""
     for made in context.catalog.types:
         if isinstance(made, CompositeType) and made.relation == relation:
             return made
@@ -76,7 +76,7 @@ def composite_of(relation: int, context: Context) -> CompositeType | None:
 
 
 def relation_to_text(oid: int, context: Context) -> str | None:
-    """The relation's name as the session would write it."""
+    """Return a relation's name, qualified if it is not visible in the search path, or None if unknown."""
     item = context.catalog.objects.get(oid)
     if item is not None:
         return relation_text(context, item) if isinstance(item, Relation) else None
@@ -92,7 +92,11 @@ def relation_to_text(oid: int, context: Context) -> str | None:
 
 
 def find_relation_oid(parts: list[str], context: Context) -> int | None:
-    """The OID of a relation by its name's parts, None where there is none. 42501 for a schema that is named and may not be used."""
+    """Return the OID of the relation with this dotted name, or None if there is none.
+
+    Raises:
+        SqlError: 42501 if the name has a schema on which the current role lacks USAGE.
+    """
     catalog = context.catalog
     for schema_name in (parts[-2],) if len(parts) > 1 else context.search_path:
         system = registry.find(schema_name, parts[-1])
@@ -111,7 +115,7 @@ def find_relation_oid(parts: list[str], context: Context) -> int | None:
 
 
 def relation_from_text(text: str, context: Context) -> int:
-    """The OID of a relation by name; 42P01 where there is none."""
+    """Return the OID of the relation with this name. Raise 42P01 if there is none."""
     parts = split_name(text)
     if len(parts) > 3:
         raise SqlError("42601", f"improper relation name (too many dotted names): {text}")
@@ -126,7 +130,7 @@ def relation_from_text(text: str, context: Context) -> int:
 
 
 def schema_to_text(oid: int, context: Context) -> str | None:
-    """The schema's name."""
+    """Return the name of the schema with this OID, or None."""
     for name, system_oid in registry.SYSTEM_SCHEMAS.items():
         if system_oid == oid:
             return name
@@ -135,7 +139,7 @@ def schema_to_text(oid: int, context: Context) -> str | None:
 
 
 def schema_from_text(text: str, context: Context) -> int:
-    """The OID of a schema; 3F000 where there is none."""
+    """Return the OID of the schema with this name. Raise 3F000 if there is none."""
     name = split_name(text)[-1]
     if name in registry.SYSTEM_SCHEMAS:
         return registry.SYSTEM_SCHEMAS[name]
@@ -146,13 +150,13 @@ def schema_from_text(text: str, context: Context) -> int:
 
 
 def role_to_text(oid: int, context: Context) -> str | None:
-    """The role's name."""
+    """Return the name of the role with this OID, or None."""
     item = context.catalog.objects.get(oid)
     return quote_identifier(item.name) if isinstance(item, Role) else None
 
 
 def role_from_text(text: str, context: Context) -> int:
-    """The OID of a role; 42704 where there is none."""
+    """Return the OID of the role with this name. Raise 42704 if there is none."""
     name = split_name(text)[-1]
     role = context.catalog.role(name)
     if role is None:
@@ -161,7 +165,7 @@ def role_from_text(text: str, context: Context) -> int:
 
 
 def collation_to_text(oid: int, context: Context) -> str | None:
-    """The collation's name."""
+    """Return the name of the collation with this OID, or None."""
     for row in catalog_rows.builtin_rows("pg_collation"):
         if row[0] == oid:
             return quote_identifier(row[1])
@@ -169,7 +173,7 @@ def collation_to_text(oid: int, context: Context) -> str | None:
 
 
 def collation_from_text(text: str, context: Context) -> int:
-    """The OID of a collation; 42704 where there is none."""
+    """Return the OID of the collation with this name. Raise 42704 if there is none."""
     name = _builtin_name(text)
     for row in catalog_rows.builtin_rows("pg_collation"):
         if row[1] == name:
@@ -183,7 +187,10 @@ def collation_from_text(text: str, context: Context) -> int:
 
 
 def type_to_text(oid: int, context: Context) -> str | None:
-    """format_type without a modifier; row types by their relation's name."""
+    """Return a type's name as format_type does without a modifier, or None if the OID is unknown.
+
+    A row type has the name of its relation.
+    """
     if is_known_type(oid):
         return format_type(oid)
     name = _system_types().get(oid)
@@ -200,7 +207,7 @@ def _system_types() -> dict[int, str]:
 
 
 def type_from_text(text: str, context: Context) -> int:
-    """The OID of a type by its SQL or internal name; 42704 where there is none."""
+    """Return the OID of the type with this SQL or internal name. Raise 42704 if there is none."""
     name = text.strip()
     base = name.split("(", 1)[0].strip() if name.endswith(")") else name
     bare = base.removeprefix("pg_catalog.")
@@ -229,7 +236,7 @@ def type_from_text(text: str, context: Context) -> int:
 
 
 def procedure_to_text(oid: int, context: Context) -> str | None:
-    """regprocedure: name(argument types)."""
+    """Format a regprocedure as `name(argument types)`, or return None if the OID is unknown."""
     try:
         proc = proc_by_oid(oid)
     except KeyError:
@@ -243,7 +250,7 @@ def procedure_to_text(oid: int, context: Context) -> str | None:
 
 
 def procedure_from_text(text: str, context: Context) -> int:
-    """regprocedure: the one function with these argument types."""
+    """Parse a regprocedure: return the OID of the function with this signature, or raise 42883."""
     name, separator, rest = text.partition("(")
     if not separator or not rest.rstrip().endswith(")"):
         raise SqlError("22P02", "expected a left parenthesis")
@@ -256,7 +263,7 @@ def procedure_from_text(text: str, context: Context) -> int:
 
 
 def operator_to_text(oid: int, context: Context) -> str | None:
-    """regoper: the operator's name, qualified where it is overloaded."""
+    """Format a regoper as the operator's name, qualified if overloaded. Return None if the OID is unknown."""
     try:
         name = operator_by_oid(oid).name
     except KeyError:
@@ -265,7 +272,7 @@ def operator_to_text(oid: int, context: Context) -> str | None:
 
 
 def operator_from_text(text: str, context: Context) -> int:
-    """regoper: the one operator of that name."""
+    """Parse a regoper: return the operator's OID. Raise 42883 if there is none, 42725 if it is overloaded."""
     found = operators_by_name(text.strip().removeprefix("pg_catalog."))
     if not found:
         raise SqlError("42883", f"operator does not exist: {text}")
@@ -275,7 +282,7 @@ def operator_from_text(text: str, context: Context) -> int:
 
 
 def signature_to_text(oid: int, context: Context) -> str | None:
-    """regoperator: name(left,right)."""
+    """Format a regoperator as `name(left,right)`, or return None if the OID is unknown."""
     try:
         operator = operator_by_oid(oid)
     except KeyError:
@@ -285,7 +292,7 @@ def signature_to_text(oid: int, context: Context) -> str | None:
 
 
 def signature_from_text(text: str, context: Context) -> int:
-    """regoperator: the operator on exactly these types."""
+    """Parse a regoperator: return the OID of the operator on exactly these types, or raise 42883."""
     name, _, rest = text.partition("(")
     types = [part.strip() for part in rest.rstrip().removesuffix(")").split(",")]
     if len(types) != 2:

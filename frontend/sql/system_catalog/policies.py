@@ -1,4 +1,4 @@
-"""Row level security in the catalogue: pg_policy, pg_policies, row_security_active()."""
+"""Row-level security in the system catalog: pg_policy, pg_policies and row_security_active()."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def _pg_policies(context: Context) -> Iterator[Row]:
 
 @scalar("row_security_active(oid)", "row_security_active(text)", context=True)
 def row_security_active(context: Context, relation: int | str) -> bool | None:
-    """Whether the current role meets policies on the table; NULL for an unknown OID."""
+    """Check whether the table's policies apply to the current role. Return NULL for an unknown OID."""
     from frontend.access.privileges import is_secured
 
     if isinstance(relation, str):

@@ -1,8 +1,8 @@
-"""The letters by which access lists name privileges."""
+"""The one-character privilege codes used in ACLs, and their SQL names."""
 
 from __future__ import annotations
 
-PRIVILEGES_BY_LETTER = {
+PRIVILEGES_BY_CODE = {
     "r": "SELECT",
     "a": "INSERT",
     "w": "UPDATE",

@@ -1,6 +1,7 @@
-"""Publications in the catalogue: pg_publication and what hangs on it, pg_get_publication_tables(), pg_relation_is_publishable().
+"""Publications in the system catalog: pg_publication and its related relations and functions.
 
-What a publication says of one table is asked here by DDL and by the stream of changes, too.
+The functions include pg_get_publication_tables() and pg_relation_is_publishable(). DDL and the CDC stream also use this
+module to find out how a publication applies to a table.
 """
 
 from __future__ import annotations
@@ -27,16 +28,20 @@ from storage.catalog.objects import (
     is_temporary,
 )
 
-# ── what a publication says of a table ──────────────────────────────────────────────────────────────────────────────
+# ── how a publication applies to a table ────────────────────────────────────────────────────────────────────────────
 
 
 def is_publishable(table: Table) -> bool:
-    """Whether a publication can have the table. Those that it cannot have PostgreSQL does not send, and nobody who follows expects them."""
+    """Check whether a publication can include the table.
+
+    PostgreSQL does not replicate unlogged tables, temporary tables or materialized views, so subscribers do not expect
+    them.
+    """
     return not (table.unlogged or is_temporary(table.oid) or isinstance(table, MaterializedView))
 
 
 def publishes(publication: Publication, table: Table) -> bool:
-    """Whether the table is in the publication: by name, with its schema, or with all others."""
+    """Check whether the publication includes the table: by name, by its schema, or FOR ALL TABLES."""
     return is_publishable(table) and (
         publication.all_tables
         or any(entry.schema == table.schema for entry in publication.schemas)
@@ -45,14 +50,17 @@ def publishes(publication: Publication, table: Table) -> bool:
 
 
 def entry_of(publication: Publication, table: Table) -> PublishedRelation | None:
-    """The entry whose filter and column list count; none where the publication has the table's whole schema."""
+    """Return the entry whose row filter and column list apply to the table.
+
+    Return None if the publication does not name the table, or includes the table's whole schema.
+    """
     if any(entry.schema == table.schema for entry in publication.schemas):
         return None
     return next((entry for entry in publication.tables if entry.table == table.oid), None)
 
 
 def published_columns(table: Table, entry: PublishedRelation | None) -> tuple[int, ...]:
-    """Attribute numbers of the columns that are sent, in order; dropped and generated ones never are."""
+    """Return the attribute numbers of the published columns, in order, excluding dropped and generated ones."""
     listed = None if entry is None else entry.columns
     return tuple(
         [
@@ -64,14 +72,14 @@ def published_columns(table: Table, entry: PublishedRelation | None) -> tuple[in
 
 
 def bound_filter(catalog: Catalog, table: Table, text: str) -> BoundExpression:
-    """A stored row filter over the columns of its table, whose ids are their numbers."""
+    """Bind a stored row filter over its table. The column ids are the attribute numbers."""
     return bind_expression(
         parse_stored(text), catalog, ("pg_catalog",), plain_context(catalog), "PUBLICATION WHERE", table=table
     )
 
 
 def needed_columns(catalog: Catalog, entry: PublishedRelation) -> set[int]:
-    """Attribute numbers that the column list and the row filter name."""
+    """Return the attribute numbers that the entry's column list and row filter use."""
     used = set(entry.columns or ())
     if entry.filter is not None:
         used.update(bound_filter(catalog, catalog.table(entry.table), entry.filter).columns_used)
@@ -79,7 +87,7 @@ def needed_columns(catalog: Catalog, entry: PublishedRelation) -> set[int]:
 
 
 def published_tables(catalog: Catalog, publication: Publication) -> list[Table]:
-    """The publication's tables: those that it names first, then those of its schemas."""
+    """Return the publication's tables: first those that it names, then those in its schemas."""
     every = [item for item in catalog.objects.values() if isinstance(item, Table) and is_publishable(item)]
     if publication.all_tables:
         return every
@@ -131,7 +139,7 @@ def _pg_publication_tables(context: Context) -> Iterator[Row]:
 
 
 def describe_entry(context: Context, oid: int) -> str | None:
-    """What pg_describe_object calls a table or a schema in a publication."""
+    """Return pg_describe_object's text for a publication's table or schema entry, or None if unknown."""
     catalog = context.catalog
     for item in catalog.publications:
         entries = {table.oid: f"table {relation_text(context, catalog.table(table.table))}" for table in item.tables}
@@ -146,7 +154,11 @@ def describe_entry(context: Context, oid: int) -> str | None:
 
 @set_returning("pg_get_publication_tables(_text)", context=True)
 def pg_get_publication_tables(context: Context, names: list[str | None]) -> Iterator[tuple[Any, ...]]:
-    """(publication, table, attribute numbers, filter) of every table in these publications. 42704 where one does not exist."""
+    """Yield (publication OID, table OID, attribute numbers, filter) for each table in these publications.
+
+    Raises:
+        SqlError: 42704 if a publication does not exist.
+    """
     catalog = context.catalog
     publications = []
     for name in flatten(names):
@@ -173,7 +185,7 @@ def pg_relation_is_publishable(context: Context, oid: int) -> bool | None:
 
 @scalar("pg_get_replica_identity_index(regclass)", context=True)
 def pg_get_replica_identity_index(context: Context, oid: int) -> int | None:
-    """The index whose key tells followers which row was changed; NULL where none does."""
+    """Return the OID of the index whose key identifies changed rows to subscribers, or NULL if there is none."""
     table = context.catalog.objects.get(oid)
     if not isinstance(table, Table):
         return None
@@ -182,7 +194,10 @@ def pg_get_replica_identity_index(context: Context, oid: int) -> int | None:
 
 
 def identity_index(catalog: Catalog, table: Table) -> Index | None:
-    """The index that is the table's replica identity: the primary key's, or the one that ALTER TABLE said, while it is there."""
+    """Return the table's replica identity index, or None.
+
+    This is the primary key's index by default, or the index set by ALTER TABLE for as long as it exists.
+    """
     if table.replica_identity == "d":
         return next((index for index in catalog.indexes_of(table) if index.primary), None)
     if table.replica_identity == "i" and table.replica_index in table.indexes:

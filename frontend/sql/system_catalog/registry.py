@@ -2,15 +2,15 @@
 
     binder ──find("pg_catalog", "pg_class")──▶ VirtualRelation ──rows(context)──▶ tuples in column order
 
-Every relation that PostgreSQL 16 has exists here with PostgreSQL's OID and full column list (`facts.py`). What its rows are
-is said by a function registered with `@rows_of`; a relation without one is empty, because nothing that it could list exists
-in Boreal (foreign servers, large objects …).
+Every system relation of PostgreSQL 16 exists here, with PostgreSQL's OID and full column list (`facts.py`). A function
+registered with `@rows_of` computes its rows. A relation without such a function is empty, because Boreal has none of
+the objects that it would list (foreign servers, large objects and so on).
 
-Most rows depend on nothing but the catalog, which is immutable: they are computed once a catalog and kept until another
-catalog is asked about (`from_catalog=True`). Such relations also answer equality look-ups (`lookup`) from an index that is
-built when a column is first looked up, so that the nested loops of psql and the drivers do not scan. A relation that is
-registered with `@rows_by_object` answers a look-up by a table's name or OID from that table alone, so the first query
-after DDL does not cost in proportion to the database.
+Most rows depend only on the catalog, which is immutable, so they are computed once per catalog and cached until a
+different catalog is queried (`from_catalog=True`). Such relations also answer equality lookups (`lookup`) from an index
+that is built on the first lookup of a column, so that the nested loops in psql's and drivers' queries do not scan. A
+relation registered with `@rows_by_object` answers a lookup by a table's name or OID from that table alone, so the cost
+of the first query after DDL does not grow with the size of the database.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import Any
 
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
-from frontend.evaluation.safepoints import FOR_ALL
+from frontend.evaluation.safepoints import SHARED_CACHE_BUILDERS
 from frontend.sql.plan.virtual_relations import Reading
 from frontend.sql.system_catalog.visibility import RULES, Shown, shown_to
 from frontend.types.arrays import flatten
@@ -50,11 +50,11 @@ SYSTEM_SCHEMAS: dict[str, int] = {
     "information_schema": INFORMATION_SCHEMA_OID,
     "sys": SYS_SCHEMA_OID,
 }
-"""The schemas that every database has and nobody can change, by name."""
+"""The OIDs, by name, of the read-only schemas that every database has."""
 
 FIRST_SYS_RELATION_OID = 15000
 
-# Modules whose import registers rows, in the order of the chapters.
+# Modules that register row functions when they are imported, ordered by topic.
 _ROW_MODULES = (
     "frontend.sql.system_catalog.builtin_objects",
     "frontend.sql.system_catalog.relations",
@@ -75,23 +75,23 @@ _ROW_MODULES = (
 )
 
 
-DATABASES_KEPT_MAX = 8
-"""Rows are kept for the catalogues of so many databases."""
+CACHED_DATABASES_MAX = 8
+"""Maximum number of databases for whose catalogs a relation caches rows."""
 _OWN = 0
-"""In place of a database's OID: a catalogue that only one session has."""
+"""The cache key, in place of a database OID, for a catalog that is private to one session."""
 
 
 PARTIAL_LOOKUPS_MAX = 64
-"""After so many different look-ups in one catalog, computing all rows once is cheaper than going on."""
+"""After this many distinct lookups in one catalog, computing all rows once is cheaper than further lookups."""
 
 
-class _Kept:
-    """What has been computed of a relation for one catalog and, where the rows depend on it, one search path.
+class _RowCache:
+    """A relation's cached results for one catalog and, if the rows depend on it, one search path.
 
     Attributes:
-        rows: all rows; None until a statement needs them.
-        indexes: of `rows`, by column position (from 0) and value.
-        found: results of the look-ups that were answered without `rows`, by column position and value.
+        rows: All rows, or None until a statement needs them.
+        indexes: Indexes over `rows`, by column position (from 0) and value.
+        found: Results of lookups that were answered without `rows`, by column position and value.
     """
 
     __slots__ = ("catalog", "found", "indexes", "rows", "search_path")
@@ -108,11 +108,11 @@ class VirtualRelation:
     """One system relation.
 
     Attributes:
-        oid, schema, name: PostgreSQL's own, `schema_oid` included.
-        columns: (name, type OID, typmod); attribute numbers count from 1.
-        row_type: OID of its row type, 0 for relations of sys.
-        not_null: for each column, whether pg_attribute calls it not null.
-        conditioned, order, lookup_keys: see `frontend.sql.plan.virtual_relations`.
+        oid, schema, schema_oid, name: The same as in PostgreSQL.
+        columns: (name, type OID, typmod) of each column. Attribute numbers start at 1.
+        row_type: OID of the relation's row type; 0 for relations in sys.
+        not_null: For each column, whether pg_attribute reports it as NOT NULL.
+        conditioned, order, lookup_keys: See `frontend.sql.plan.virtual_relations`.
     """
 
     __slots__ = (
@@ -145,35 +145,35 @@ class VirtualRelation:
         self._rows_about: ObjectRowsFunction | None = None
         self.lookup_keys: frozenset[int] = frozenset()
         self._overlay: Overlay | None = None
-        self._kept: dict[int, _Kept] = {}
+        self._kept: dict[int, _RowCache] = {}
 
     def __repr__(self) -> str:
         return f"<VirtualRelation {self.schema}.{self.name}>"
 
     @property
     def is_indexed(self) -> bool:
-        """Whether `lookup` costs less than all rows."""
+        """Return True if `lookup` is cheaper than reading all rows."""
         return self._from_catalog and self._rows is not None
 
     @property
     def is_table(self) -> bool:
-        """Whether it is a table in PostgreSQL, and so has system columns; the others are views."""
+        """Return True if PostgreSQL has this relation as a table, with system columns, rather than as a view."""
         return self.schema != "sys" and self.oid not in catalog_rows.system_view_oids()
 
     @property
     def description(self) -> str:
-        """What the relation is, from the docstring of its row function."""
+        """Return the relation's description, which is the docstring of its row function."""
         function = self._rows or self._batches
         return (inspect.getdoc(function) or "") if function is not None else ""
 
     def rows(self, context: Context) -> Iterable[Row]:
-        """The rows as the session sees them now, one value a declared column. The list must not be changed."""
+        """Return the rows visible to the session, with one value per column. Callers must not modify the list."""
         rows = self._all_rows(context)
         shown = self._shown(context)
         return rows if shown is None else [seen for row in rows if (seen := shown(row)) is not None]
 
     def batches(self, context: Context, reading: Reading) -> Iterable[list[Row]]:
-        """Its rows, as far as a statement wants them."""
+        """Return batches of rows, limited to what the statement requests in `reading`."""
         assert self._batches is not None
         return self._batches(context, reading)
 
@@ -195,22 +195,24 @@ class VirtualRelation:
         rows, overlay = self._kept_rows(self._current(context), context), self._overlay
         return rows if overlay is None else [overlay(row, context) for row in rows]
 
-    def _current(self, context: Context) -> _Kept:
-        """Return what is kept for the session's catalog.
+    def _current(self, context: Context) -> _RowCache:
+        """Return the row cache for the session's catalog.
 
-        All sessions share it, and a statement may be interrupted anywhere, so only complete results are put in.
+        All sessions share the cache and a statement can be interrupted at any point, so only complete results may be
+        stored in it.
         """
         catalog, path = context.catalog, context.search_path if self._by_search_path else None
-        place = catalog.database_oid if catalog.version >= 0 else _OWN  # which does not displace that of all others
+        # A session's private catalog must not evict the cache of the shared one.
+        place = catalog.database_oid if catalog.version >= 0 else _OWN
         kept = self._kept.get(place)
         if kept is None or kept.catalog is not catalog or kept.search_path != path:
-            kept = _Kept(catalog, path)
-            if place not in self._kept and len(self._kept) >= DATABASES_KEPT_MAX:
+            kept = _RowCache(catalog, path)
+            if place not in self._kept and len(self._kept) >= CACHED_DATABASES_MAX:
                 self._kept = {}
             self._kept[place] = kept
         return kept
 
-    def _kept_rows(self, kept: _Kept, context: Context) -> list[Row]:
+    def _kept_rows(self, kept: _RowCache, context: Context) -> list[Row]:
         assert self._rows is not None
         if kept.rows is None:
             kept.rows = list(self._rows(context))
@@ -235,7 +237,7 @@ class VirtualRelation:
         return index.get(value, [])
 
     def lookup(self, position: int, value: Any, context: Context) -> Iterable[Row]:
-        """The rows whose column at `position` (from 0) equals `value`; NULL equals nothing."""
+        """Return the rows whose column at `position` (from 0) equals `value`. NULL matches no row."""
         if value is None:
             return ()
         if not self.is_indexed or isinstance(value, list):
@@ -252,7 +254,7 @@ class VirtualRelation:
         return [row for value in dict.fromkeys(flatten(values or [])) for row in self.lookup(position, value, context)]
 
 
-FOR_ALL.add(VirtualRelation._kept_rows, VirtualRelation._kept_lookup)
+SHARED_CACHE_BUILDERS.add(VirtualRelation._kept_rows, VirtualRelation._kept_lookup)
 
 Objects = Collection[CatalogObject | VirtualRelation]
 ObjectRowsFunction = Callable[[Context, Objects], Iterable[Row]]
@@ -261,14 +263,14 @@ ObjectRowsFunction = Callable[[Context, Objects], Iterable[Row]]
 def _objects_for(catalog: Catalog, key: object) -> Objects:
     """Return the objects that a name or an OID may refer to, and the indexes of the tables among them.
 
-    These are the relations and types of that name in any schema, or the object with that OID, or the
-    object whose row type, array type or pg_class entry has the OID.
+    For a name, these are the relations and types with that name in any schema. For an OID, it is the object with that
+    OID, or the object whose row type, array type or pg_class entry has it.
     """
     found: list[CatalogObject | VirtualRelation | None]
     if isinstance(key, str):
         found = [find(schema, key) for schema in SYSTEM_SCHEMAS]
         found += catalog.named(key)
-    elif key == 0:  # "no relation", as in the constraints of domains
+    elif key == 0:  # 0 means "no relation", as in domain constraints.
         found = [*catalog.types]
     else:
         assert isinstance(key, int)
@@ -277,19 +279,19 @@ def _objects_for(catalog: Catalog, key: object) -> Objects:
         if item is None:
             found += [each for each in catalog.types if isinstance(each, CompositeType) and each.relation == key]
     indexes = [index for each in found if isinstance(each, Table) for index in catalog.indexes_of(each)]
-    # An index may have the name of a table in another schema, and must not come twice.
+    # Remove duplicates: an index may have the same name as a table in another schema.
     return {id(each): each for each in (*found, *indexes) if each is not None}.values()
 
 
 def rows_by_object(
     schema: str, *names: str, keys: Collection[str], by_search_path: bool = False, overlay: Overlay | None = None
 ) -> Callable[[ObjectRowsFunction], ObjectRowsFunction]:
-    """Register a function that computes the rows about the objects it is given, so that a look-up need not compute all.
+    """Register a function that computes the rows for given objects, so a lookup need not compute all rows.
 
     Args:
-        keys: columns that hold the name or the OID of the object that a row is about; see `_objects_for`.
-        by_search_path: the rows also depend on the search path, as the texts of expressions do.
-        overlay: see `rows_of`.
+        keys: The columns that hold the name or OID of the object that a row describes; see `_objects_for`.
+        by_search_path: The rows also depend on the search path, as the text of expressions does.
+        overlay: See `rows_of`.
     """
 
     def register(function: ObjectRowsFunction) -> ObjectRowsFunction:
@@ -311,11 +313,12 @@ def rows_by_object(
 def rows_of(
     schema: str, *names: str, from_catalog: bool = True, overlay: Overlay | None = None
 ) -> Callable[[RowsFunction], RowsFunction]:
-    """Register the decorated function as what computes the rows of the named relations.
+    """Register the decorated function as the row function of the named relations.
 
     Args:
-        from_catalog: the rows are a function of `context.catalog` alone and may be kept for as long as it is the same.
-        overlay: puts into a kept row what changes without the catalog (row counts); must leave looked-up columns alone.
+        from_catalog: The rows depend only on `context.catalog`, and may be cached until it changes.
+        overlay: Updates a cached row with values that change independently of the catalog, such as row counts. It must
+            not change columns that are used for lookups.
     """
 
     def register(function: RowsFunction) -> RowsFunction:
@@ -334,11 +337,11 @@ def rows_of(
 def batches_of(
     schema: str, name: str, *, conditioned: Collection[str], order: str = ""
 ) -> Callable[[BatchesFunction], BatchesFunction]:
-    """The same for a relation that is too long to be read whole.
+    """Register the decorated function as the batch source of a relation that is too large to read whole.
 
     Args:
-        conditioned: columns of which the function wants to know the conditions.
-        order: the column in whose order it gives the rows.
+        conditioned: The columns whose query conditions are passed to the function.
+        order: The column by which the function orders its rows.
     """
 
     def register(function: BatchesFunction) -> BatchesFunction:
@@ -352,7 +355,7 @@ def batches_of(
     return register
 
 
-# Relations of Boreal's own: (name, type OID) of each column.
+# Boreal's own relations in schema sys, with (name, type OID) of each column.
 _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
     "jobs": (
         ("job_id", 25),
@@ -461,17 +464,17 @@ def _by_oid() -> dict[int, VirtualRelation]:
 
 
 def find(schema: str, name: str) -> VirtualRelation | None:
-    """The system relation of this schema and name, or None."""
+    """Return the system relation with this schema and name, or None."""
     return _loaded().get((schema, name)) if schema in SYSTEM_SCHEMAS else None
 
 
 def find_by_oid(oid: int) -> VirtualRelation | None:
-    """The system relation with this OID, or None."""
+    """Return the system relation with this OID, or None."""
     return _by_oid().get(oid)
 
 
 class SequenceRelation(VirtualRelation):
-    """A sequence as SELECT sees it: one row (last_value, log_cnt, is_called)."""
+    """A sequence as a relation for SELECT, with one row (last_value, log_cnt, is_called)."""
 
     __slots__ = ("_sequence",)
 
@@ -498,10 +501,10 @@ class SequenceRelation(VirtualRelation):
 
 
 def sequence_relation(schema: str, sequence: SequenceRecord) -> VirtualRelation:
-    """What FROM reads when it names a sequence."""
+    """Return the virtual relation that a query reads when its FROM clause names a sequence."""
     return SequenceRelation(schema, sequence)
 
 
 def all_relations() -> Iterable[VirtualRelation]:
-    """Every system relation."""
+    """Return all system relations."""
     return _loaded().values()

@@ -1,6 +1,6 @@
-"""pg_class, pg_attribute and what hangs on them: defaults, indexes, constraints, sequences, rules, namespaces, comments.
+"""pg_class, pg_attribute and the catalogs of defaults, indexes, constraints, sequences, rules, namespaces and comments.
 
-System relations describe themselves, too: their rows come from PostgreSQL's facts, prepared once.
+The system relations are listed too. Their rows come from PostgreSQL's built-in catalog data and are prepared once.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
 HEAP = 2
 ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742}
-"""OIDs in pg_am."""
+"""The OID of each access method in pg_am."""
 FIRST_USER_OID = 16384
 OPERATOR_CLASS_OID = 2616
 OPERATOR_FAMILY_OID = 2753
@@ -71,16 +71,16 @@ _GIN = ACCESS_METHODS["gin"]
 _TRIGRAM_CLASS = 15883
 """OID of pg_trgm's operator class for GIN indexes."""
 _EXTENDED_CLASSES = 0x80000000
-"""Of those of btree_gin: so much more than that of the class that orders the same type."""
+"""The OID of a btree_gin operator class is this offset plus the OID of the type's btree operator class."""
 
-# OIDs of things that have no record of their own: the upper half of the OID space, derived from their owner's OID.
+# Objects without their own catalog record get OIDs in the upper half of the OID space, derived from their parent's OID.
 _DEFAULT_BASE = 0x80000000
 _RULE_BASE = 0xC0000000
 _COLUMNS_MAX = 1600
 
 
 def class_of(item: CatalogObject) -> int:
-    """OID of the system relation that lists objects of this kind."""
+    """Return the OID of the system relation that lists objects of this kind."""
     match item:
         case Schema():
             return NAMESPACE_OID
@@ -98,17 +98,17 @@ def class_of(item: CatalogObject) -> int:
 
 
 def default_oid(table_oid: int, number: int) -> int:
-    """pg_attrdef.oid of a column's default."""
+    """Return the pg_attrdef.oid of a column's default."""
     return _DEFAULT_BASE + (table_oid * _COLUMNS_MAX + number) % 0x40000000
 
 
 def rule_oid(view_oid: int) -> int:
-    """pg_rewrite.oid of a view's _RETURN rule."""
+    """Return the pg_rewrite.oid of a view's _RETURN rule."""
     return _RULE_BASE + view_oid % 0x3FFFFFFF
 
 
 class TypeLayout(NamedTuple):
-    """What pg_attribute repeats of a column's type."""
+    """The properties of a column's type that pg_attribute duplicates from pg_type."""
 
     length: int
     by_value: bool
@@ -129,7 +129,7 @@ _LABEL_LAYOUT = TypeLayout(4, True, "i", "p", 0)
 
 
 def layout_of(type_oid: int) -> TypeLayout:
-    """The layout of a type's values; row types and their arrays are all alike."""
+    """Return the storage layout of a type's values. All row types and their arrays share one layout."""
     if holds_labels(type_oid):
         return _LABEL_LAYOUT
     if holds_labels(element_of(type_oid)):
@@ -138,7 +138,10 @@ def layout_of(type_oid: int) -> TypeLayout:
 
 
 def with_changed_acls(catalog: Catalog, kind: str, rows: Sequence[Row], place: int) -> Iterator[Row]:
-    """Rows about built-in objects, whose OID comes first, with the access lists (at `place`) that GRANT and REVOKE have changed."""
+    """Yield rows about built-in objects, with ACLs replaced where GRANT or REVOKE has changed them.
+
+    Each row must have the object's OID in its first column and the ACL at index `place`.
+    """
     changed = {item.oid: acl_texts(catalog, item.acl) for item in catalog.database.builtin_acls if item.kind == kind}
     for row in rows:
         yield (*row[:place], changed[row[0]], *row[place + 1 :]) if row[0] in changed else row
@@ -152,7 +155,7 @@ _RELPAGES = 9
 
 
 def _with_statistics(row: Row, context: Context) -> Row:
-    """pg_class with the row count of the last ANALYZE."""
+    """Return a pg_class row with the row count of the last ANALYZE and the table's page count filled in."""
     if row[0] < FIRST_USER_OID or row[16] not in "rm":
         return row
     table = context.catalog.objects.get(row[0])
@@ -166,7 +169,7 @@ def _with_statistics(row: Row, context: Context) -> Row:
 
 
 def _persistence(catalog: Catalog, item: Table | View | Index | SequenceRecord | CompositeType) -> str:
-    """p permanent, u unlogged, t temporary. Indexes are as their table is."""
+    """Return relpersistence: "p" (permanent), "u" (unlogged) or "t" (temporary). An index has its table's."""
     if is_temporary(item.oid):
         return "t"
     if isinstance(item, Index):
@@ -354,7 +357,7 @@ def _columns(catalog: Catalog, relation: int, columns: Sequence[Column]) -> Iter
 
 
 def key_column_name(table: Table, part: KeyPart, used: Sequence[str]) -> str:
-    """The name of an index's attribute: its column's, or expr, expr1 … for expressions."""
+    """Return an index attribute's name: its column's name, or else a function name or expr, expr1 and so on."""
     if part.number:
         return table.columns[part.number - 1].name
     text = part.expression or ""
@@ -412,7 +415,7 @@ def _pg_attrdef(context: Context, objects: Objects) -> Iterator[Row]:
 
 @cache
 def _operator_classes(method: str) -> tuple[dict[int, int], dict[str, int]]:
-    """OIDs of the default ones by type, and of all by name."""
+    """Return the operator class OIDs of an access method, as (default classes by type, all classes by name)."""
     by_type: dict[int, int] = {}
     by_name: dict[str, int] = {}
     for row in catalog_rows.builtin_rows("pg_opclass"):
@@ -425,7 +428,7 @@ def _operator_classes(method: str) -> tuple[dict[int, int], dict[str, int]]:
 
 @cache
 def default_operator_class(type_oid: int, method: str = "btree") -> int:
-    """The operator class of a type's values in an index of this kind (GetDefaultOpClass), 0 where it has none."""
+    """Return the OID of the type's default operator class for `method`, or 0 (GetDefaultOpClass)."""
     by_type, _ = _operator_classes(method)
     form = form_of(type_oid)
     form = LIKE_BUILT_IN.get(form, form)
@@ -438,20 +441,23 @@ def default_operator_class(type_oid: int, method: str = "btree") -> int:
 
 
 def operator_class_name(type_oid: int) -> str:
-    """Of the class that orders a type's values."""
+    """Return the name of the type's default btree operator class."""
     wanted = default_operator_class(type_oid)
     return next(name for name, oid in _operator_classes("btree")[1].items() if oid == wanted)
 
 
 def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
-    """The operator class of a key column."""
+    """Return the OID of an index key column's operator class."""
     if part.operator_class:
         return _operator_classes(method)[1].get(part.operator_class, _TRIGRAM_CLASS)
     return default_operator_class(part.type, method) or _EXTENDED_CLASSES + default_operator_class(part.type)
 
 
 def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Row]]:
-    """Rows of pg_opclass for what extensions bring. Each class is alone in its family, which has its name and OID."""
+    """Yield (extension, pg_opclass row) for the operator classes of installed extensions.
+
+    Each class is the only member of an operator family with the same name and OID.
+    """
     extension = catalog.extensions.get("pg_trgm")
     if extension is not None:
         place = extension.schema, extension.owner
@@ -506,7 +512,7 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             table.clustered_on == item.oid,
             item.valid,
             False,
-            item.is_kept,
+            item.is_maintained,
             True,
             table.replica_index == item.oid,
             [*(part.number for part in item.key), *item.include],
@@ -601,11 +607,11 @@ def _pg_sequence(context: Context) -> Iterator[Row]:
 
 
 _TOKEN_ESCAPES = re.compile(r'[ \n\t(){}\\]|^[<"0-9]|^[+-](?=[0-9.])')
-"""Characters that have a backslash before them in a name inside a node tree."""
+"""Matches the characters that must be escaped with a backslash in a name inside a node tree."""
 
 
 def _query_tree(context: Context, view: AnyView) -> str:
-    """Return a view's pg_rewrite.ev_action: a node tree with only the target list, with each column's origin."""
+    """Return a view's pg_rewrite.ev_action: a node tree with only the target list and each column's origin."""
     from frontend.sql.binder.queries import bind_query
     from frontend.sql.binder.statement import StatementBinding
     from frontend.sql.deparse.stored_text import parse_view
@@ -616,7 +622,7 @@ def _query_tree(context: Context, view: AnyView) -> str:
         with binding.inside_view(view.name):
             targets = bind_query(binding, parse_view(view.query), None).finish().columns
     except SqlError:
-        return "<>"  # a view that cannot be read, such as a circular one, must not make pg_rewrite unreadable
+        return "<>"  # An unreadable view, such as a circular one, must not make pg_rewrite unreadable.
     entries = []
     for column, target in zip(view.columns, targets, strict=True):
         name = _TOKEN_ESCAPES.sub(r"\\\g<0>", column.name)

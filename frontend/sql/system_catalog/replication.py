@@ -1,4 +1,4 @@
-"""Replication slots, and the connections that stream from them: pg_replication_slots and its statistics."""
+"""Replication slots and the connections that stream from them: pg_replication_slots and the statistics views."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
 
 @rows_of("pg_catalog", "pg_replication_slots", from_catalog=False)
 def _pg_replication_slots(context: Context) -> Iterator[Row]:
-    """Every node knows all slots; `active_pid` may belong to another node's session."""
+    """Yield all slots in the cluster. `active_pid` may be that of a session on another node."""
     for slot in context.system.replication_slots():
         database = context.authority.objects.get(slot.database)
         yield (
@@ -25,15 +25,18 @@ def _pg_replication_slots(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_stat_replication_slots", from_catalog=False)
 def _pg_stat_replication_slots(context: Context) -> Iterator[Row]:
-    """What this node has sent since it was started. Nothing is spilled to disk, and no transaction streamed before it has committed."""
+    """Yield what this node has sent for each slot since it started.
+
+    The spill and stream counters are 0: nothing is spilled to disk, and no transaction is streamed before it commits.
+    """
     for slot in context.system.replication_slots():
         yield (slot.name, 0, 0, 0, 0, 0, 0, slot.transaction_count, slot.byte_count, None)
 
 
 @rows_of("pg_catalog", "pg_stat_replication", from_catalog=False)
 def _pg_stat_replication(context: Context) -> Iterator[Row]:
-    """The replication connections and HTTP change streams of this node."""
-    sees_all = context.principal.has_rights_of(READ_ALL_STATS_ROLE_OID)
+    """Yield the replication connections and HTTP change streams of this node."""
+    sees_all = context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
     for sender in (*context.system.senders(), *context.system.http_streams()):
         session = sender.session
         role = context.authority.objects.get(session.role)

@@ -1,6 +1,7 @@
-"""Roles and databases: pg_authid and its views, pg_auth_members, pg_database, pg_db_role_setting.
+"""Roles and databases: pg_authid and its views, pg_auth_members, pg_database and pg_db_role_setting.
 
-Who has a password, and which verifier, is for superusers only: everybody else reads pg_roles and pg_user, which hide it.
+Only superusers can see which roles have a password, and its verifier. Other roles read pg_roles and pg_user, which hide
+both.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Iterator
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Row, rows_of
-from frontend.types.catalog_timestamps import moment_of
+from frontend.types.catalog_timestamps import parse_catalog_timestamp
 from storage.catalog.objects import DATABASE_OID, Role
 
 HIDDEN_PASSWORD = "********"
@@ -23,7 +24,7 @@ def _roles(context: Context) -> Iterator[Role]:
 
 
 def _valid_until(role: Role) -> int | None:
-    return None if role.valid_until is None else moment_of(role.valid_until)
+    return None if role.valid_until is None else parse_catalog_timestamp(role.valid_until)
 
 
 def _setting_texts(settings: dict[str, str]) -> list[str] | None:

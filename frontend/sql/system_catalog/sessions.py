@@ -1,4 +1,4 @@
-"""What only a running session knows: settings, activity, prepared statements, cursors, time zones, key words."""
+"""System views of run-time state: settings, activity, locks, prepared statements, cursors and time zones."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def _pg_ident_file_mappings(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_stat_activity", from_catalog=False)
 def _pg_stat_activity(context: Context) -> Iterator[Row]:
-    """Everybody sees who is there."""
+    """Yield one row per session. Every role sees all sessions, but their details require privileges."""
     for session in (*context.system.sessions(), *[stream.session for stream in context.system.http_streams()]):
         role = context.authority.objects.get(session.role)
         database = context.authority.objects.get(session.database)
@@ -87,10 +87,10 @@ def _pg_stat_gssapi(context: Context) -> Iterator[Row]:
 
 
 def _certificate(encoded: bytes) -> tuple[str, Decimal, str]:
-    """Whom it names, its number, and who has signed it."""
+    """Return (subject, serial number, issuer) of a DER-encoded certificate."""
     certificate = x509.load_der_x509_certificate(encoded)
     subject, issuer = (
-        "".join(f"/{part.rfc4514_string()}" for part in name)  # about as OpenSSL writes names
+        "".join(f"/{part.rfc4514_string()}" for part in name)  # Approximates OpenSSL's format for names.
         for name in (certificate.subject, certificate.issuer)
     )
     return subject, Decimal(certificate.serial_number), issuer
@@ -101,14 +101,17 @@ def _sees(context: Context, session: SessionRow) -> bool:
 
 
 def sees_session_of(context: Context, role: int) -> bool:
-    """What a session does is seen by those with its role's rights or pg_read_all_stats'."""
+    """Check whether the current role may see the activity of sessions of `role`.
+
+    This requires the privileges of that role or of pg_read_all_stats.
+    """
     principal = context.principal
-    return principal.has_rights_of(READ_ALL_STATS_ROLE_OID) or principal.has_rights_of(role)
+    return principal.has_privileges_of(READ_ALL_STATS_ROLE_OID) or principal.has_privileges_of(role)
 
 
 @rows_of("pg_catalog", "pg_stat_progress_create_index", from_catalog=False)
 def _pg_stat_progress_create_index(context: Context) -> Iterator[Row]:
-    """Of indexes that are built beside writers, at whatever node."""
+    """Yield the progress of concurrent index builds on all nodes."""
     for job in context.system.jobs():
         if job.status not in ("submitted", "processing"):
             continue
@@ -123,7 +126,7 @@ def _pg_stat_progress_create_index(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_locks", from_catalog=False)
 def _pg_locks(context: Context) -> Iterator[Row]:
-    """Advisory locks are those of the whole cluster, all others this node's."""
+    """Yield the advisory locks of the whole cluster, and all other locks of this node only."""
     for lock in context.system.locks():
         waits_since = None if lock.waits_since is None else lock.waits_since - POSTGRES_EPOCH_US
         yield (

@@ -1,9 +1,11 @@
 """The pg_stat_* and pg_statio_* relations.
 
-Rows are counted while they are written, those of committed transactions only, and by all nodes alike; like PostgreSQL's after a crash, the counters begin anew with the
-node. An UPDATE that changes the primary key is a deletion and an insertion. Scans are not counted: that would cost each of them. Counters that are not kept are 0, as
-after pg_stat_reset, and times that never happened are NULL. A database has the sums of its tables, dropped ones included; transactions and sessions are those of the
-node that is asked.
+Rows are counted as they are written, for committed transactions only, and every node counts the same writes. The
+counters are reset when the node restarts, like PostgreSQL's after a crash. An UPDATE that changes the primary key
+counts as a delete and an insert. Scans are not counted, because that would add cost to every scan. Counters that Boreal
+does not maintain are 0, as after pg_stat_reset, and the times of events that never occurred are NULL. A database's row
+counters are the sums over its tables, including dropped ones; its transaction and session counters cover only the node
+that is queried.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 
-from frontend.access.privileges import may_tell
+from frontend.access.privileges import may_reveal_values
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import TableActivity
@@ -26,18 +28,18 @@ from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Index, Sequence, Table
 
 _SHARED = (0, None)
-"""What is in no database has a row of its own."""
+"""(OID, name) of the pg_stat_database row for objects that are in no database."""
 
 RowsFunction = Callable[[Context], Iterator[Row]]
 
 
 def postgres_time(unix_us: int | None) -> int | None:
-    """As timestamptz has it."""
+    """Convert microseconds since the Unix epoch to a timestamptz value. None stays None."""
     return None if unix_us is None else unix_us - POSTGRES_EPOCH_US
 
 
 def analyze_count(activity: TableActivity) -> int:
-    """The last ANALYZE is known, and none before."""
+    """Return 1 if the table has been analyzed, otherwise 0. Only the last ANALYZE is recorded."""
     return int(activity.analyzed_at is not None)
 
 
@@ -53,19 +55,21 @@ def _pg_stat_tables(context: Context) -> Iterator[Row]:
         activity = context.system.table_activity(table)
         yield (
             table.oid, schema, table.name, 0, None, 0, 0, None, 0, activity.inserted, activity.updated, activity.deleted, 0, 0, activity.live, 0, activity.changed, 0,
-            None, None, postgres_time(activity.analyzed_at), postgres_time(activity.looked_at), 0, 0, analyze_count(activity), activity.looked_at_count,
+            None, None, postgres_time(activity.analyzed_at), postgres_time(activity.auto_analyzed_at), 0, 0, analyze_count(activity), activity.auto_analyze_count,
         )  # fmt: skip
 
 
 @rows_of("pg_catalog", "pg_stats", from_catalog=False)
 def _pg_stats(context: Context) -> Iterator[Row]:
-    """What ANALYZE or this node has found, of the columns that the role may select."""
+    """Yield the statistics collected by ANALYZE or by this node, for the columns that the role may select."""
     for schema, table in _tables(context):
         now = context.authority.objects.get(table.oid)
         if not isinstance(now, Table) or now.storage != table.storage:
-            continue  # an earlier snapshot must not show samples of rows or columns that are gone
+            continue  # An old snapshot must not expose samples of rows or columns that have been removed.
         for known in context.system.column_values(table):
-            if now.columns[known.number - 1].dropped or not may_tell(context.principal, table, (known.number,)):
+            if now.columns[known.number - 1].dropped or not may_reveal_values(
+                context.principal, table, (known.number,)
+            ):
                 continue
             column = table.columns[known.number - 1]
             length = type_by_oid(column.type).length
@@ -133,13 +137,16 @@ def _pg_stat_database(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_stat_database_conflicts")
 def _pg_stat_database_conflicts(context: Context) -> Iterator[Row]:
-    """No statement is ever cancelled by recovery."""
+    """Yield zeros for each database: recovery never cancels a statement."""
     for database in context.catalog.databases:
         yield (database.oid, database.name, 0, 0, 0, 0, 0, 0)
 
 
 def _idle_process(name: str) -> RowsFunction:
-    """Make the one row about a part of PostgreSQL that Boreal lacks: it has done nothing since the node started."""
+    """Return the row function for the statistics view of a PostgreSQL component that Boreal lacks.
+
+    Its single row reports no activity since the node started.
+    """
     zeros = {oids.INT4: 0, oids.INT8: 0, oids.FLOAT8: 0.0, oids.NUMERIC: Decimal(0)}
 
     def rows(context: Context) -> Iterator[Row]:

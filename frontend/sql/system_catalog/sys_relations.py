@@ -1,4 +1,7 @@
-"""Boreal's own schema `sys`: what PostgreSQL has no relation for."""
+"""The relations of Boreal's own schema `sys`, for information that has no PostgreSQL equivalent.
+
+The docstring of each row function is the relation's user-facing description.
+"""
 
 from __future__ import annotations
 
@@ -17,15 +20,17 @@ from storage.catalog.objects import Table
 
 @rows_of("sys", "settings", from_catalog=False)
 def _settings(context: Context) -> Iterator[Row]:
-    """The parameters of this session, as in pg_settings."""
+    """The configuration parameters of this session, as in pg_settings."""
     for setting in context.system.settings():
         yield (setting.name, setting.setting, setting.unit, setting.source, setting.context)
 
 
 @rows_of("sys", "jobs", from_catalog=False)
 def _jobs(context: Context) -> Iterator[Row]:
-    """Indexes that are built beside writers, by CREATE INDEX CONCURRENTLY and ASYNC, and what has become of them in the last half hour. What others have
-    asked for is shown without details."""
+    """Index builds started by CREATE INDEX CONCURRENTLY and ASYNC, with their outcomes in the last half hour.
+
+    Jobs of other roles are shown without details.
+    """
     for job in context.system.jobs():
         if job.database != context.catalog.database_oid:
             continue
@@ -38,7 +43,7 @@ def _jobs(context: Context) -> Iterator[Row]:
 
 @rows_of("sys", "storage", from_catalog=False)
 def _storage(context: Context) -> Iterator[Row]:
-    """Which storage id and index id hold what, and about how many bytes."""
+    """The storage id and index id of each table and index, and its approximate size in bytes."""
     catalog = context.catalog
     for item in catalog.objects.values():
         if isinstance(item, Table):
@@ -59,7 +64,7 @@ _NAMES = (JournalColumn.SCHEMA, JournalColumn.TABLE)
 
 @batches_of("sys", "journal", conditioned=("position", "lsn", "committed_at", "schema", "table"), order="position")
 def _journal(context: Context, reading: Reading) -> Iterable[list[Row]]:
-    """Every change of a row, in the order of their transactions: who changed what, and when. See [history.md](../history.md)."""
+    """Every row change in commit order, with its author and time. See [history.md](../history.md)."""
     ranges = dict.fromkeys(_RANGES, _EVERYTHING)
     names: dict[JournalColumn, frozenset[str] | None] = dict.fromkeys(_NAMES)
     for condition in reading.conditions:
@@ -85,13 +90,15 @@ def _journal(context: Context, reading: Reading) -> Iterable[list[Row]]:
 
 @batches_of("sys", "conflicts", conditioned=("occurred_at",))
 def _conflicts(context: Context, reading: Reading) -> Iterable[list[Row]]:
-    """The latest transactions of this node that were refused because another one had changed the same row, or the schema, and which one that
-    was. See [history.md](../history.md)."""
+    """The most recent transactions on this node that failed with a row or schema conflict.
+
+    Each row also identifies the transaction that won the conflict. See [history.md](../history.md).
+    """
     return context.system.conflicts()
 
 
 def _range_of(condition: Condition) -> tuple[int, int]:
-    """The least and the greatest value that may meet a condition; nothing meets one with NULL."""
+    """Return the inclusive range of values that can satisfy a condition. A NULL operand gives an empty range."""
     values = [value for value in condition.values or () if value is not None]
     if not values:
         return _NOTHING
@@ -108,11 +115,17 @@ def _range_of(condition: Condition) -> tuple[int, int]:
 
 @rows_of("sys", "webhooks", from_catalog=False)
 def _webhooks(context: Context) -> Iterator[Row]:
-    """Where the node sends changes by itself, how far the receivers are, and what is wrong. For superusers only: addresses may have secrets in them."""
+    """The webhooks that receive changes, with each one's delivery position and current error.
+
+    Visible only to superusers, because URLs may contain secrets.
+    """
     return iter(context.system.webhooks() if context.principal.is_superuser else ())
 
 
 @rows_of("sys", "webhook_failures", from_catalog=False)
 def _webhook_failures(context: Context) -> Iterator[Row]:
-    """Messages that no attempt could deliver. `sys.resend_webhook_failures` has them sent again; they are removed when that has succeeded."""
+    """Webhook messages for which every delivery attempt failed.
+
+    `sys.resend_webhook_failures` sends them again, and they are removed once they are delivered.
+    """
     return iter(context.system.webhook_failures() if context.principal.is_superuser else ())

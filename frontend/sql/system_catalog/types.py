@@ -1,4 +1,6 @@
-"""pg_type and pg_enum: PostgreSQL's types, those that users made, the row types of tables and views; and the arrays over them."""
+"""pg_type, pg_range and pg_enum: built-in types, user-defined types, row types of tables and views, and their
+arrays.
+"""
 
 from __future__ import annotations
 
@@ -131,5 +133,5 @@ def _pg_enum(context: Context) -> Iterator[Row]:
 
 
 def array_type_name(name: str) -> str:
-    """The name of the array type over a type."""
+    """Return the name of a type's array type."""
     return "_" + name.encode()[:62].decode(errors="ignore")

@@ -1,4 +1,4 @@
-"""Which columns of a view can be written through it, as information_schema and pg_relation_is_updatable tell programs."""
+"""Determines which columns of a view are updatable, for information_schema and pg_relation_is_updatable."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from storage.catalog.objects import Table, View
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.sql.binder.scopes import NamespaceItem
-    from frontend.sql.plan.required_privileges import RequiredRights
+    from frontend.sql.plan.required_privileges import RequiredPrivileges
 
 
 def writable_columns(context: Context, view: View) -> frozenset[str]:
-    """The view's columns that are columns of a table below; none where an UPDATE of the view is refused."""
+    """Return the names of the view's columns that map to base table columns; empty if it is not updatable."""
     from frontend.sql.binder.from_items import table_item
     from frontend.sql.binder.statement import Query, StatementBinding
     from frontend.sql.binder.updatable_views import base_table, view_target
@@ -22,16 +22,16 @@ def writable_columns(context: Context, view: View) -> frozenset[str]:
     from frontend.sql.system_catalog import registry
 
     binding = StatementBinding(context.catalog, context.search_path, registry, context)
-    binding.row_security = False  # the answer is kept for all sessions, whatever their settings
+    binding.row_security = False  # The result is cached for all sessions, so it must not depend on their settings.
     query = Query(binding)
     try:
         row_ids = new_row_ids(query, base_table(binding, view, "UPDATE"))
 
-        def make(table: Table, alias: str, above: RequiredRights) -> NamespaceItem:
+        def make(table: Table, alias: str, above: RequiredPrivileges) -> NamespaceItem:
             _, names = table_item(query, table, alias, None, None, 0, "", row_ids, above)
             return names[0]
 
-        rights = binding.require(view, "", query)  # nobody reads or writes: none are needed
-        return frozenset(view_target(query, view, view.name, None, "UPDATE", row_ids, make, rights).attributes)
+        required = binding.require(view, "", query)  # No rows are read or written, so no privileges are required.
+        return frozenset(view_target(query, view, view.name, None, "UPDATE", row_ids, make, required).attributes)
     except SqlError:
         return frozenset()

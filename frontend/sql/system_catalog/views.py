@@ -1,4 +1,4 @@
-"""PostgreSQL's own views over the catalogue: pg_tables, pg_views, pg_indexes, pg_sequences, pg_rules …"""
+"""PostgreSQL's views over the system catalog: pg_tables, pg_views, pg_indexes, pg_sequences, pg_rules and others."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from storage.catalog.objects import Catalog, Index, MaterializedView, Sequence, 
 
 
 def owner_name(catalog: Catalog, oid: int) -> str:
-    """The name of a role, as pg_get_userbyid gives it."""
+    """Return a role's name, as pg_get_userbyid does."""
     role = catalog.objects.get(oid)
     return role.name if role is not None else f"unknown (OID={oid})"
 
@@ -39,7 +39,7 @@ def _pg_tables(context: Context) -> Iterator[Row]:
 
 
 def _system_relations(kind: str) -> Iterator[Row]:
-    """(schema, name, tablespace) of PostgreSQL's own tables or views."""
+    """Yield (schema, name, tablespace) of PostgreSQL's system tables (kind "r") or views (kind "v")."""
     from frontend.builtin import catalog_rows
 
     schemas = {oid: name for name, oid in registry.SYSTEM_SCHEMAS.items()}
@@ -113,10 +113,10 @@ def _pg_sequences(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_rules", from_catalog=False)
 def _pg_rules(context: Context) -> Iterator[Row]:
-    """Rules other than a view's _RETURN, of which there are none."""
+    """Return no rows: the only rules are the _RETURN rules of views, which pg_rules omits."""
     return iter(())
 
 
 def column_reference(table: Table, number: int) -> str:
-    """A column as `table.column`, for descriptions."""
+    """Return a column as `table.column`, quoted, for use in descriptions."""
     return f"{quote_identifier(table.name)}.{quote_identifier(table.columns[number - 1].name)}"

@@ -1,7 +1,7 @@
-"""Which rows of information_schema, and of some views of pg_catalog, a role sees: those about objects that it may do something with.
+"""Filters information_schema and some pg_catalog views to the objects on which the current role has privileges.
 
-A table of rules by relation, as PostgreSQL's own view definitions have them. Superusers see everything, and pay nothing. Whole relations are
-closed by their access lists (`frontend.access.privileges`), which come first.
+`RULES` has one rule per relation, following PostgreSQL's view definitions. Superusers see all rows, with no filtering
+cost. Access to a relation as a whole is controlled by its ACL (`frontend.access.privileges`), which is checked first.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 Row = tuple[Any, ...]
 Shown = Callable[[Row], Row | None]
-"""What a row becomes for the role; None: it does not see it."""
+"""A row filter: returns the row as the role sees it, or None if the row is hidden."""
 
 Rule = Callable[["Context", "Principal", dict[str, int]], Shown]
-"""(context, who asks, place of each column by name) → what to do with each row."""
+"""Builds a row filter from (context, current principal, column positions by name)."""
 
 _TABLE_PRIVILEGES = frozenset("arwdDxt")
 _COLUMN_PRIVILEGES = frozenset("arwx")
@@ -28,18 +28,18 @@ _CHANGES = _TABLE_PRIVILEGES - {"r"}
 
 
 def _relation(context: Context, schema: str, name: str) -> Table | View | Sequence | None:
-    """The user's relation of this name; None for the system's, which everybody sees."""
+    """Return the user relation with this name, or None for a system relation, which all roles can see."""
     record = context.catalog.schema(schema)
     found = None if record is None else context.catalog.relation(record.oid, name)
     return found if isinstance(found, Table | View | Sequence) else None
 
 
 def _has_any(principal: Principal, relation: Table | View | Sequence, letters: frozenset[str]) -> bool:
-    """Whether it owns the relation, or has one of the privileges on it or on a column."""
-    if principal.owns(relation) or not letters.isdisjoint(principal.relation_rights(relation)):
+    """Check whether the principal owns the relation, or has one of the privileges on it or on a column."""
+    if principal.owns(relation) or not letters.isdisjoint(principal.relation_privileges(relation)):
         return True
     return not isinstance(relation, Sequence) and any(
-        not (letters & _COLUMN_PRIVILEGES).isdisjoint(principal.column_rights(relation, column.number))
+        not (letters & _COLUMN_PRIVILEGES).isdisjoint(principal.column_privileges(relation, column.number))
         for column in relation.columns
         if column.acl is not None
     )
@@ -48,7 +48,10 @@ def _has_any(principal: Principal, relation: Table | View | Sequence, letters: f
 def with_privilege(
     schema: str = "table_schema", name: str = "table_name", letters: frozenset[str] = _TABLE_PRIVILEGES
 ) -> Rule:
-    """Rows about relations that the role owns or has one of these privileges on. The arguments name the columns that say which."""
+    """Build a rule that shows rows about relations that the role owns or has one of the privileges on.
+
+    `schema` and `name` are the names of the columns that identify the relation.
+    """
 
     def rule(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
         at_schema, at_name = places[schema], places[name]
@@ -63,7 +66,7 @@ def with_privilege(
 
 
 def of_owned(schema: str = "table_schema", name: str = "table_name") -> Rule:
-    """Rows about relations whose owner's rights the role has."""
+    """Build a rule that shows rows about relations whose owner's privileges the role has."""
 
     def rule(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
         at_schema, at_name = places[schema], places[name]
@@ -80,7 +83,11 @@ def of_owned(schema: str = "table_schema", name: str = "table_name") -> Rule:
 def about_columns(
     schema: str = "table_schema", name: str = "table_name", column: str = "column_name", *, by_number: bool = False
 ) -> Rule:
-    """Rows about columns that the role owns or has a privilege on; `by_number`: `column` holds the attribute number as text."""
+    """Build a rule that shows rows about columns that the role owns or has a privilege on.
+
+    Args:
+        by_number: The column named by `column` holds an attribute number as text, instead of a column name.
+    """
 
     def rule(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
         at_schema, at_name, at_column = places[schema], places[name], places[column]
@@ -89,11 +96,11 @@ def about_columns(
             relation = _relation(context, row[at_schema], row[at_name])
             if relation is None or isinstance(relation, Sequence) or principal.owns(relation):
                 return row
-            if not _COLUMN_PRIVILEGES.isdisjoint(principal.relation_rights(relation)):
+            if not _COLUMN_PRIVILEGES.isdisjoint(principal.relation_privileges(relation)):
                 return row
             wanted = row[at_column]
             number = int(wanted) if by_number else next(each.number for each in relation.columns if each.name == wanted)
-            return None if _COLUMN_PRIVILEGES.isdisjoint(principal.column_rights(relation, number)) else row
+            return None if _COLUMN_PRIVILEGES.isdisjoint(principal.column_privileges(relation, number)) else row
 
         return shown
 
@@ -101,13 +108,13 @@ def about_columns(
 
 
 def _of_bootstrap_role(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
-    """Rows about uses of built-in types, which are for the types' owner."""
-    visible = principal.has_rights_of(BOOTSTRAP_ROLE_OID)
+    """Show rows about uses of built-in types only to roles with the privileges of the types' owner."""
+    visible = principal.has_privileges_of(BOOTSTRAP_ROLE_OID)
     return lambda row: row if visible else None
 
 
 def _views(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
-    """As relations; only the owner sees the definition."""
+    """Filter views like other relations, and show a view's definition only to its owner."""
     seen = with_privilege()(context, principal, places)
     at_schema, at_name, at_definition = places["table_schema"], places["table_name"], places["view_definition"]
 
@@ -121,7 +128,7 @@ def _views(context: Context, principal: Principal, places: dict[str, int]) -> Sh
 
 
 def _constraints(letters: frozenset[str]) -> Rule:
-    """Rows that name a constraint but not its table; no letters: for owners only."""
+    """Build a rule for rows that name a constraint but not its table. Empty `letters` means owners only."""
 
     def rule(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
         at_schema, at_name = places["constraint_schema"], places["constraint_name"]
@@ -149,25 +156,25 @@ def _constraint_names(table: Table) -> list[str]:
 
 
 def _schemata(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
-    """Schemas that the role owns or may use."""
+    """Show the schemas that the role owns or has a privilege on."""
     at_name = places["schema_name"]
 
     def shown(row: Row) -> Row | None:
         schema = context.catalog.schema(row[at_name])
         if not isinstance(schema, Schema) or principal.owns(schema):
             return row
-        return row if principal.schema_rights(schema.oid) else None
+        return row if principal.schema_privileges(schema.oid) else None
 
     return shown
 
 
 def _sequence_positions(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
-    """All sequences, but the last value only of those that the role may use."""
+    """Show all sequences, but hide the last value of those on which the role lacks SELECT and USAGE."""
     at_schema, at_name, at_value = places["schemaname"], places["sequencename"], places["last_value"]
 
     def shown(row: Row) -> Row:
         relation = _relation(context, row[at_schema], row[at_name])
-        if isinstance(relation, Sequence) and principal.relation_rights(relation).isdisjoint("rU"):
+        if isinstance(relation, Sequence) and principal.relation_privileges(relation).isdisjoint("rU"):
             return (*row[:at_value], None, *row[at_value + 1 :])
         return row
 
@@ -175,11 +182,14 @@ def _sequence_positions(context: Context, principal: Principal, places: dict[str
 
 
 def _of_grants(*, public: bool) -> Rule:
-    """What roles whose rights it has were granted or have granted; with `public` what everybody was, too."""
+    """Build a rule that shows grants made to or by roles whose privileges the current role has.
+
+    With `public`, grants to PUBLIC are shown too.
+    """
 
     def rule(context: Context, principal: Principal, places: dict[str, int]) -> Shown:
         at_grantor, at_grantee = places["grantor"], places["grantee"]
-        mine = {principal.catalog.objects[oid].name for oid in principal.roles_with_rights}
+        mine = {principal.catalog.objects[oid].name for oid in principal.inherited_roles}
 
         def shown(row: Row) -> Row | None:
             seen = row[at_grantor] in mine or row[at_grantee] in mine or (public and row[at_grantee] == "PUBLIC")
@@ -218,7 +228,7 @@ RULES: dict[tuple[str, str], Rule] = {
 
 
 def shown_to(schema: str, name: str, columns: dict[str, int], context: Context) -> Shown | None:
-    """What to do with the rows of a system relation for the current role; None where it sees all of them."""
+    """Return the current role's row filter for a system relation, or None if the role sees all rows."""
     rule = RULES.get((schema, name))
     if rule is None or context.principal.is_superuser:
         return None

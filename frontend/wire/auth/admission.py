@@ -1,15 +1,16 @@
-"""Who may come in: one judge for the PostgreSQL port and the HTTP port.
+"""Client authentication, shared by the PostgreSQL and HTTP endpoints.
 
-    Caller ──rule_for──▶ the first rule that matches ──method──▶ trust, peer, cert: known by now
-                                                              ├─▶ scram-sha-256: an exchange (scram.py)
-                                                              └─▶ password, token: a secret in the clear, inside TLS ──prove──▶ right or wrong
+    Caller ──rule_for──▶ first matching rule ──method──┬─▶ trust, peer, cert: no further messages
+                                                       ├─▶ scram-sha-256: SASL exchange (scram.py)
+                                                       └─▶ password, token: cleartext secret inside TLS ──▶ `prove`
 
-Connections from other machines are encrypted, whatever the rules say, unless `tls_required` is off. What is wrong with a secret is told to nobody but
-the log, and to who has a token with a right signature.
+Connections from other machines must be encrypted regardless of the rules, unless `tls_required` is off. The reason why
+a secret was rejected appears only in the log, except that a client with a validly signed token is given the reason too.
 
-`peer` goes by what the kernel says of a Unix socket's other end. Root and the user who runs the node hold the data anyway, so they come in as any role:
-that is how the first administrator of a new node gets in. Any other user of the machine comes in as the role of the same name, unless that is a
-superuser, or as a map says; as another one he has to prove a password.
+`peer` uses the credentials that the kernel reports for the other end of a Unix socket. Root and the user that runs the
+node can access the data files anyway, so they may log in as any role; this is how the first administrator of a new node
+connects. Any other operating system user may log in as the role of the same name, unless it is a superuser, or as a
+role that a user name map allows. All other roles require a password.
 """
 
 from __future__ import annotations
@@ -30,46 +31,45 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from frontend.errors import SqlError
 from frontend.wire.auth.hba import AccessRule, Caller, NameMapping, parse_address, parse_rules
 from frontend.wire.auth.scram import password_failure, password_proves
-from frontend.wire.auth.throttling import Guesses
+from frontend.wire.auth.throttling import LoginThrottle
 
 logger = logging.getLogger(__name__)
 
-_CREDENTIALS = struct.Struct("3i")  # struct ucred of unix(7): process, user, group
+_CREDENTIALS = struct.Struct("3i")  # struct ucred in unix(7): pid, uid, gid
 
 
 class Roles(Protocol):
-    """What has to be known of roles before somebody is one."""
+    """The role information that is needed before a client is authenticated."""
 
     def verifier(self, role: str) -> str | None:
-        """Its stored verifier; None where there is no such role, or no password of its is right."""
+        """Return the role's stored password verifier, or None if the role is unknown or has no usable password."""
 
     def is_superuser(self, role: str) -> bool:
-        """Whether it is one."""
+        """Check whether the role is a superuser."""
 
     def is_member(self, role: str, other: str) -> bool:
-        """Whether it is the other one or a member of it."""
+        """Check whether `role` is `other` or a member of it."""
 
-    def tokens_void_until(self, role: str, database: str) -> float:
-        """Tokens that were issued up to then (seconds since the Unix epoch) are void; infinity: all are."""
+    def tokens_revoked_until(self, role: str, database: str) -> float:
+        """Return the time, in seconds since the Unix epoch, up to which issued tokens are revoked.
+
+        Infinity means that all of the role's tokens are invalid.
+        """
 
 
 class NoRoles:
-    """Where no roles are known: nobody has a password."""
+    """A `Roles` implementation that knows no roles and therefore no passwords."""
 
     def verifier(self, role: str) -> str | None:
-        """See Roles, like the others."""
         return None
 
     def is_superuser(self, role: str) -> bool:
-        """None is."""
         return False
 
     def is_member(self, role: str, other: str) -> bool:
-        """Of itself alone."""
         return role == other
 
-    def tokens_void_until(self, role: str, database: str) -> float:
-        """None was revoked."""
+    def tokens_revoked_until(self, role: str, database: str) -> float:
         return 0.0
 
 
@@ -83,7 +83,7 @@ host     replication  all  ::1/128       trust
 host     all          all  all           scram-sha-256
 host     replication  all  all           scram-sha-256
 """
-"""The default: every client on this machine, and others with a password."""
+"""The default rules: trust all clients on this machine and require a password from all others."""
 
 ALWAYS_SCRAM = """
 local    all          all                peer
@@ -94,11 +94,11 @@ host     replication  all  all           scram-sha-256
 
 
 class Access(NamedTuple):
-    """What the files of the configuration say.
+    """The contents of the authentication configuration files.
 
     Attributes:
-        mappings: the maps that rules name.
-        token_keys: any of them may have signed a token.
+        mappings: The user name maps that rules refer to.
+        token_keys: The public keys that are accepted for token signatures.
     """
 
     rules: Sequence[AccessRule]
@@ -107,7 +107,7 @@ class Access(NamedTuple):
 
     @classmethod
     def of(cls, text: str) -> Access:
-        """That of a text of rules without faults."""
+        """Build a configuration from pg_hba.conf text, which must not contain invalid lines."""
         rules = parse_rules(text)
         found = [rule for rule in rules if isinstance(rule, AccessRule)]
         assert len(found) == len(rules), rules
@@ -115,11 +115,11 @@ class Access(NamedTuple):
 
 
 class Admission:
-    """What the ports ask.
+    """The authentication checks that the endpoints call.
 
     Attributes:
-        access: may be replaced at any time.
-        roles: those of this node.
+        access: The current configuration, which may be replaced at any time.
+        roles: The source of role information on this node.
     """
 
     def __init__(
@@ -127,22 +127,22 @@ class Admission:
     ) -> None:
         self.access = access or Access.of(LOOPBACK_TRUST)
         self.roles = roles or NoRoles()
-        self.guesses = Guesses()
+        self.throttle = LoginThrottle()
         self._tls_required = tls_required
         self._cluster = cluster
         self._passwords = ThreadPoolExecutor(1, "passwords")
 
     def close(self) -> None:
-        """Nobody comes any more."""
+        """Shut down the password hashing thread and cancel pending checks."""
         self._passwords.shutdown(wait=False, cancel_futures=True)
 
     # ── rules ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def rule_for(self, caller: Caller) -> AccessRule:
-        """The first rule that matches.
+        """Return the first rule that matches the client.
 
         Raises:
-            SqlError: 28000, FATAL: there is none, it says reject, or such a connection has to be encrypted.
+            SqlError: FATAL 28000 if no rule matches, the rule's method is reject, or the connection lacks required TLS.
         """
         address, is_encrypted = caller.address, caller.is_encrypted
         is_open = (
@@ -164,7 +164,10 @@ class Admission:
         raise SqlError("28000", f"{what} {client}", hint=hint, severity="FATAL")
 
     def is_mapped(self, rule: AccessRule, name: str, user: str) -> bool:
-        """Whether who is called `name` outside may come in as `user`."""
+        """Check whether the rule's user name map lets the external user `name` log in as `user`.
+
+        Without a map, the two names must be equal.
+        """
         wanted = rule.options.get("map")
         if wanted is None:
             return name == user
@@ -175,9 +178,9 @@ class Admission:
     # ── without a secret ───────────────────────────────────────────────────────────────────────────────────────────
 
     def is_peer(self, rule: AccessRule, user_id: int, user: str) -> bool:
-        """Whether a process of this user may come in as this role without a password.
+        """Check whether a process with uid `user_id` may log in as the role `user` without a password.
 
-        A name is no proof that somebody is in charge: `admin` is an ordinary user of many machines.
+        A matching name is not enough for a superuser role, because `admin` is an ordinary account on many machines.
         """
         if user_id in (0, os.geteuid()):
             return True
@@ -185,17 +188,17 @@ class Admission:
             return False
         try:
             return self.is_mapped(rule, pwd.getpwuid(user_id).pw_name, user)
-        except KeyError:  # a process may run under a number without a name
+        except KeyError:  # the uid has no passwd entry
             return False
 
     def require_certificate(self, rule: AccessRule, certificate: bytes | None, user: str) -> None:
-        """What the rule wants of the client's certificate, which TLS has verified.
+        """Enforce the rule's requirements on the client certificate, which TLS has already verified.
 
         Args:
-            certificate: in DER; None: the client has none.
+            certificate: The DER-encoded certificate, or None if the client sent none.
 
         Raises:
-            SqlError: 28000, FATAL: it has to have one, or that of another one.
+            SqlError: FATAL 28000 if a required certificate is missing or its common name does not map to `user`.
         """
         wanted = rule.options.get("clientcert")
         if wanted is None:
@@ -205,46 +208,47 @@ class Admission:
         if wanted == "verify-full":
             name = common_name(certificate)
             if name is None or not self.is_mapped(rule, name, user):
-                logger.info("the certificate of %r does not let in the role %r", name, user)
+                logger.info("certificate for %r does not authorize login as role %r", name, user)
                 raise SqlError("28000", f'certificate authentication failed for user "{user}"', severity="FATAL")
 
     # ── with a secret ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def prove(self, rule: AccessRule, caller: Caller, place: str, secret: str) -> Callable[[], bool]:
-        """Check a password or a token that the client has sent as it is.
+    async def prove(self, rule: AccessRule, caller: Caller, origin: str, secret: str) -> Callable[[], bool]:
+        """Verify a password or token that the client sent in cleartext.
 
-        Returns a function that tells whether the credential has been revoked since. A token that merely expires is not.
+        Return a function that checks whether the credential has been revoked since. Expiry of a token does not count as
+        revocation.
 
         Args:
-            place: where it is, see `guesses`.
+            origin: The client's network or local user, for login throttling (see `frontend.wire.auth.throttling`).
 
         Raises:
-            SqlError: FATAL: 28P01: it is not right; 53300: too many have been wrong.
+            SqlError: FATAL 28P01 if the secret is wrong; FATAL 53300 after too many failed attempts.
         """
         user = caller.user
-        turn = self.guesses.turn(place, user)
-        if turn is not None:
-            await turn
+        delay = self.throttle.begin_attempt(origin, user)
+        if delay is not None:
+            await delay
         if rule.method == "token":
             is_revoked = self._require_token(caller, secret)
         else:
-            # One at a time, and beside the event loop: strangers get no more of the processor than that.
+            # Hash in one background thread, which caps the CPU time that unauthenticated clients can consume.
             loop = asyncio.get_running_loop()
             stored, is_revoked = self.roles.verifier(user), self.watch_password(user)
             if not await loop.run_in_executor(self._passwords, password_proves, user, stored, secret):
                 raise password_failure(user)
-        self.guesses.right(place, user)
+        self.throttle.record_success(origin, user)
         return is_revoked
 
     def watch_password(self, user: str) -> Callable[[], bool]:
-        """Return a function that tells whether the role's present password has been changed or has expired."""
+        """Return a function that checks whether the role's current password has since changed or expired."""
         stored = self.roles.verifier(user)
         return lambda: self.roles.verifier(user) != stored
 
     def _require_token(self, caller: Caller, secret: str) -> Callable[[], bool]:
         from frontend.wire.auth.tokens import (
             InvalidToken,
-            verify,  # few nodes need it
+            verify,  # imported lazily: few nodes use tokens
         )
 
         user = caller.user
@@ -252,33 +256,33 @@ class Admission:
             token = verify(secret, self.access.token_keys, self._cluster)
             if token.role != user:
                 raise InvalidToken(f'it is for the role "{token.role}"', is_genuine=True)
-            if token.issued_at <= self.roles.tokens_void_until(user, caller.database):
+            if token.issued_at <= self.roles.tokens_revoked_until(user, caller.database):
                 raise InvalidToken("it was revoked, or its role may not log in", is_genuine=True)
         except InvalidToken as error:
-            logger.info("a token does not let in the role %r: %s", user, error)
+            logger.info("token authentication failed for role %r: %s", user, error)
             failure = password_failure(user)
             if error.is_genuine:
                 failure.detail = f"The token is not valid: {error}."
             raise failure from error
         return lambda: (
             token.key not in self.access.token_keys
-            or token.issued_at <= self.roles.tokens_void_until(user, caller.database)
+            or token.issued_at <= self.roles.tokens_revoked_until(user, caller.database)
         )
 
 
 def credential_revoked() -> SqlError:
-    """Return the error (28000, FATAL) that ends a change stream whose password or token no longer lets it in."""
+    """Return the error (FATAL 28000) that ends a change stream whose password or token is no longer valid."""
     message = "the password or token of this login was changed or revoked, or its role may no longer log in"
     return SqlError("28000", message, hint="Connect again with a valid credential.", severity="FATAL")
 
 
 def user_of(connected: socket.socket) -> int:
-    """The number of the user who has the other end of a Unix socket."""
+    """Return the uid of the process at the other end of a Unix socket."""
     _, user_id, _ = _CREDENTIALS.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
     return int(user_id)
 
 
 def common_name(certificate: bytes) -> str | None:
-    """Whom a certificate (DER) names; None where it does not say so exactly once."""
+    """Return the common name of a DER-encoded certificate, or None unless it has exactly one."""
     names = x509.load_der_x509_certificate(certificate).subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     return str(names[0].value) if len(names) == 1 else None

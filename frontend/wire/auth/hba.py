@@ -1,4 +1,4 @@
-"""Who may come in from where, and how: the rules of pg_hba.conf, and the maps of pg_ident.conf.
+"""Parser and matcher for the client authentication rules of pg_hba.conf and the user name maps of pg_ident.conf.
 
     # TYPE   DATABASE  USER       ADDRESS        METHOD
     local    all       all                       peer
@@ -6,12 +6,14 @@
     hostssl  all       +team      all            cert map=team
     hostssl  all       all        all            scram-sha-256
 
-Rules are tried in order, and the first one that speaks of such a connection says the method; nothing matches: nobody comes in. The files are
-PostgreSQL 16's (`hba.c`): words, quotes, keywords, `/regular expressions`, options and messages. A line with a fault is no rule, and whoever
-loads the file decides what that means: a node does not start with one, and goes on with the rules that it has when the file is read again.
+Rules are tried in order, and the first one that matches a connection determines the authentication method. If none
+matches, the connection is rejected. Tokens, quoting, keywords, `/regular expressions`, options and messages follow
+PostgreSQL 16 (`hba.c`). An invalid line produces a `FaultyLine` instead of a rule, and the caller decides how to handle
+it: a node refuses to start, or keeps its current rules on a reload.
 
-What is not supported is a fault of its line: other methods, host names, samehost and samenet, and files that name other files. `token` is
-Boreal's own method. `token` and `password` have the client send a secret as it is, so they are for connections that nobody can listen to.
+Unsupported features make a line invalid: other methods, host names, samehost and samenet, and references to other
+files. `token` is a Boreal extension. With `token` and `password` the client sends its secret in cleartext, so they are
+allowed only on TLS and Unix socket connections.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 FILE_BYTES_MAX = 1 << 20
 
 IsMember = Callable[[str, str], bool]
-"""Whether the first role is, or is a member of, the second one. Superusers count for nothing more than others."""
+"""A function that checks whether the first role is the second or a member of it. Superusers are not special."""
 
 _LOCAL_METHODS = {"peer"}
 _SECRET_METHODS = {"password", "token"}
@@ -39,22 +41,22 @@ _WITH_MAP = {"peer", "cert"}
 
 
 class Word(NamedTuple):
-    """A word of the file. Keywords in quotes are names."""
+    """A token in the file. A quoted keyword is an ordinary name."""
 
     text: str
     is_quoted: bool = False
 
 
 class Fault(Exception):
-    """What is wrong with a line, in PostgreSQL's words where it has any."""
+    """An error in a line, with PostgreSQL's message where one exists."""
 
 
 class Caller(NamedTuple):
-    """Who wants to come in.
+    """A client that requests a connection.
 
     Attributes:
-        address: numeric; None on a Unix socket.
-        is_sender: a replication connection to no database.
+        address: The numeric IP address, or None on a Unix socket.
+        is_sender: Whether this is a replication connection that is not bound to a database.
     """
 
     user: str
@@ -66,12 +68,12 @@ class Caller(NamedTuple):
 
 @dataclass(frozen=True)
 class AccessRule:
-    """One line.
+    """One rule of pg_hba.conf.
 
     Attributes:
-        line: its number in the file.
-        address: one of the network that it is for, with the network's mask; None: it is for everybody.
-        options: `map` and `clientcert`.
+        line: The line number in the file.
+        address: An address and mask that define the matching network. None matches every address.
+        options: The `map` and `clientcert` options.
     """
 
     line: int
@@ -83,7 +85,7 @@ class AccessRule:
     options: Mapping[str, str] = field(default_factory=dict)
 
     def matches(self, caller: Caller, is_member: IsMember) -> bool:
-        """Whether it speaks about such a connection."""
+        """Check whether the rule matches the client's connection type, address, database and user."""
         return (
             self._is_connection(caller)
             and any(_is_database(word, caller, is_member) for word in self.databases)
@@ -101,7 +103,7 @@ class AccessRule:
 
 
 def parse_address(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
-    """A client's numeric address; one of IPv4 also where it has come over IPv6."""
+    """Parse a client's numeric address, converting an IPv4-mapped IPv6 address to IPv4."""
     client = ipaddress.ip_address(address.partition("%")[0])
     mapped = client.ipv4_mapped if isinstance(client, ipaddress.IPv6Address) else None
     return mapped or client
@@ -133,12 +135,12 @@ def _is_found(expression: str, name: str) -> bool:
     return re2.search(expression[1:], name) is not None
 
 
-# ── maps ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── user name maps ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @dataclass(frozen=True)
 class NameMapping:
-    """A line of pg_ident.conf: who is called `system_name` outside may come in as the role `role`."""
+    """A line of pg_ident.conf: in the map `name`, the external user `system_name` may log in as `role`."""
 
     line: int
     name: str
@@ -146,7 +148,7 @@ class NameMapping:
     role: Word
 
     def allows(self, system_name: str, user: str, is_member: IsMember) -> bool:
-        """Whether who is called so may come in as `user`."""
+        """Check whether this line allows the external user `system_name` to log in as `user`."""
         role = self.role
         if self.system_name.text.startswith("/"):
             found = re2.search(self.system_name.text[1:], system_name)
@@ -161,28 +163,28 @@ class NameMapping:
         return _is_role(role, user, is_member)
 
 
-# ── what a file says ───────────────────────────────────────────────────────────────────────────────────────────────────
+# ── parsing ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class FaultyLine(NamedTuple):
-    """A line that is no rule, and why; 0: the whole file."""
+    """An invalid line and its error message. Line number 0 refers to the whole file."""
 
     line: int
     error: str
 
 
 Line = tuple[int, list[list[Word]]]
-"""Its number, and its fields, each with one word or more."""
+"""A line as (line number, fields), where each field has one or more tokens."""
 Parsed = TypeVar("Parsed")
 
 
 def parse_rules(text: str) -> list[AccessRule | FaultyLine]:
-    """What a pg_hba.conf says."""
+    """Parse the text of a pg_hba.conf file into one rule or error per record."""
     return [_parsed(line, _rule) for line in _lines(text)]
 
 
 def parse_mappings(text: str) -> list[NameMapping | FaultyLine]:
-    """What a pg_ident.conf says."""
+    """Parse the text of a pg_ident.conf file into one mapping or error per record."""
     return [_parsed(line, _mapping) for line in _lines(text)]
 
 
@@ -231,7 +233,7 @@ def _some(fields: Iterator[list[Word]], what: str) -> tuple[Word, ...]:
         raise Fault(f"end-of-line before {what}")
     for word in words:
         if word.text.startswith("@") and len(word.text) > 1 and not word.is_quoted:
-            raise Fault(f'a file of names, "{word.text}", is not supported')
+            raise Fault(f'including a list of names from file "{word.text}" is not supported')
         _require_expression(word)
     return tuple(words)
 
@@ -260,7 +262,7 @@ def _address(fields: Iterator[list[Word]]) -> Interface | None:
     if not word.is_quoted and text == "all":
         return None
     if not word.is_quoted and text in ("samehost", "samenet"):
-        raise Fault(f"{text} is not supported: write the network")
+        raise Fault(f"{text} is not supported: specify the network address")
     address, slash, bits = text.partition("/")
     try:
         ipaddress.ip_address(address)
@@ -274,7 +276,7 @@ def _address(fields: Iterator[list[Word]]) -> Interface | None:
             raise Fault(f'invalid IP mask "{bits}"') from None
         if (":" in bits) != (":" in address):
             raise Fault("IP address and mask do not match")
-        bits = str(int(mask).bit_count())  # ones first: the next line would not find it out for IPv6
+        bits = str(int(mask).bit_count())  # the next line checks that the mask is contiguous, also for IPv6
         if int(mask) != int(ipaddress.ip_network(f"{'::' if ':' in address else '0.0.0.0'}/{bits}").netmask):
             raise Fault(f'invalid IP mask "{mask}"')
     try:
@@ -286,7 +288,7 @@ def _address(fields: Iterator[list[Word]]) -> Interface | None:
 def _method(method: str, connection: str) -> Method:
     is_local = connection == "local"
     if method == "ident" and is_local:
-        return "peer"  # PostgreSQL takes it for that
+        return "peer"  # as in PostgreSQL
     if method in _FOREIGN_METHODS:
         raise Fault(f'invalid authentication method "{method}": not supported by this build')
     if method not in get_args(Method):
@@ -297,7 +299,7 @@ def _method(method: str, connection: str) -> Method:
         raise Fault("cert authentication is only supported on hostssl connections")
     if method in _SECRET_METHODS and connection not in ("local", "hostssl"):
         raise Fault(
-            f"{method} authentication is only supported on hostssl and local connections: it sends the {method} as it is"
+            f"{method} authentication is only supported on hostssl and local connections: it sends the {method} in cleartext"
         )
     return cast(Method, method)
 
@@ -322,11 +324,11 @@ def _option(text: str, connection: str, method: str) -> tuple[str, str]:
     return name, value
 
 
-# ── words ──────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── tokenizing ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _lines(text: str) -> Iterator[Line]:
-    """The lines that say something. One that ends with a backslash goes on with the next."""
+    """Yield the lines that are not blank or comments. A trailing backslash continues a line."""
     lines = iter(enumerate(text.split("\n"), 1))
     for number, line in lines:
         while line.endswith("\\"):
@@ -337,7 +339,7 @@ def _lines(text: str) -> Iterator[Line]:
 
 
 def _fields(line: str) -> Iterator[list[Word]]:
-    """Words between blanks; with commas behind them they belong to one field."""
+    """Yield the whitespace-separated fields of a line. Tokens joined by commas form one field."""
     place, words = 0, []
     while (found := _next_word(line, place)) is not None:
         word, place, goes_on = found
@@ -353,9 +355,11 @@ _BLANKS = " \t\r"
 
 
 def _next_word(line: str, place: int) -> tuple[Word, int, bool] | None:
-    """(the word, what comes behind it, whether a comma has ended it); None at the end of the line, or before a comment.
+    """Return (token, next offset, whether a comma ended it), or None at the end of the line or a comment.
 
-    As PostgreSQL's next_token: quotes may begin and end within a word, and two of them are one; only a word that begins with one is a quoted word."""
+    As in PostgreSQL's next_token, quotes may open and close inside a token, a doubled quote is a literal one, and only
+    a token that starts with a quote counts as quoted.
+    """
     while place < len(line) and line[place] in _BLANKS + ",":
         place += 1
     text = ""

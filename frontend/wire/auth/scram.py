@@ -1,14 +1,14 @@
-"""Passwords: verifiers, and SCRAM-SHA-256 with and without channel binding.
+"""Password verifiers and the SCRAM-SHA-256 exchange, with and without channel binding.
 
-`scram-sha-256` is RFC 5802/7677 as PostgreSQL does it: the user name of the start-up packet counts and the one in the SCRAM
-message is ignored (libpq sends it empty, which is why the server side of the `scramp` library, which refuses an empty
-name, cannot be used for the exchange; SASLprep and key derivation are its). The database stores only a verifier:
+`scram-sha-256` implements RFC 5802 and RFC 7677 as PostgreSQL does: the user name comes from the startup packet, and
+the one in the SCRAM message is ignored. libpq sends an empty name there, which the server side of the `scramp` library
+rejects, so the exchange is implemented here and `scramp` provides only SASLprep. The database stores only a verifier:
 
     SCRAM-SHA-256$<iterations>:<salt, base64>$<StoredKey, base64>:<ServerKey, base64>
 
-For a user who does not exist, or has no password, the exchange runs to its end against a mock verifier whose salt is
-derived from the user's name and a secret of this process, so that the answer tells nothing. All secret comparisons take
-constant time.
+If the user does not exist or has no password, the exchange runs to completion against a mock verifier, so that the
+responses do not reveal which roles exist. The mock salt is derived from the user name and a per-process secret. All
+secrets are compared in constant time.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _MOCK_SECRET = secrets.token_bytes(32)
 
 @dataclass(frozen=True)
 class ScramVerifier:
-    """What the server keeps of a password."""
+    """The stored form of a password."""
 
     iterations: int
     salt: bytes
@@ -58,7 +58,7 @@ _VERIFIER = re.compile(r"SCRAM-SHA-256\$(\d{1,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9
 
 
 def parse_verifier(text: str) -> ScramVerifier | None:
-    """The verifier in PostgreSQL's form, or None when `text` is not one (then it is a password to be hashed)."""
+    """Parse a verifier in PostgreSQL's format. Return None if `text` is not one, and so is a plain password."""
     match = _VERIFIER.fullmatch(text)
     if match is None or int(match[1]) < 1:
         return None
@@ -72,22 +72,22 @@ def parse_verifier(text: str) -> ScramVerifier | None:
 
 
 def make_verifier(password: str, iterations: int = DEFAULT_ITERATIONS, salt: bytes | None = None) -> ScramVerifier:
-    """The verifier for a password, with a random salt unless given. Takes some milliseconds."""
+    """Build the verifier for a password, with a random salt by default. Takes a few milliseconds."""
     salt = secrets.token_bytes(SALT_BYTES) if salt is None else salt
     stored, server = _keys(password, salt, iterations)
     return ScramVerifier(iterations, salt, stored, server)
 
 
 def password_matches(verifier: ScramVerifier, password: str) -> bool:
-    """Whether the verifier was made from this password."""
+    """Check whether the verifier was derived from `password`."""
     stored, _ = _keys(password, verifier.salt, verifier.iterations)
     return hmac.compare_digest(stored, verifier.stored_key)
 
 
 def password_proves(user: str, stored: str | None, password: str) -> bool:
-    """Whether a password that came in the clear is the one from which a role's stored verifier was made.
+    """Check a cleartext password against a role's stored verifier. Takes a few milliseconds.
 
-    Without a verifier it takes as long, so that nobody learns which roles there are. Takes some milliseconds.
+    The check takes equally long without a verifier, so that timing does not reveal which roles exist.
     """
     known = parse_verifier(stored) if stored is not None else None
     matches = password_matches(known or _mock_verifier(user), password)
@@ -101,7 +101,7 @@ def _keys(password: str, salt: bytes, iterations: int) -> tuple[bytes, bytes]:
 
 
 def normalized_password(password: str) -> str:
-    """SASLprep (RFC 4013). Like in PostgreSQL a password that SASLprep forbids is used as it is."""
+    """Apply SASLprep (RFC 4013). As in PostgreSQL, a password that SASLprep prohibits is used unchanged."""
     if password.isascii() and password.isprintable():
         return password
     try:
@@ -120,7 +120,7 @@ def _mock_verifier(user: str) -> ScramVerifier:
 
 
 def password_failure(user: str) -> SqlError:
-    """28P01, FATAL: the same words whatever was wrong."""
+    """Return the FATAL 28P01 error, whose message is the same for every cause of failure."""
     return SqlError("28P01", f'password authentication failed for user "{user}"', severity="FATAL")
 
 
@@ -136,13 +136,13 @@ def _attribute(text: str, name: str) -> str:
 
 
 class ScramExchange:
-    """The server's side of one SCRAM authentication: `first`, then `final`.
+    """The server side of one SCRAM exchange: call `first`, then `final`.
 
     Args:
-        user: role name of the start-up packet.
-        verifier: the role's, or None for a mock exchange that fails at its end.
-        mechanism: what the client chose.
-        end_point: the channel's binding data, or None when we did not offer SCRAM-SHA-256-PLUS.
+        user: The role name from the startup packet.
+        verifier: The role's verifier, or None for a mock exchange that fails at the last step.
+        mechanism: The SASL mechanism that the client selected.
+        end_point: The channel binding data, or None if SCRAM-SHA-256-PLUS was not offered.
     """
 
     def __init__(self, user: str, verifier: ScramVerifier | None, mechanism: str, end_point: bytes | None) -> None:
@@ -160,7 +160,7 @@ class ScramExchange:
         self._server_first = ""
 
     def first(self, data: bytes) -> bytes:
-        """From the client's first message to the server's first."""
+        """Process the client-first-message and return the server-first-message."""
         text = _text(data)
         flag, _, rest = text.partition(",")
         self._check_binding_flag(flag)
@@ -209,10 +209,10 @@ class ScramExchange:
             raise _malformed(f'Unexpected channel-binding flag "{flag[:1]}".')
 
     def final(self, data: bytes) -> bytes:
-        """From the client's last message to the server's last.
+        """Verify the client-final-message and return the server-final-message.
 
         Raises:
-            SqlError: FATAL; 28P01 when the proof is wrong or the user unknown.
+            SqlError: Always FATAL; 28P01 if the proof is wrong or the user is unknown.
         """
         text = _text(data)
         without_proof, comma, proof_text = text.rpartition(",p=")

@@ -1,14 +1,16 @@
-"""Guessing passwords gets slow: who has been wrong a few times waits before the next one is looked at.
+"""Login throttling: after several failed attempts, further attempts are delayed with exponential backoff.
 
-    (where from, which role) ──line──▶ wrong 5 times: one proof after the other, each a pause behind the last wrong one, 0.25 s, 0.5 s … 8 s
-                                       right once: whoever waits goes on
+    (origin, role) ──queue──▶ 5 failures: attempts run one at a time, 0.25 s, 0.5 s … 8 s after the last one
+                              1 success: the count is reset and waiting attempts proceed
 
-Every line is of one address and one role. So nobody keeps a role's owner out who comes from elsewhere, and whoever guesses costs others nothing but
-a timer. An attempt counts as wrong from its beginning until it has been proved right: thousands at once get no more guesses than one after the
-other. Who finds `WAITING_MAX` in front of him is sent away.
+Each queue belongs to one origin (client address) and one role. An attacker therefore cannot lock out a user who
+connects from elsewhere, and costs other clients no more than a timer. An attempt counts as failed from its start until
+it succeeds, so thousands of concurrent connections get no more guesses than sequential ones. An attempt that finds
+`WAITING_MAX` others queued is rejected.
 
-Lines are few: an address that tries more than `ROLES_MAX` roles has one for all further ones, so that inventing names does not have the first ones
-forgotten; and where there are too many addresses, the one that has been quiet for the longest time goes.
+The number of queues is bounded. An origin that tries more than `ROLES_MAX` roles gets one shared queue for all further
+roles, so that made-up names cannot evict the earlier queues. When there are too many origins, the least recently active
+one is evicted.
 """
 
 from __future__ import annotations
@@ -24,14 +26,14 @@ PAUSE_SECONDS_MAX = 8.0
 FORGET_SECONDS = 600.0
 WAITING_MAX = 16
 ROLES_MAX = 32
-PLACES_MAX = 2048
+ORIGINS_MAX = 2048
 
 _OTHERS = ""
-"""The line of all roles beyond `ROLES_MAX`; no role has this name."""
+"""Key of the queue shared by all roles beyond `ROLES_MAX`. It is not a valid role name."""
 
 
-class Line:
-    """Those who want to prove that they are one role, from one address."""
+class AttemptQueue:
+    """The attempt count and waiting login attempts for one role from one origin."""
 
     __slots__ = ("attempts", "last", "timer", "waiting")
 
@@ -43,7 +45,7 @@ class Line:
 
     @property
     def pause(self) -> float:
-        """Seconds between the last attempt and the next one."""
+        """Return the required delay between the last attempt and the next one, in seconds."""
         return (
             0.0
             if self.attempts < FREE_ATTEMPTS
@@ -51,59 +53,59 @@ class Line:
         )
 
 
-class Guesses:
-    """All lines of a node."""
+class LoginThrottle:
+    """The login throttle of a node, with one queue per origin and role."""
 
     def __init__(self) -> None:
-        self._places: OrderedDict[str, dict[str, Line]] = OrderedDict()
+        self._origins: OrderedDict[str, dict[str, AttemptQueue]] = OrderedDict()
 
     def __len__(self) -> int:
-        return sum(len(lines) for lines in self._places.values())
+        return sum(len(lines) for lines in self._origins.values())
 
     @property
     def waiting(self) -> int:
-        """How many wait."""
-        return sum(len(line.waiting) for lines in self._places.values() for line in lines.values())
+        """Return the number of login attempts that are waiting."""
+        return sum(len(line.waiting) for lines in self._origins.values() for line in lines.values())
 
-    def turn(self, place: str, role: str) -> asyncio.Future[None] | None:
-        """Somebody wants to prove something: None where it may be looked at now, or when it may.
+    def begin_attempt(self, origin: str, role: str) -> asyncio.Future[None] | None:
+        """Register a login attempt. Return None if it may proceed now, or else a future to await first.
 
         Raises:
-            SqlError: 53300, FATAL: too many are waiting.
+            SqlError: FATAL 53300 if too many attempts are already waiting.
         """
         loop = asyncio.get_running_loop()
-        line = self._line(place, role, loop.time())
-        if not line.waiting and line.last + line.pause <= loop.time():
-            line.attempts += 1
-            line.last = loop.time()
+        queue = self._queue_for(origin, role, loop.time())
+        if not queue.waiting and queue.last + queue.pause <= loop.time():
+            queue.attempts += 1
+            queue.last = loop.time()
             return None
-        if len(line.waiting) >= WAITING_MAX:
+        if len(queue.waiting) >= WAITING_MAX:
             message = f'too many failed logins as "{role}" from this address'
             raise SqlError("53300", message, hint="Try again in a minute, or from another address.", severity="FATAL")
         waiter: asyncio.Future[None] = loop.create_future()
-        line.waiting.append(waiter)
-        self._arrange(line)
+        queue.waiting.append(waiter)
+        self._schedule_next(queue)
         return waiter
 
-    def right(self, place: str, role: str) -> None:
-        """The last attempt was right: those before it are forgotten."""
-        lines = self._places.get(place, {})
-        line = lines.get(role)
-        if line is None:
-            return  # in the line of all others: a name of one's own must not help to guess further ones
-        line.attempts = 0
-        if line.waiting:
-            self._arrange(line)
+    def record_success(self, origin: str, role: str) -> None:
+        """Record a successful login, which resets the attempt count."""
+        queues = self._origins.get(origin, {})
+        queue = queues.get(role)
+        if queue is None:
+            return  # never reset the shared queue: one valid login must not speed up guessing for other roles
+        queue.attempts = 0
+        if queue.waiting:
+            self._schedule_next(queue)
         else:
-            lines.pop(role, None)
-            if not lines:
-                del self._places[place]
+            queues.pop(role, None)
+            if not queues:
+                del self._origins[origin]
 
-    def _line(self, place: str, role: str, now: float) -> Line:
-        lines = self._places.setdefault(place, {})
-        self._places.move_to_end(place)
-        if len(self._places) > PLACES_MAX:
-            _, gone = self._places.popitem(last=False)
+    def _queue_for(self, origin: str, role: str, now: float) -> AttemptQueue:
+        lines = self._origins.setdefault(origin, {})
+        self._origins.move_to_end(origin)
+        if len(self._origins) > ORIGINS_MAX:
+            _, gone = self._origins.popitem(last=False)
             for line in gone.values():
                 _release(line)
         if role not in lines and len(lines) >= ROLES_MAX:
@@ -111,34 +113,34 @@ class Guesses:
                 del lines[name]
         if role not in lines and len(lines) >= ROLES_MAX:
             role = _OTHERS
-        line = lines.setdefault(role, Line())
+        line = lines.setdefault(role, AttemptQueue())
         if not line.waiting and line.last + FORGET_SECONDS < now:
             line.attempts = 0
         return line
 
-    def _arrange(self, line: Line) -> None:
-        """Have the next one called when it may go on."""
-        if line.timer is not None:
-            line.timer.cancel()
-        line.timer = asyncio.get_running_loop().call_at(line.last + line.pause, self._call, line)
+    def _schedule_next(self, queue: AttemptQueue) -> None:
+        """Set the timer that releases the next waiting attempt when its delay has passed."""
+        if queue.timer is not None:
+            queue.timer.cancel()
+        queue.timer = asyncio.get_running_loop().call_at(queue.last + queue.pause, self._release_next, queue)
 
-    def _call(self, line: Line) -> None:
-        line.timer = None
-        while line.waiting:
-            waiter = line.waiting.popleft()
-            if not waiter.done():  # else its client has gone
-                line.attempts += 1
-                line.last = asyncio.get_running_loop().time()
+    def _release_next(self, queue: AttemptQueue) -> None:
+        queue.timer = None
+        while queue.waiting:
+            waiter = queue.waiting.popleft()
+            if not waiter.done():  # otherwise its client has disconnected
+                queue.attempts += 1
+                queue.last = asyncio.get_running_loop().time()
                 waiter.set_result(None)
                 break
-        if line.waiting:
-            self._arrange(line)
+        if queue.waiting:
+            self._schedule_next(queue)
 
 
-def _release(line: Line) -> None:
-    """It is forgotten: whoever waits in it need not."""
-    if line.timer is not None:
-        line.timer.cancel()
-    for waiter in line.waiting:
+def _release(queue: AttemptQueue) -> None:
+    """Release all waiting attempts of a queue that is being evicted."""
+    if queue.timer is not None:
+        queue.timer.cancel()
+    for waiter in queue.waiting:
         if not waiter.done():
             waiter.set_result(None)

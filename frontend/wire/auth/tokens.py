@@ -1,12 +1,13 @@
-"""Signed tokens in place of passwords: whoever has the private key says which role may come in, for how long.
+"""Signed login tokens: the holder of a private key can authorize logins as a role for a limited time.
 
-    boreal token --role app --expires 15m ──▶ eyJhbGciOiJFZERTQSIs…  ──as password, inside TLS──▶ a node that has the public key
+    boreal token --role app --expires 15m ──▶ eyJhbGci… ──as password, inside TLS──▶ node with the public key
 
-A token is a JSON Web Token (RFC 7519) with an Ed25519 signature (RFC 8037), so that other programs can make and read them: `sub` is the role, `aud` the
-cluster, `iat` and `exp` say from when to when. Nodes keep public keys only, in one file, and any of them counts: so keys change one at a time. Nothing
-is stored of a token. It is revoked by its role (`boreal.tokens_valid_from`) or by its key.
+A token is a JSON Web Token (RFC 7519) with an Ed25519 signature (RFC 8037), so other programs can create and read
+tokens. `sub` is the role, `aud` is the cluster, and `iat` and `exp` delimit the validity period. Nodes store only
+public keys, in one file, and accept a signature from any of them, so keys can be rotated one at a time. Tokens
+themselves are not stored. They are revoked per role (`boreal.tokens_valid_from`) or by removing their key.
 
-A node's clock may be `CLOCK_SECONDS_MAX` off the signer's.
+A node's clock may differ from the signer's by up to `CLOCK_SECONDS_MAX`.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ _END = b"-----END PUBLIC KEY-----"
 
 
 class InvalidToken(Exception):
-    """Nobody comes in with it.
+    """A token was rejected.
 
     Attributes:
-        is_genuine: the signature is right, so that its owner may hear what is wrong.
+        is_genuine: Whether the signature is valid, in which case the reason may be shown to the client.
     """
 
     def __init__(self, reason: str, *, is_genuine: bool = False) -> None:
@@ -41,7 +42,12 @@ class InvalidToken(Exception):
 
 
 class Token(NamedTuple):
-    """What a valid one says. `issued_at`: seconds since the Unix epoch. `key`: the one that verified it."""
+    """The contents of a valid token.
+
+    Attributes:
+        issued_at: Seconds since the Unix epoch.
+        key: The public key that verified the signature.
+    """
 
     role: str
     issued_at: float
@@ -49,16 +55,16 @@ class Token(NamedTuple):
 
 
 def sign(key: Ed25519PrivateKey, role: str, cluster: str, seconds: float) -> str:
-    """A token that is valid from now on."""
+    """Create a token for `role` on `cluster` that is valid for `seconds` from now."""
     now = int(time.time())
     return jwt.encode({"sub": role, "aud": cluster, "iat": now, "exp": now + int(seconds)}, key, ALGORITHM)
 
 
 def load_public_keys(file: Path) -> list[Ed25519PublicKey]:
-    """All keys of a PEM file.
+    """Load all Ed25519 public keys from a PEM file.
 
     Raises:
-        OSError, ValueError: it cannot be read, or has something else in it.
+        OSError, ValueError: The file cannot be read, or does not consist of 1 to `KEYS_MAX` such keys.
     """
     parts = file.read_bytes().split(_END)
     if parts.pop().strip() or not 0 < len(parts) <= KEYS_MAX:
@@ -66,15 +72,15 @@ def load_public_keys(file: Path) -> list[Ed25519PublicKey]:
     keys = [serialization.load_pem_public_key(part.lstrip() + _END) for part in parts]
     found = [key for key in keys if isinstance(key, Ed25519PublicKey)]
     if len(found) < len(keys):
-        raise ValueError(f"{file}: a key is not of the kind Ed25519 (see `boreal cert token-key`)")
+        raise ValueError(f"{file}: one of the keys is not an Ed25519 key (see `boreal cert token-key`)")
     return found
 
 
 def verify(text: str, keys: Sequence[Ed25519PublicKey], cluster: str) -> Token:
-    """What a token says, if one of the keys has signed it, and it is for this cluster and this time.
+    """Verify a token and return its contents.
 
     Raises:
-        InvalidToken: it is not.
+        InvalidToken: The token is malformed, not signed by any of `keys`, for another cluster, or not currently valid.
     """
     if len(text) > TOKEN_BYTES_MAX:
         raise InvalidToken("it is too long")
@@ -86,22 +92,24 @@ def verify(text: str, keys: Sequence[Ed25519PublicKey], cluster: str) -> Token:
         except jwt.InvalidSignatureError:
             continue
         except jwt.InvalidTokenError as error:
-            raise InvalidToken(f"it is no token: {error}") from error
-        return _judge(claims, cluster, key)
-    raise InvalidToken("no key of this node has signed it")
+            raise InvalidToken(f"it is malformed: {error}") from error
+        return _check_claims(claims, cluster, key)
+    raise InvalidToken("it is not signed by any key that this node trusts")
 
 
-def _judge(claims: dict[str, object], cluster: str, key: Ed25519PublicKey) -> Token:
+def _check_claims(claims: dict[str, object], cluster: str, key: Ed25519PublicKey) -> Token:
     role, audience, issued_at, expires_at = (claims.get(name) for name in ("sub", "aud", "iat", "exp"))
     if not isinstance(role, str) or not isinstance(issued_at, int | float) or not isinstance(expires_at, int | float):
         raise InvalidToken("it lacks sub, iat or exp", is_genuine=True)
     if audience != cluster:
         raise InvalidToken(f'it is for the cluster "{audience}", not for "{cluster}"', is_genuine=True)
-    if not 0 < expires_at - issued_at <= LIFE_SECONDS_MAX:  # NaN is neither
-        raise InvalidToken(f"it is valid for longer than {LIFE_SECONDS_MAX // 86400} days, or never", is_genuine=True)
+    if not 0 < expires_at - issued_at <= LIFE_SECONDS_MAX:  # also rejects NaN
+        raise InvalidToken(
+            f"its lifetime is not positive or is longer than {LIFE_SECONDS_MAX // 86400} days", is_genuine=True
+        )
     now = time.time()
     if issued_at > now + CLOCK_SECONDS_MAX:
-        raise InvalidToken(f"it is valid in {issued_at - now:.0f} s only: is a clock wrong?", is_genuine=True)
+        raise InvalidToken(f"it was issued {issued_at - now:.0f} s in the future; check the clocks", is_genuine=True)
     if expires_at <= now - CLOCK_SECONDS_MAX:
         raise InvalidToken(f"it expired {now - expires_at:.0f} s ago", is_genuine=True)
     return Token(role, issued_at, key)

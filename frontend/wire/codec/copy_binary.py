@@ -1,4 +1,4 @@
-"""COPY FROM … BINARY: an incremental decoder of PostgreSQL's binary format, without IO. It is one of `copy_in.Decoder`s."""
+"""Incremental decoder for COPY FROM in PostgreSQL's binary format. It implements `copy_in.Decoder` and does no I/O."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ _CRITICAL_FLAGS = 0xFFFF0000 & ~(1 << 16)
 
 
 class BinaryDecoder:
-    """The binary format, version 1: a header, rows of counted fields, a trailer."""
+    """A decoder for version 1 of the binary format: a header, rows of length-prefixed fields, and a trailer."""
 
     def __init__(self, columns: Sequence[str]) -> None:
         self.columns = list(columns)
         self.finished = False
         self._buffer = b""
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
         self._buffered = 0
         self._needed = _BINARY_HEADER_BYTES
         self._header_done = False
@@ -37,27 +37,25 @@ class BinaryDecoder:
         *,
         quoted: bool = False,
     ) -> str:
-        """See copy_in.Decoder."""
         index = self._rows_in_batch if row is None else row
         context = f"COPY {table}, line {self._rows_before + index + 1}"
         return context if column is None else f"{context}, column {column}"
 
     def feed(self, data: bytes) -> list[list[bytes | None]]:
-        """See copy_in.Decoder."""
         self._rows_before += self._rows_in_batch
         self._rows_in_batch = 0
         if self.finished:
             if data:
                 raise bad_data("received copy data after EOF marker")
             return []
-        self._pieces.append(data)
+        self._chunks.append(data)
         self._buffered += len(data)
         if self._buffered < self._needed:
             if self._buffered > LINE_BYTES_MAX:
                 raise SqlError("54000", f"a row of the COPY data is longer than {LINE_BYTES_MAX} bytes")
             return []
-        buffer = b"".join((self._buffer, *self._pieces))
-        self._pieces.clear()
+        buffer = b"".join((self._buffer, *self._chunks))
+        self._chunks.clear()
         position = 0
         if not self._header_done:
             position = self._read_header(buffer)
@@ -77,7 +75,7 @@ class BinaryDecoder:
         return rows
 
     def finish(self) -> list[list[bytes | None]]:
-        """See copy_in.Decoder. Like PostgreSQL, accepts an end before a row's field count is whole."""
+        """Check that the data ended cleanly. As in PostgreSQL, it may end within a row's field count."""
         if not self.finished:
             if not self._header_done:
                 raise bad_data("COPY file signature not recognized")
@@ -87,7 +85,7 @@ class BinaryDecoder:
         return []
 
     def _read_header(self, buffer: bytes) -> int:
-        """Position after the header, or -1 when it is not whole."""
+        """Validate the header and return the offset after it, or -1 if it is incomplete."""
         size = len(BINARY_SIGNATURE)
         if buffer[:size] != BINARY_SIGNATURE:
             raise bad_data("COPY file signature not recognized")
@@ -107,7 +105,7 @@ class BinaryDecoder:
         return end
 
     def _read_row(self, buffer: bytes, position: int, rows: list[list[bytes | None]]) -> int:
-        """Position after the row at `position`, or -1 when it is not whole."""
+        """Append the row at `position` to `rows` and return the offset after it, or -1 if it is incomplete."""
         start = position
         size = len(buffer)
         if size - position < 2:

@@ -1,20 +1,20 @@
-"""COPY FROM: incremental decoders of text and csv, without IO; that of binary data is in copy_binary.py.
+"""Incremental decoders for COPY FROM in text and CSV format, without I/O. The binary decoder is in copy_binary.py.
 
     decoder = make_decoder(options, ["aid", "bid"])
     for chunk in arriving:  rows = decoder.feed(chunk)          rows: lists of one field per column
     rows = decoder.finish()
 
-Chunks may be cut anywhere. A field is str (text, csv) or bytes (binary); None is NULL and `COPY_DEFAULT` stands for the column's
-default. Fields are not converted to their types here; when a conversion fails, `error_context` gives PostgreSQL's
-CONTEXT with the line number. After the end-of-data marker (`\\.`) the rest is ignored.
+Chunks may be split at any byte. A field is a str (text, CSV) or bytes (binary); None is NULL, and `COPY_DEFAULT`
+represents the column's default. Fields are not converted to their types here. When a conversion fails, `error_context`
+provides PostgreSQL's CONTEXT line with the line number. Input after the end-of-data marker (`\\.`) is ignored.
 
-How the text decoder is fast: whatever ends in a newline is decoded to str in one call, and split into fields in another, which are handed on
-as columns (`ColumnRows`). Only when the chunk has a backslash that is not NULL's are lines looked at one by one, and only lines with one
-take the slow path. A line that is longer than a chunk waits in a list of pieces, so long lines are not copied again
-and again.
+For speed, the text decoder decodes all complete lines to str in one call, splits them into fields in another, and
+returns the fields as columns (`ColumnRows`). It examines lines individually only if the chunk has a backslash that is
+not part of a NULL marker, and only lines with a backslash take the slow path. A line longer than a chunk is buffered as
+a list of chunks to avoid repeated copying.
 
-HOT: `TextDecoder.feed`: pgbench_accounts rows at more than 2 million rows/s; csv without quotes the same; csv with quotes
-about 0.3 million rows/s (tests/frontend/wire/bench_wire.py).
+Hot path: `TextDecoder.feed` decodes more than 2 million pgbench_accounts rows per second. CSV without quotes is equally
+fast, and CSV with quotes reaches about 0.3 million rows per second (tests/frontend/wire/bench_wire.py).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from frontend.wire.codec.copy_options import LINE_BYTES_MAX, CopyOptions, bad_da
 from frontend.wire.codec.messages import decode_text, invalid_encoding
 
 CONTEXT_CHARACTERS_MAX = 100
-"""PostgreSQL cuts the data it quotes in CONTEXT."""
+"""Length to which PostgreSQL truncates the data that it quotes in CONTEXT."""
 
 
 class CopyMarker(Enum):
@@ -50,10 +50,10 @@ _Row = TypeVar("_Row", bound=Row, covariant=True)
 
 
 class ColumnRows(Sequence[_TextRow]):
-    """Rows that are kept as columns.
+    """A sequence of rows that is stored column by column.
 
     Args:
-        columns: at least one.
+        columns: The values of each column; there must be at least one column.
     """
 
     def __init__(self, columns: list[list[str | None]]) -> None:
@@ -73,13 +73,13 @@ class ColumnRows(Sequence[_TextRow]):
 
 
 class Decoder(Protocol[_Row]):
-    """What the three decoders have in common."""
+    """The interface of the text, CSV and binary decoders."""
 
     def feed(self, data: bytes) -> Sequence[_Row]:
-        """The rows that are complete with this chunk. Raises SqlError 22P04 or 22021 for bad data."""
+        """Return the rows that this chunk completes. Raises SqlError 22P04 or 22021 for invalid data."""
 
     def finish(self) -> Sequence[_Row]:
-        """The rows that only the end of the data completes."""
+        """Signal the end of the data and return any remaining rows."""
 
     def error_context(
         self,
@@ -90,14 +90,20 @@ class Decoder(Protocol[_Row]):
         *,
         quoted: bool = False,
     ) -> str:
-        """CONTEXT of an error: in row `row` (index into the batch returned last), or, with None, in decoding itself.
+        """Return the CONTEXT line for an error.
 
-        `quoted`: with the row's text, where no column is at fault.
+        Args:
+            row: Index into the most recently returned batch, or None for an error raised by the decoder itself.
+            quoted: Whether to include the text of the row if no column is given.
         """
 
 
 def make_decoder(options: CopyOptions, columns: Sequence[str], without_default: Collection[str] = ()) -> Decoder[Row]:
-    """The decoder for resolved options and the names of the columns that are copied; DEFAULT markers are errors in some."""
+    """Build the decoder for resolved options and the names of the copied columns.
+
+    Args:
+        without_default: Columns that have no default, in which a DEFAULT marker is an error.
+    """
     if options.format == "binary":
         return BinaryDecoder(columns)
     kind = CsvDecoder if options.format == "csv" else TextDecoder
@@ -105,9 +111,9 @@ def make_decoder(options: CopyOptions, columns: Sequence[str], without_default: 
 
 
 class _LineDecoder:
-    """Lines: from chunks to records, with the header, the end marker and line numbers."""
+    """Base class that splits chunks into records and handles the header, the end marker and line numbers."""
 
-    carriage_return_error: tuple[str, str]
+    cr_error: tuple[str, str]
     newline_error: tuple[str, str]
 
     def __init__(self, options: CopyOptions, columns: Sequence[str], without_default: Collection[str]) -> None:
@@ -118,23 +124,23 @@ class _LineDecoder:
         self.null = options.null
         self._without_default = without_default
         self._options_default = options.default
-        # The marker means nothing in the header line.
+        # The DEFAULT marker is not recognized in the header line.
         self.default = options.default if options.header == "none" else None
         self.finished = False
         self._header = options.header
-        self._end_of_line = ""  # found out from the first line: "\n", "\r\n" or "\r"
-        self._pieces: list[bytes] = []  # an unfinished line
-        self._piece_bytes = 0
-        self._retry_bytes = 0  # a record that spans lines is tried again only when twice as much is there
+        self._end_of_line = ""  # detected from the first line: "\n", "\r\n" or "\r"
+        self._chunks: list[bytes] = []  # an incomplete line
+        self._chunk_bytes = 0
+        self._retry_bytes = 0  # retry an incomplete multi-line record only once the buffer has doubled
         self._first_line = 1
         self._lines_before = 0  # physical lines before the batch
         self._places: list[_Place] | None = (
-            None  # of the batch's rows; None: one line each of `_plain_text`, from _first_line on
+            None  # one per row of the batch; None: rows are the lines of `_plain_text`, numbered from `_first_line`
         )
         self._plain_text = ""
         self._failed_line: tuple[int, str | None] = (
-            0,  # the one that is incomplete
-            None,  # where finding its end has failed
+            0,  # 0: the current incomplete line
+            None,  # None: the end of the line could not be determined
         )
 
     def error_context(
@@ -146,10 +152,9 @@ class _LineDecoder:
         *,
         quoted: bool = False,
     ) -> str:
-        """See Decoder."""
         if row is None:
             number, text = self._failed_line
-            number = number or self._lines_before + sum([piece.count(b"\n") for piece in self._pieces]) + 1
+            number = number or self._lines_before + sum([piece.count(b"\n") for piece in self._chunks]) + 1
             return f"COPY {table}, line {number}" + ("" if text is None else f': "{_shortened(text)}"')
         number, line = self._places_of(row + 1)[row]
         context = f"COPY {table}, line {number}"
@@ -158,21 +163,20 @@ class _LineDecoder:
         return f"{context}, column {column}: " + ("null input" if value is None else f'"{_shortened(str(value))}"')
 
     def feed(self, data: bytes) -> Sequence[_TextRow]:
-        """See Decoder."""
         if self.finished or not data:
             return []
         if not self._end_of_line:
             return self._feed_first(data)
         terminator = b"\r" if self._end_of_line == "\r" else b"\n"
         cut = data.rfind(terminator)
-        if cut < 0 or self._piece_bytes + len(data) < self._retry_bytes:
+        if cut < 0 or self._chunk_bytes + len(data) < self._retry_bytes:
             self._keep(data)
             return []
         self._retry_bytes = 0
-        if self._pieces:
-            complete = b"".join((*self._pieces, data[:cut]))
-            self._pieces.clear()
-            self._piece_bytes = 0
+        if self._chunks:
+            complete = b"".join((*self._chunks, data[:cut]))
+            self._chunks.clear()
+            self._chunk_bytes = 0
         else:
             complete = data[:cut]
         if cut + 1 < len(data):
@@ -180,10 +184,9 @@ class _LineDecoder:
         return self._lines(complete)
 
     def finish(self) -> list[_TextRow]:
-        """See Decoder."""
         rows = [] if self.finished else self._last_rows()
         self.finished = True
-        if self._header == "match":  # no line at all counts as an empty header
+        if self._header == "match":  # empty input counts as an empty header
             self._check_header(self._fields("", 1), "")
         return rows
 
@@ -191,16 +194,16 @@ class _LineDecoder:
         raise NotImplementedError
 
     def _last_rows(self) -> list[_TextRow]:
-        rest = self._take_pieces()
+        rest = self._take_chunks()
         if not self._end_of_line:
-            # At most one line came; a carriage return at its end was its terminator.
+            # The input has at most one line; a trailing CR is its terminator.
             self._end_of_line = "\r" if rest.endswith(b"\r") else "\n"
         rows: list[_TextRow] = []
         places: list[_Place] = []
         if rest.endswith(b"\r" if self._end_of_line == "\r" else b"\n"):
             rows = list(self._lines(rest[:-1]))
             places = self._places_of(len(rows))
-            rest = self._take_pieces()
+            rest = self._take_chunks()
         if rest and not self.finished:
             more = self._lines(rest, last=True)
             places += self._places_of(len(more))
@@ -208,27 +211,27 @@ class _LineDecoder:
         self._places = places
         return rows
 
-    def _take_pieces(self) -> bytes:
-        joined = b"".join(self._pieces)
-        self._pieces.clear()
-        self._piece_bytes = 0
+    def _take_chunks(self) -> bytes:
+        joined = b"".join(self._chunks)
+        self._chunks.clear()
+        self._chunk_bytes = 0
         return joined
 
     def _places_of(self, row_count: int) -> list[_Place]:
-        """Of at least the batch's first rows."""
+        """Return (line number, text) for at least the first `row_count` rows of the batch."""
         if self._places is not None:
             return self._places
         return list(enumerate(self._plain_text.split("\n", row_count)[:row_count], self._first_line))
 
     def _feed_first(self, data: bytes) -> Sequence[_TextRow]:
-        """Until the first line's end tells how lines end."""
-        after_return = bool(self._pieces) and self._pieces[-1].endswith(b"\r")
+        """Buffer input until the first line terminator shows the newline style, then decode it."""
+        after_return = bool(self._chunks) and self._chunks[-1].endswith(b"\r")
         if b"\n" not in data and b"\r" not in data and not after_return:
             self._keep(data)
             return []
-        joined = b"".join((*self._pieces, data))
-        self._pieces.clear()
-        self._piece_bytes = 0
+        joined = b"".join((*self._chunks, data))
+        self._chunks.clear()
+        self._chunk_bytes = 0
         position = self._first_end_of_line(joined)
         if position < 0 or (joined[position] == 13 and position + 1 == len(joined)):
             self._keep(joined)
@@ -243,22 +246,22 @@ class _LineDecoder:
         raise NotImplementedError
 
     def _keep(self, data: bytes) -> None:
-        self._pieces.append(data)
-        self._piece_bytes += len(data)
-        if self._piece_bytes > LINE_BYTES_MAX:
+        self._chunks.append(data)
+        self._chunk_bytes += len(data)
+        if self._chunk_bytes > LINE_BYTES_MAX:
             raise SqlError("54000", f"a line of the COPY data is longer than {LINE_BYTES_MAX} bytes")
 
-    def _keep_in_front(self, text: str) -> None:
-        """Put back what the batch ended in the middle of: a record with a line end inside."""
+    def _push_back(self, text: str) -> None:
+        """Push back an incomplete multi-line record from the end of the batch, ahead of the buffered input."""
         data = text.encode()
-        self._pieces.insert(0, data)
-        self._piece_bytes += len(data)
-        self._retry_bytes = 2 * self._piece_bytes
-        if self._piece_bytes > LINE_BYTES_MAX:
+        self._chunks.insert(0, data)
+        self._chunk_bytes += len(data)
+        self._retry_bytes = 2 * self._chunk_bytes
+        if self._chunk_bytes > LINE_BYTES_MAX:
             raise SqlError("54000", f"a line of the COPY data is longer than {LINE_BYTES_MAX} bytes")
 
     def _lines(self, complete: bytes, last: bool = False) -> Sequence[_TextRow]:
-        """Rows of whole lines (the last one without its terminator)."""
+        """Decode complete lines into rows. The last line is passed without its terminator."""
         try:
             text = complete.decode()
         except UnicodeDecodeError as error:
@@ -280,7 +283,7 @@ class _LineDecoder:
         return error
 
     def _check_header(self, fields: _TextRow, line: str) -> None:
-        """HEADER MATCH: PostgreSQL's comparison, field by field."""
+        """Consume the header line. With HEADER MATCH, compare it with the column names as PostgreSQL does."""
         if self._header == "match":
             if len(fields) != len(self.columns):
                 raise self._fail_at(
@@ -304,7 +307,7 @@ class _LineDecoder:
         self.default = self._options_default
 
     def _check_markers(self, fields: _TextRow, number: int, line: str) -> None:
-        """22P04 for a DEFAULT marker in a column that has no default."""
+        """Raise 22P04 for a DEFAULT marker in a column that has no default."""
         if COPY_DEFAULT not in fields:
             return
         for name, field in zip(self.columns, fields, strict=True):
@@ -347,14 +350,14 @@ def _unescape(field: str) -> str:
 
 
 class TextDecoder(_LineDecoder):
-    """COPY's own text format."""
+    """A decoder for COPY's text format."""
 
-    carriage_return_error = ("literal carriage return found in data", 'Use "\\r" to represent carriage return.')
+    cr_error = ("literal carriage return found in data", 'Use "\\r" to represent carriage return.')
     newline_error = ("literal newline found in data", 'Use "\\n" to represent newline.')
 
     def __init__(self, options: CopyOptions, columns: Sequence[str], without_default: Collection[str]) -> None:
         super().__init__(options, columns, without_default)
-        # Markers without a backslash can be met on the fast path, too.
+        # Markers without a backslash can also occur on the fast path.
         self._plain_markers = {
             marker: value
             for marker, value in ((self.null, None), (options.default, COPY_DEFAULT))
@@ -362,10 +365,13 @@ class TextDecoder(_LineDecoder):
         }
 
     def _first_end_of_line(self, data: bytes) -> int:
-        """Behind an odd number of backslashes it is data. Only `find` is fast enough for a line of 64 MB."""
-        newline, carriage_return = data.find(b"\n"), data.find(b"\r")
-        while newline >= 0 or carriage_return >= 0:
-            position = min(place for place in (newline, carriage_return) if place >= 0)
+        """Return the offset of the first unescaped line terminator, or -1.
+
+        A terminator after an odd number of backslashes is data. Only `find` is fast enough for a 64 MB line.
+        """
+        newline, cr = data.find(b"\n"), data.find(b"\r")
+        while newline >= 0 or cr >= 0:
+            position = min(place for place in (newline, cr) if place >= 0)
             start = position
             while start and data[start - 1] == _BACKSLASH:
                 start -= 1
@@ -374,7 +380,7 @@ class TextDecoder(_LineDecoder):
             if position == newline:
                 newline = data.find(b"\n", position + 1)
             else:
-                carriage_return = data.find(b"\r", position + 1)
+                cr = data.find(b"\r", position + 1)
         return -1
 
     def _records(self, text: str, last: bool) -> Sequence[_TextRow]:
@@ -398,11 +404,14 @@ class TextDecoder(_LineDecoder):
         return rows
 
     def _columns_of(self, text: str) -> ColumnRows | None:
-        """The rows of usual lines, whose only backslashes are those of NULLs: nothing is done for each row. None: there is something else."""
+        """Split lines whose only backslashes are NULL markers into columns, without per-row work.
+
+        Return None if the text needs any other handling.
+        """
         width, delimiter, null = len(self.columns), self.delimiter, self.null
         if not width or self._header != "none" or self._end_of_line != "\n" or self.default is not None or "\r" in text:
             return None
-        # With a delimiter on both sides of each line's end, that is a field by itself, in the same place of each row.
+        # Surrounding each newline with delimiters makes it a field of its own, at the same index in every row.
         fields: list[Any] = text.replace("\n", f"{delimiter}\n{delimiter}").split(delimiter)
         ends = fields[width :: width + 1]
         if len(fields) != len(ends) * (width + 1) + width or ends.count("\n") != len(ends):
@@ -432,12 +441,12 @@ class TextDecoder(_LineDecoder):
         return [markers.get(field, field) for field in fields]  # type: ignore[arg-type]
 
     def _careful_records(self, text: str, last: bool) -> list[_TextRow]:
-        """Line by line: escapes, the header, other line ends than newline."""
+        """Decode line by line, handling escapes, the header, and line terminators other than newline."""
         rows: list[_TextRow] = []
         places: list[_Place] = []
         end_of_line = self._end_of_line
         if end_of_line == "\r\n" and not last:
-            # The batch was cut at a newline. Without a carriage return before it, it is one too many.
+            # The batch was split at an LF. Without a preceding CR, that LF is a stray one.
             text = text[:-1] if text.endswith("\r") else text + "\n"
         pending: str | None = None
         pieces = text.split(end_of_line)
@@ -456,15 +465,18 @@ class TextDecoder(_LineDecoder):
             if last:
                 self._take(pending, rows, places, True)
             else:
-                self._keep_in_front(pending + end_of_line)
+                self._push_back(pending + end_of_line)
         self._places = places
         return rows
 
     def _check_line_end(self, line: str, number: int, last: bool) -> int:
-        """Position of the end-of-data marker in the line or -1; refuses one that is not at the end, and stray line ends."""
+        """Return the offset of the end-of-data marker in the line, or -1.
+
+        Raise 22P04 for a marker that is not at the end of the line, and for a stray line terminator.
+        """
         for found in _MARK_OR_LINE_END.finditer(line):
             if found[2]:
-                message, hint = self.carriage_return_error if found[2] == "\r" else self.newline_error
+                message, hint = self.cr_error if found[2] == "\r" else self.newline_error
                 raise self._fail_at(number, None, bad_data(message, hint=hint))
             if found[1] == ".":
                 after = line[found.end() :]
@@ -476,7 +488,7 @@ class TextDecoder(_LineDecoder):
         return -1
 
     def _take(self, line: str, rows: list[_TextRow], places: list[_Place], last: bool) -> bool:
-        """Add one line's row; True at the end-of-data marker."""
+        """Append the row for one line, and return True if the line has the end-of-data marker."""
         self._lines_before += 1
         number = self._lines_before
         ended = False
@@ -505,7 +517,7 @@ class TextDecoder(_LineDecoder):
         raw = line.split(self.delimiter) if self.columns or line else []
         if "\\" in line:
             raw = self._rejoined(raw)
-            if _ends_escaping(line):  # the input ends here: PostgreSQL drops it before it looks for markers
+            if _ends_escaping(line):  # at the end of input, PostgreSQL drops the backslash before matching markers
                 raw[-1] = raw[-1][:-1]
         fields: list[str | CopyMarker | None] = []
         for field in raw:
@@ -523,7 +535,7 @@ class TextDecoder(_LineDecoder):
         return fields
 
     def _rejoined(self, raw: list[str]) -> list[str]:
-        """Undo splits at delimiters that were escaped."""
+        """Rejoin fields that were split at an escaped delimiter."""
         result: list[str] = []
         pending: str | None = None
         for piece in raw:
@@ -539,7 +551,7 @@ class TextDecoder(_LineDecoder):
 
 
 def _ends_escaping(text: str) -> bool:
-    """Whether the final backslash escapes what follows."""
+    """Check whether `text` ends in an odd number of backslashes, which escapes the next character."""
     return (len(text) - len(text.rstrip("\\"))) % 2 == 1
 
 
@@ -547,9 +559,9 @@ def _ends_escaping(text: str) -> bool:
 
 
 class CsvDecoder(_LineDecoder):
-    """CSV as PostgreSQL reads it: quotes may open and close anywhere in a field; only unquoted text can be NULL."""
+    """A decoder for PostgreSQL's CSV: quotes may open and close anywhere in a field; only unquoted text can be NULL."""
 
-    carriage_return_error = (
+    cr_error = (
         "unquoted carriage return found in data",
         "Use quoted CSV field to represent carriage return.",
     )
@@ -566,7 +578,7 @@ class CsvDecoder(_LineDecoder):
         quote, escape = re.escape(self.quote), re.escape(self.escape)
         self._outside = re.compile(f"[{re.escape(self.delimiter)}{quote}]").search
         self._inside = re.compile(f"[{quote}{escape}]").search
-        # A quoted section, whole or open-ended.
+        # Matches a quoted section, closed or unterminated.
         if self.quote == self.escape:
             section = f"{quote}(?:[^{quote}])*({quote}|\\Z)"
         else:
@@ -601,7 +613,7 @@ class CsvDecoder(_LineDecoder):
             if last:
                 self._take(line, rows, places, last)
             else:
-                self._keep_in_front(line + end_of_line)
+                self._push_back(line + end_of_line)
         self._places = places
         return rows
 
@@ -622,13 +634,13 @@ class CsvDecoder(_LineDecoder):
         self._lines_before += len(lines)
         return rows
 
-    def _toggles(self, piece: str, quotes_open: bool) -> bool:
-        """Whether quoting is the other way round after this piece of a record."""
+    def _toggles(self, part: str, quotes_open: bool) -> bool:
+        """Check whether this part of a record changes the state between quoted and unquoted."""
         if self.quote == self.escape:
-            return piece.count(self.quote) % 2 == 1
+            return part.count(self.quote) % 2 == 1
         state = quotes_open
         escaped = False
-        for character in piece:
+        for character in part:
             if state and character == self.escape:
                 escaped = not escaped
             if character == self.quote and not escaped:
@@ -638,21 +650,21 @@ class CsvDecoder(_LineDecoder):
         return state != quotes_open
 
     def _take(self, line: str, rows: list[_TextRow], places: list[_Place], last: bool) -> bool:
-        """Add one record's row; True at the end-of-data marker."""
-        carriage_return = self._end_of_line == "\r\n" and line.endswith("\r")
-        content = line[:-1] if carriage_return else line
-        # Line ends inside quotes count, but like in PostgreSQL not before the first record told what a line end is.
+        """Append the row for one record, and return True if the record is the end-of-data marker."""
+        ends_with_cr = self._end_of_line == "\r\n" and line.endswith("\r")
+        content = line[:-1] if ends_with_cr else line
+        # Quoted line terminators count as lines, except in the first record, as in PostgreSQL.
         inside = content.count("\n" if self._end_of_line == "\n" else "\r") if self._lines_before else 0
         self._lines_before += 1 + inside
         number = self._lines_before
-        if self._end_of_line == "\r\n" and not carriage_return and not last:
+        if self._end_of_line == "\r\n" and not ends_with_cr and not last:
             raise self._fail_at(number, None, bad_data(self.newline_error[0], hint=self.newline_error[1]))
         line = content
         if line == "\\." and not last:
             self.finished = True
             self._places = places
             return True
-        for character, (message, hint) in (("\r", self.carriage_return_error), ("\n", self.newline_error)):
+        for character, (message, hint) in (("\r", self.cr_error), ("\n", self.newline_error)):
             if character in line and character in self._section.sub("", line):
                 raise self._fail_at(number, None, bad_data(message, hint=hint))
         if self._header != "none":

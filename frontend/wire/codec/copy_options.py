@@ -1,7 +1,7 @@
-"""The options of COPY: defaults, and what PostgreSQL refuses, in its order and words.
+"""COPY options: defaults and validation, with PostgreSQL's error messages and order of checks.
 
-The codecs are in copy_in.py and copy_binary.py (client to server) and copy_out.py (server to client); none of them does IO. The SQL
-layer turns the WITH list into `CopyOptions` and calls `resolved` before anything else.
+The codecs are in copy_in.py and copy_binary.py (client to server) and copy_out.py (server to client). None of them
+performs I/O. The SQL layer converts the WITH list to `CopyOptions` and calls `resolved` before using them.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ Header = Literal["none", "names", "match"]
 
 BINARY_SIGNATURE = b"PGCOPY\n\xff\r\n\0"
 LINE_BYTES_MAX = 64 * MIB
-"""Longest line, or binary row, that is held in memory."""
+"""Maximum size of a line or binary row that is buffered in memory."""
 
 
 @dataclass(frozen=True)
 class CopyOptions:
-    """What the statement said; None means that it said nothing, and `resolved` fills in PostgreSQL's default.
+    """The options of a COPY statement. None means unspecified; `resolved` fills in PostgreSQL's default.
 
     Args:
-        header: `names` skips (FROM) or writes (TO) a first line; `match` also compares it with the columns.
-        force_quote, force_not_null, force_null: column indexes (0-based) within the columns being copied.
-        default: marker that stands for the column's default.
+        header: `names` skips (FROM) or writes (TO) a header line; `match` also checks it against the column names.
+        force_quote, force_not_null, force_null: Zero-based indexes into the list of copied columns.
+        default: The marker string that represents a column's default value.
     """
 
     format: CopyFormat = "text"
@@ -43,10 +43,10 @@ class CopyOptions:
     force_null: frozenset[int] = frozenset()
 
     def resolved(self, *, copy_from: bool) -> CopyOptions:
-        """With defaults filled in.
+        """Validate the options and return them with the defaults filled in.
 
         Raises:
-            SqlError: 0A000, 22023 or 42601 for what PostgreSQL refuses.
+            SqlError: 0A000, 22023 or 42601 for options that PostgreSQL rejects.
         """
         csv = self.format == "csv"
         if self.format == "binary":
@@ -120,15 +120,15 @@ def _check_overlap(csv: bool, delimiter: str, quote: str, marker: str, what: str
 
 
 def bad_data(message: str, *, hint: str | None = None) -> SqlError:
-    """22P04: the COPY data is not in the format."""
+    """Return the 22P04 error for malformed COPY data."""
     return SqlError("22P04", message, hint=hint)
 
 
 def missing_column(columns: Sequence[str], present: int) -> SqlError:
-    """22P04: a line has too few fields."""
+    """Return the 22P04 error for a line with too few fields."""
     return bad_data(f'missing data for column "{columns[present]}"')
 
 
 def extra_data() -> SqlError:
-    """22P04: a line has too many fields."""
+    """Return the 22P04 error for a line with too many fields."""
     return bad_data("extra data after last expected column")

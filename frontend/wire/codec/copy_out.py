@@ -1,14 +1,14 @@
-"""COPY TO: encoders of text, csv and binary data into CopyData messages, without IO.
+"""Encoders for COPY TO that turn rows into CopyData messages in text, CSV or binary format, without I/O.
 
-    encoder = make_encoder(options, ["aid", "bid"])
+    encoder = make_text_encoder(options, ["aid", "bid"])
     encoder.begin() + encoder.rows([["1", None], …]) + encoder.finish()
 
-Fields come as their types' output: str for text and csv, bytes for binary, None for NULL. Every row is one CopyData
-message, as the protocol promises (drivers count on it); in binary the header travels with the first row, or with the
-trailer when there is none, exactly as PostgreSQL cuts it.
+Fields are the results of their types' output functions: str for text and CSV, bytes for binary, and None for NULL.
+Every row is one CopyData message, which the protocol guarantees and drivers rely on. In binary format the header shares
+a message with the first row, or with the trailer if there are no rows, exactly as in PostgreSQL.
 
-HOT: `TextEncoder.columns`, which gets a batch of rows column by column: what has to be escaped is looked for once a column, and the
-rows' lines are joined, counted and encoded together. About 0.7 µs a row of ten columns.
+Hot path: `TextEncoder.columns_of` takes a batch of rows as columns. It searches for characters to escape once per
+column, and joins, measures and encodes the lines together, at about 0.7 µs per row of ten columns.
 """
 
 from __future__ import annotations
@@ -32,21 +32,23 @@ _BINARY_HEADER = BINARY_SIGNATURE + _INT32(0) + _INT32(0)
 
 
 class Encoder(Protocol[_FieldIn]):
-    """What the three encoders have in common: parts of the stream, as joined CopyData messages."""
+    """The interface of the text, CSV and binary encoders. Each method returns concatenated CopyData messages."""
 
     def begin(self) -> bytes:
-        """What precedes the rows."""
+        """Return the output that precedes the rows."""
 
     def rows(self, rows: Iterable[Sequence[_FieldIn | None]], bytes_max: int = ALL) -> bytes:
-        """A batch of rows; stops behind the one with which they exceed `bytes_max`. A caller that gives it gives an iterator, and goes on
-        where it stands."""
+        """Encode rows, stopping after the row with which the output exceeds `bytes_max`.
+
+        A caller that sets `bytes_max` must pass an iterator, and continues from where it stopped.
+        """
 
     def finish(self) -> bytes:
-        """What follows the rows (CopyDone is the caller's)."""
+        """Return the output that follows the rows. The caller sends CopyDone."""
 
 
 def make_text_encoder(options: CopyOptions, columns: Sequence[str]) -> Encoder[str]:
-    """The encoder for resolved options of format text or csv."""
+    """Build the encoder for resolved options whose format is text or CSV."""
     return CsvEncoder(options, columns) if options.format == "csv" else TextEncoder(options, columns)
 
 
@@ -56,13 +58,13 @@ def _message(data: bytes) -> bytes:
 
 _SHORT = 4096
 _HEADS = [_HEADER(b"d", length + 5).decode("latin-1") for length in range(_SHORT)]
-"""Of CopyData messages with a line of so many bytes, without its end: each character is a byte."""
+"""CopyData headers, indexed by line length without the newline, as Latin-1 strings (one character per byte)."""
 
 _ESCAPES = {"\\": "\\\\", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"}
 
 
 class TextEncoder:
-    """COPY's own text format."""
+    """An encoder for COPY's text format."""
 
     def __init__(self, options: CopyOptions, columns: Sequence[str]) -> None:
         assert options.delimiter is not None
@@ -76,11 +78,10 @@ class TextEncoder:
         self._special = re.compile(r"[\\\x08-\x0d]" if self.delimiter != "\t" else r"[\\\x08\x0a-\x0d]").search
 
     def begin(self) -> bytes:
-        """The header line, if asked for."""
+        """Return the header line if the options request one."""
         return self.rows([self.columns]) if self.header else b""
 
     def rows(self, rows: Iterable[Sequence[str | None]], bytes_max: int = ALL) -> bytes:
-        """See Encoder."""
         delimiter, special, delimiters, table, null = (
             self.delimiter,
             self._special,
@@ -94,7 +95,7 @@ class TextEncoder:
                 line = delimiter.join(row)  # type: ignore[arg-type]
                 plain = special(line) is None and line.count(delimiter) == delimiters
             except TypeError:
-                plain = False  # a NULL
+                plain = False  # the row contains a NULL
             if not plain:
                 line = delimiter.join([null if field is None else field.translate(table) for field in row])
             data = line.encode()
@@ -108,10 +109,10 @@ class TextEncoder:
         return b"".join(parts)
 
     def columns_of(self, columns: Sequence[Sequence[str | None]], plain: Sequence[bool]) -> bytes:
-        """A batch of rows, given as their columns.
+        """Encode a batch of rows that is given as columns.
 
         Args:
-            plain: for each column whether nothing in it can have to be escaped.
+            plain: For each column, whether its values are known never to need escaping.
         """
         special, table, null, delimiter = self._special, self._table, self.null, self.delimiter
         fields: list[Sequence[str]] = []
@@ -129,7 +130,7 @@ class TextEncoder:
                 fields.append([null if text is None else text for text in texts] if has_null else texts)  # type: ignore[arg-type]
         lines = list(map(delimiter.join, zip(*fields, strict=True)))
         if is_ascii:
-            with suppress(IndexError):  # a long line
+            with suppress(IndexError):  # a line is too long for `_HEADS`
                 return "".join([f"{_HEADS[len(line)]}{line}\n" for line in lines]).encode("latin-1")
         parts: list[bytes] = []
         for line in lines:
@@ -138,12 +139,12 @@ class TextEncoder:
         return b"".join(parts)
 
     def finish(self) -> bytes:
-        """Nothing: `\\.` is not part of protocol 3."""
+        """Return no output: protocol 3 does not use the `\\.` end marker."""
         return b""
 
 
 class CsvEncoder:
-    """CSV: a field is quoted when it must be, or when FORCE_QUOTE names its column."""
+    """An encoder for CSV. A field is quoted when necessary or when FORCE_QUOTE names its column."""
 
     def __init__(self, options: CopyOptions, columns: Sequence[str]) -> None:
         assert options.delimiter is not None
@@ -161,14 +162,13 @@ class CsvEncoder:
         self._table = str.maketrans({self.quote: self.escape + self.quote, self.escape: self.escape * 2})
 
     def begin(self) -> bytes:
-        """The header line, if asked for; names are never forced into quotes."""
+        """Return the header line if the options request one. FORCE_QUOTE does not apply to it."""
         if not self.header:
             return b""
         line = self.delimiter.join(self._field(name, False) for name in self.columns)
         return _message(line.encode() + b"\n")
 
     def rows(self, rows: Iterable[Sequence[str | None]], bytes_max: int = ALL) -> bytes:
-        """See Encoder."""
         parts: list[bytes] = []
         force, null, delimiter, field_text = self._force_quote, self.null, self.delimiter, self._field
         for row in rows:
@@ -197,27 +197,26 @@ class CsvEncoder:
         return field
 
     def finish(self) -> bytes:
-        """Nothing."""
+        """Return no output: CSV has no trailer."""
         return b""
 
 
 class BinaryEncoder:
-    """The binary format."""
+    """An encoder for COPY's binary format."""
 
     def __init__(self, columns: Sequence[str]) -> None:
         self._count = _INT16(len(columns))
-        self._front = _BINARY_HEADER  # goes out with whatever comes first
+        self._pending_header = _BINARY_HEADER  # prepended to the first message
 
     def begin(self) -> bytes:
-        """Nothing by itself: the header shares a message with what follows."""
+        """Return no output: the header is sent with the first row or the trailer."""
         return b""
 
     def rows(self, rows: Iterable[Sequence[bytes | None]], bytes_max: int = ALL) -> bytes:
-        """See Encoder."""
         messages: list[bytes] = []
         for row in rows:
-            parts = [self._front, self._count] if self._front else [self._count]
-            self._front = b""
+            parts = [self._pending_header, self._count] if self._pending_header else [self._count]
+            self._pending_header = b""
             for field in row:
                 if field is None:
                     parts.append(b"\xff\xff\xff\xff")
@@ -232,5 +231,5 @@ class BinaryEncoder:
         return b"".join(messages)
 
     def finish(self) -> bytes:
-        """The trailer."""
-        return _message(self._front + _TRAILER)
+        """Return the trailer, preceded by the header if there were no rows."""
+        return _message(self._pending_header + _TRAILER)

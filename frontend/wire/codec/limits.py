@@ -1,4 +1,4 @@
-"""The bounds of the wire: every buffer, wait and count that a client could otherwise grow."""
+"""Limits on every buffer, timeout and count of the wire protocol that a client could otherwise grow without bound."""
 
 from __future__ import annotations
 
@@ -8,28 +8,29 @@ KIB = 1024
 MIB = 1024 * KIB
 
 PROTOCOL_MESSAGE_BYTES_MAX = 0x3FFFFFFF
-"""PostgreSQL's own limit for Query, Parse, Bind and CopyData; a longer length word is a client out of step."""
+"""PostgreSQL's limit for Query, Parse, Bind and CopyData. A larger length means that framing has been lost."""
 SMALL_MESSAGE_BYTES_MAX = 10_000
-"""PostgreSQL's limit for messages that only carry a name or nothing."""
+"""PostgreSQL's limit for messages that are empty or contain only a name."""
 
 
 @dataclass(frozen=True)
 class WireLimits:
-    """Bounds of one listener.
+    """The limits of one listener.
 
     Args:
-        message_bytes_max: longest message that is held in memory; longer ones end the connection with 08P01.
-        incomplete_bytes_max: long messages that have arrived in part, of all clients together; beyond, 53200.
-        pipeline_bytes_max: how much a client may send ahead while its session is busy; then reading pauses.
-        output_bytes_high: replies collected before they are written within a batch; also the transport's high-water
-            mark, above which the client counts as a slow reader.
-        authentication_seconds_max: from accept to an authenticated session.
-        authenticating_count_max: connections that have not authenticated; one more takes the place of the longest silent
-            one (`journal.pending_connections`).
-        authenticating_address_count_max: how many of one address may be silent for longer than a moment.
-        connection_count_max: authenticated connections; 53300 above.
-        superuser_reserved_count: how many of these are kept for superusers.
-        close_seconds_max: how long a closed connection may take to read its last bytes before it is cut.
+        message_bytes_max: Maximum size of a message. A longer one ends the connection with 08P01.
+        incomplete_bytes_max: Maximum total size of all clients' partially received long messages (53200 if exceeded).
+        pipeline_bytes_max: Input buffered while the session is busy, above which reading pauses.
+        output_bytes_high: Buffered output above which replies are written before the batch ends. It is also the
+            transport's high-water mark, above which the client counts as a slow reader.
+        authentication_seconds_max: Time allowed from accept until authentication completes.
+        authenticating_count_max: Maximum number of unauthenticated connections. A new one beyond that evicts the one
+            that has been silent longest (`journal.pending_connections`).
+        authenticating_address_count_max: How many unauthenticated connections from one address may be silent for more
+            than a short grace period.
+        connection_count_max: Maximum number of authenticated connections (53300 if exceeded).
+        superuser_reserved_count: How many of those connections are reserved for superusers.
+        close_seconds_max: Time a client has to read the remaining output of a closed connection before it is aborted.
     """
 
     message_bytes_max: int = 64 * MIB

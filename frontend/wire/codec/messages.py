@@ -1,14 +1,14 @@
-"""The messages of protocol 3.0, both directions, without IO.
+"""Encoding and decoding of the messages of PostgreSQL protocol 3.0, without I/O.
 
-A message is a type byte, a length that counts itself but not the type, and a body. Only the first packet of a connection
-has no type. Everything a server says is built here, as bytes that can be joined and written; every body that a client
-sends is taken apart here, or refused: 08P01 when it is malformed, 22021 when text is not UTF-8, both in PostgreSQL's
-words. Framing (finding where a message ends) is the connection's job.
+A message consists of a type byte, a length that includes itself but not the type, and a body. Only the first packet of
+a connection has no type byte. This module builds backend messages as bytes that can be concatenated and written, and
+parses the bodies of frontend messages. It raises 08P01 for a malformed body and 22021 for text that is not UTF-8, both
+with PostgreSQL's messages. The connection is responsible for framing (finding where a message ends).
 
-Source: PostgreSQL manual, chapter 55.7 "Message Formats" and 55.8 "Error and Notice Message Fields".
+Source: PostgreSQL manual, sections 55.7 "Message Formats" and 55.8 "Error and Notice Message Fields".
 
-HOT: `parse_bind`, `parse_execute`, `command_complete`, the constants. Each costs well below 2 µs; the benchmark is
-tests/frontend/wire/bench_wire.py. DataRow, the hottest message of all, is built by row_encoder.py.
+Hot path: `parse_bind`, `parse_execute`, `command_complete` and the constants each cost well under 2 µs
+(tests/frontend/wire/bench_wire.py). DataRow, the most frequent message, is built by row_encoder.py.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SSL_REQUEST = 80877103
 GSSENC_REQUEST = 80877104
 
 STARTUP_BYTES_MAX = 10_000
-"""Longest start-up packet, counted like PostgreSQL: without its length word."""
+"""Maximum length of a startup packet, excluding its length field, as in PostgreSQL."""
 
 _HEADER = Struct("!cI").pack
 _UINT16 = Struct("!H")
@@ -36,22 +36,24 @@ _COLUMN = Struct("!IhIhih").pack
 _STARTUP_HEAD = Struct("!I").unpack_from
 
 
-# --- refusals -----------------------------------------------------------------------------------------------------
+# --- errors -------------------------------------------------------------------------------------------------------
 
 
 def admin_shutdown() -> SqlError:
-    """57P01: the node drains or stops, or an administrator ended the session."""
+    """Return the FATAL 57P01 error for a node shutdown or a session terminated by an administrator."""
     return SqlError("57P01", "terminating connection due to administrator command", severity="FATAL")
 
 
 def protocol_violation(message: str, *, severity: str = "ERROR") -> SqlError:
-    """08P01: the client broke the protocol."""
+    """Return a protocol violation error (08P01)."""
     return SqlError("08P01", message, severity=severity)
 
 
 def invalid_encoding(data: bytes, start: int) -> SqlError:
-    """22021 for the malformed sequence that begins at `start`, in PostgreSQL's words: at most the bytes that the first
-    one announces."""
+    """Return the 22021 error for the invalid UTF-8 sequence at offset `start`.
+
+    As in PostgreSQL, the message shows at most as many bytes as the lead byte announces.
+    """
     first = data[start]
     announced = 2 if first & 0xE0 == 0xC0 else 3 if first & 0xF0 == 0xE0 else 4 if first & 0xF8 == 0xF0 else 1
     shown = " ".join(f"0x{byte:02x}" for byte in data[start : start + announced])
@@ -59,10 +61,10 @@ def invalid_encoding(data: bytes, start: int) -> SqlError:
 
 
 def decode_text(data: bytes) -> str:
-    """A text value from the client (a parameter in text format, a COPY field) as str.
+    """Decode a text value from the client, such as a text-format parameter or a COPY field.
 
     Raises:
-        SqlError: 22021 for invalid UTF-8 and for a zero byte, which PostgreSQL's text cannot hold.
+        SqlError: 22021 for invalid UTF-8 or a zero byte, which PostgreSQL's text type cannot hold.
     """
     try:
         text = data.decode()
@@ -88,7 +90,7 @@ def _refuse(error: Exception) -> NoReturn:
 
 
 class Bind(NamedTuple):
-    """Body of Bind; field order is the argument order of `Session.bind`."""
+    """The body of a Bind message. The fields are in the argument order of `Session.bind`."""
 
     portal: str
     statement: str
@@ -98,7 +100,7 @@ class Bind(NamedTuple):
 
 
 def take_string(body: bytes, position: int) -> tuple[str, int]:
-    """The zero-terminated string at `position`, and the position after it."""
+    """Return the zero-terminated string at `position` and the offset after it."""
     end = body.find(0, position)
     if end < 0:
         raise protocol_violation("invalid string in message")
@@ -106,7 +108,7 @@ def take_string(body: bytes, position: int) -> tuple[str, int]:
 
 
 def parse_string(body: bytes) -> str:
-    """A body that is one string: Query, CopyFail, PasswordMessage."""
+    """Parse a body that consists of one string (Query, CopyFail, PasswordMessage)."""
     text, end = take_string(body, 0)
     if end != len(body):
         raise protocol_violation("invalid message format")
@@ -114,13 +116,13 @@ def parse_string(body: bytes) -> str:
 
 
 def parse_empty(body: bytes) -> None:
-    """A body that must be empty: Sync, Flush, CopyDone."""
+    """Raise 08P01 unless the body is empty (Sync, Flush, CopyDone)."""
     if body:
         raise protocol_violation("invalid message format")
 
 
 def parse_parse(body: bytes) -> tuple[str, str, tuple[int, ...]]:
-    """Parse: statement name, SQL, parameter type OIDs (0: unspecified)."""
+    """Parse a Parse message into (statement name, SQL, parameter type OIDs); OID 0 means unspecified."""
     name, position = take_string(body, 0)
     sql, position = take_string(body, position)
     try:
@@ -143,7 +145,7 @@ def _take_formats(body: bytes, position: int) -> tuple[tuple[int, ...], int]:
 
 
 def parse_bind(body: bytes) -> Bind:
-    """Bind, with the parameters as raw bytes (None is NULL)."""
+    """Parse a Bind message, leaving the parameters as raw bytes, with None for NULL."""
     portal, position = take_string(body, 0)
     statement, position = take_string(body, position)
     size = len(body)
@@ -177,8 +179,11 @@ def parse_bind(body: bytes) -> Bind:
 
 
 def bind_head(body: bytes) -> bytes | None:
-    """What is the same in every Bind that a driver sends for one statement: unnamed portal, statement, parameter formats, number
-    of parameters. None for a named portal, and for more formats than one byte can tell."""
+    """Return the prefix of a Bind body that is the same for every execution of a statement.
+
+    The prefix consists of the unnamed portal, the statement name, the parameter formats and the parameter count. Return
+    None for a named portal, more than 255 format codes, or a truncated body.
+    """
     end = body.find(0, 1) + 1
     if body[:1] != b"\0" or not end or len(body) < end + 4 or body[end]:
         return None
@@ -191,11 +196,11 @@ USUAL_RESULT_FORMATS: dict[bytes, tuple[int, ...]] = {
     b"\0\1\0\0": (0,),
     b"\0\1\0\1": (1,),
 }
-"""The end of a Bind, as sent, and what it means."""
+"""The common endings of a Bind body, mapped to the result format codes that they encode."""
 
 
 def parse_target(body: bytes, message: Literal["DESCRIBE", "CLOSE"]) -> tuple[str, str]:
-    """Describe or Close: "S" (statement) or "P" (portal), and a name."""
+    """Parse a Describe or Close message into (kind, name); kind is "S" (statement) or "P" (portal)."""
     if not body:
         raise protocol_violation("no data left in message")
     name, end = take_string(body, 1)
@@ -208,7 +213,7 @@ def parse_target(body: bytes, message: Literal["DESCRIBE", "CLOSE"]) -> tuple[st
 
 
 def parse_execute(body: bytes) -> tuple[str, int]:
-    """Execute: portal name and the most rows to return; 0 (also for a negative count) means all."""
+    """Parse an Execute message into (portal name, row limit); a zero or negative limit gives 0, all rows."""
     portal, position = take_string(body, 0)
     if position + 4 != len(body):
         raise protocol_violation(
@@ -219,7 +224,7 @@ def parse_execute(body: bytes) -> tuple[str, int]:
 
 
 def parse_sasl_initial_response(body: bytes) -> tuple[str, bytes | None]:
-    """SASLInitialResponse: mechanism and the client's first message, if it came along."""
+    """Parse a SASLInitialResponse into (mechanism, the client's first message or None if absent)."""
     mechanism, position = take_string(body, 0)
     try:
         (length,) = _INT32.unpack_from(body, position)
@@ -239,13 +244,13 @@ def parse_sasl_initial_response(body: bytes) -> tuple[str, bytes | None]:
 
 
 def startup_code(packet: bytes) -> int:
-    """The first word of a start-up packet (without its length): a protocol version or a request code."""
+    """Return the protocol version or request code of a startup packet given without its length field."""
     (code,) = _STARTUP_HEAD(packet)
     return int(code)
 
 
 def parse_startup(packet: bytes) -> dict[str, str]:
-    """Parameters of a StartupMessage (the packet without its length word); later duplicates win."""
+    """Return the parameters of a StartupMessage given without its length field; the last duplicate wins."""
     if packet[-1:] != b"\0":
         raise _startup_layout()
     parameters: dict[str, str] = {}
@@ -273,11 +278,13 @@ def _startup_layout() -> SqlError:
 
 
 def parse_options(options: str) -> list[tuple[str, str]]:
-    """The settings in a start-up parameter `options`: `-c name=value` and `--name=value`, words split at white space,
-    backslash escapes. Like PostgreSQL, "-" in a name stands for "_".
+    """Parse the `options` startup parameter into (name, value) pairs.
+
+    Settings have the form `-c name=value` or `--name=value`. Arguments are separated by whitespace, and a backslash
+    escapes the next character. As in PostgreSQL, "-" in a name is replaced with "_".
 
     Raises:
-        SqlError: 42601, FATAL, for anything that is not a setting.
+        SqlError: FATAL 42601 for an argument that is not a setting.
     """
     words: list[str] = []
     word: list[str] | None = None
@@ -322,12 +329,12 @@ def parse_options(options: str) -> list[tuple[str, str]]:
 
 
 def message(kind: bytes, body: bytes) -> bytes:
-    """Any message: type byte, length, body."""
+    """Build a message from its type byte and body, inserting the length."""
     return _HEADER(kind, len(body) + 4) + body
 
 
 def _cstring(text: str) -> bytes:
-    # A zero byte would end the string early and break the frame, so it cannot be let through.
+    # A zero byte would end the string early and corrupt the message, so it is replaced.
     return text.encode("utf-8", "replace").replace(b"\0", b"?") + b"\0"
 
 
@@ -345,32 +352,32 @@ COPY_DONE = message(b"c", b"")
 
 
 def authentication_sasl(mechanisms: Sequence[str]) -> bytes:
-    """AuthenticationSASL: the mechanisms on offer, best first."""
+    """Build an AuthenticationSASL message that offers the mechanisms in order of preference."""
     return message(b"R", _INT32.pack(10) + b"".join(map(_cstring, mechanisms)) + b"\0")
 
 
 def authentication_sasl_continue(data: bytes) -> bytes:
-    """AuthenticationSASLContinue."""
+    """Build an AuthenticationSASLContinue message."""
     return message(b"R", _INT32.pack(11) + data)
 
 
 def authentication_sasl_final(data: bytes) -> bytes:
-    """AuthenticationSASLFinal."""
+    """Build an AuthenticationSASLFinal message."""
     return message(b"R", _INT32.pack(12) + data)
 
 
 def parameter_status(name: str, value: str) -> bytes:
-    """ParameterStatus: a setting that drivers follow has this value now."""
+    """Build a ParameterStatus message, which reports the current value of a setting."""
     return message(b"S", _cstring(name) + _cstring(value))
 
 
 def backend_key_data(process_id: int, secret_key: int) -> bytes:
-    """BackendKeyData: what a CancelRequest must repeat; both are unsigned 32-bit numbers."""
+    """Build a BackendKeyData message with the cancel key, two unsigned 32-bit integers."""
     return message(b"K", Struct("!II").pack(process_id, secret_key))
 
 
 def negotiate_protocol_version(options: Sequence[str]) -> bytes:
-    """NegotiateProtocolVersion: we speak 3.0, and do not know these protocol options."""
+    """Build a NegotiateProtocolVersion message that announces version 3.0 and the unrecognized options."""
     body = Struct("!II").pack(PROTOCOL_VERSION, len(options)) + b"".join(map(_cstring, options))
     return message(b"v", body)
 
@@ -379,9 +386,9 @@ class Column(NamedTuple):
     """One column of a RowDescription.
 
     Args:
-        type_size: pg_type.typlen; -1 and -2 are variable.
-        type_modifier: atttypmod, -1 for none.
-        format_code: 0 text, 1 binary.
+        type_size: pg_type.typlen; -1 and -2 denote variable-length types.
+        type_modifier: atttypmod, or -1 for none.
+        format_code: 0 for text, 1 for binary.
     """
 
     name: str
@@ -394,7 +401,7 @@ class Column(NamedTuple):
 
 
 def row_description(columns: Iterable[Column]) -> bytes:
-    """RowDescription."""
+    """Build a RowDescription message."""
     parts = [
         _cstring(name) + _COLUMN(table, attribute, oid, size, modifier, format_code)
         for name, table, attribute, oid, size, modifier, format_code in columns
@@ -403,12 +410,12 @@ def row_description(columns: Iterable[Column]) -> bytes:
 
 
 def parameter_description(type_oids: Sequence[int]) -> bytes:
-    """ParameterDescription."""
+    """Build a ParameterDescription message."""
     return message(b"t", Struct(f"!H{len(type_oids)}I").pack(len(type_oids), *type_oids))
 
 
 def data_row(values: Sequence[bytes | None]) -> bytes:
-    """DataRow from encoded values. For many rows of known types use row_encoder.py."""
+    """Build a DataRow message from encoded values. For many rows of known types, use row_encoder.py."""
     parts = [_UINT16.pack(len(values))]
     for value in values:
         if value is None:
@@ -420,7 +427,7 @@ def data_row(values: Sequence[bytes | None]) -> bytes:
 
 
 def command_complete(tag: str) -> bytes:
-    """CommandComplete with a tag such as `INSERT 0 1`."""
+    """Build a CommandComplete message with a tag such as `INSERT 0 1`."""
     body = tag.encode() + b"\0"
     return _HEADER(b"C", len(body) + 4) + body
 
@@ -433,7 +440,10 @@ _ROUTINES = {
     "26000": "FetchPreparedStatement",
     "28P01": "auth_failed",
 }
-"""Where PostgreSQL raises these, whoever works with rows: some programs tell errors by it. Others have it in `SqlError.routine`."""
+"""The PostgreSQL routine that raises each of these SQLSTATEs, by which some clients identify the error.
+
+Other errors specify their routine in `SqlError.routine`.
+"""
 
 
 def _report(kind: bytes, error: SqlError, severity: str) -> bytes:
@@ -458,22 +468,22 @@ def _report(kind: bytes, error: SqlError, severity: str) -> bytes:
 
 
 errors_sent: Counter[str] = Counter()
-"""By SQLSTATE, since the process began; /metrics shows them."""
+"""Number of errors sent since the process started, by SQLSTATE; exported at /metrics."""
 
 
 def error_response(error: SqlError, *, severity: str | None = None) -> bytes:
-    """ErrorResponse; `severity` overrides the error's own (FATAL for one that ends the connection)."""
+    """Build an ErrorResponse. `severity` overrides the error's own, e.g. with FATAL when disconnecting."""
     errors_sent[error.sqlstate] += 1
     return _report(b"E", error, severity or error.severity)
 
 
 def notice_response(notice: SqlError) -> bytes:
-    """NoticeResponse; the severity of `notice` is WARNING, NOTICE, INFO, LOG or DEBUG."""
+    """Build a NoticeResponse. The severity of `notice` must be WARNING, NOTICE, INFO, LOG or DEBUG."""
     return _report(b"N", notice, notice.severity)
 
 
 def notification_response(process_id: int, channel: str, payload: str) -> bytes:
-    """NotificationResponse: what a session has sent with NOTIFY."""
+    """Build the NotificationResponse for a NOTIFY sent by the session `process_id`."""
     return message(b"A", Struct("!I").pack(process_id) + _cstring(channel) + _cstring(payload))
 
 
@@ -483,20 +493,20 @@ def _copy_response(kind: bytes, format_code: int, column_formats: Sequence[int])
 
 
 def copy_in_response(format_code: int, column_formats: Sequence[int]) -> bytes:
-    """CopyInResponse: overall format 0 (text, csv) or 1 (binary), and one format per column."""
+    """Build a CopyInResponse from the overall format (0 text or CSV, 1 binary) and one format per column."""
     return _copy_response(b"G", format_code, column_formats)
 
 
 def copy_out_response(format_code: int, column_formats: Sequence[int]) -> bytes:
-    """CopyOutResponse: overall format 0 (text, csv) or 1 (binary), and one format per column."""
+    """Build a CopyOutResponse from the overall format (0 text or CSV, 1 binary) and one format per column."""
     return _copy_response(b"H", format_code, column_formats)
 
 
 def copy_data(data: bytes) -> bytes:
-    """CopyData."""
+    """Build a CopyData message."""
     return message(b"d", data)
 
 
 def function_call_refusal() -> SqlError:
-    """0A000: the answer to FunctionCall, an interface that the manual itself calls obsolete."""
+    """Return the 0A000 error for FunctionCall, an interface that the PostgreSQL manual calls obsolete."""
     return SqlError("0A000", "function call protocol is not supported", hint="Use SELECT with the function instead.")

@@ -1,20 +1,20 @@
-"""Rows to DataRow messages: one generated function per list of column types and formats.
+"""Encodes rows as DataRow messages, with one generated function per combination of column types and formats.
 
     encode = compile_row_encoder([(23, 0, None), (25, 0, None), (1700, 1, numeric_to_binary)])
     wire_bytes = encode([(1, "a", Decimal("2.5")), (2, None, None)])
 
-Python source is generated once per *shape* (what kind of code each column needs) and kept; per call of
-`compile_row_encoder` only the encoder functions of the types are bound to it. The generated function unpacks a row into local
-variables, turns each into its length and bytes by code specialised for the type, and appends a ready header from a
-table, so that neither a loop over the columns nor a lookup of types happens per row:
+Python source is generated once per *shape* (the code template that each column needs) and cached. A call of
+`compile_row_encoder` only binds the types' output functions to it. The generated function unpacks a row into local
+variables, converts each to its length and bytes with type-specific code, and takes a precomputed header from a table.
+No loop over columns and no type lookup runs per row:
 
     for v0, v1 in rows:
         f0 = NULL if v0 is None else INT_TEXT…
         body = f0 + f1
         append(HEAD[len(body)]); append(body)
 
-HOT: every row of every result passes here. One row of one integer in text costs 0.35 µs, and 0.17 µs in a
-batch; a pgbench account row 0.7 µs and 0.5 µs; guarded by tests/frontend/wire/bench_wire.py.
+Hot path: every result row passes through here. A row of one integer in text format costs 0.35 µs alone and 0.17 µs in a
+batch; a pgbench account row costs 0.7 µs and 0.5 µs. tests/frontend/wire/bench_wire.py guards these figures.
 """
 
 from __future__ import annotations
@@ -25,43 +25,50 @@ from struct import Struct
 from typing import Any, Protocol
 
 ALL = 1 << 62
-"""`bytes_max` for all rows."""
+"""The value of `bytes_max` that means no limit."""
 
 ValueEncoder = Callable[[Any], bytes]
-"""A type's output function for one format: a non-NULL value to its bytes on the wire."""
+"""A type's output function for one format, which converts a non-NULL value to its wire bytes."""
 
 
 TupleEncoder = Callable[[Sequence[Any]], bytes]
-"""A whole row to the columns that are sent of it."""
+"""A function that encodes the replicated columns of a row."""
 
 
 class RowEncoder(Protocol):
-    """Rows (sequences of exactly the columns' values, None for NULL) to joined DataRow messages."""
+    """A function that encodes rows as concatenated DataRow messages.
+
+    Each row has exactly one value per column, with None for NULL.
+    """
 
     def __call__(self, rows: Iterable[Sequence[object]], bytes_max: int = ALL, /) -> bytes:
-        """Encode the rows; stop behind the one with which long rows exceed `bytes_max`. A caller that gives it gives an iterator, and goes
-        on where it stands."""
+        """Encode the rows, stopping after the row with which the total size of long rows exceeds `bytes_max`.
+
+        A caller that sets `bytes_max` must pass an iterator, and continues from where it stopped.
+        """
 
 
 SMALL = 1024
-"""Bodies and fields below this length take their length word from a table. Shorter rows do not count for `bytes_max`."""
+"""Rows and fields shorter than this use precomputed length fields. Such rows do not count toward `bytes_max`."""
 
 _INT16 = Struct("!h").pack
 _INT32 = Struct("!i").pack
 _LENGTHS = [_INT32(length) for length in range(SMALL)]
 
 INTEGER_OIDS = frozenset({20, 21, 23, 26, 28, 29})
-"""int8, int2, int4, oid, xid, cid: decimal digits in text form."""
+"""int8, int2, int4, oid, xid and cid, whose text form is decimal digits."""
 CHAR_OID = 18
-"""\"char\": its empty value is a zero byte in binary."""
+"""The "char" type, whose empty value is a zero byte in binary format."""
 
 STRING_OIDS = frozenset({18, 19, 25, 114, 142, 705, 1042, 1043, 2275, 2278})
-"""Types whose value is str and whose bytes are its UTF-8 in both formats: "char", name, text, json, xml, unknown,
-bpchar, varchar, cstring, void."""
+"""Types whose values are str and are sent as UTF-8 in both formats.
 
-# What a column's non-NULL value `{v}` becomes, ending up in `{f}` with its length word in front.
+These are "char", name, text, json, xml, unknown, bpchar, varchar, cstring and void.
+"""
+
+# Code templates that encode a non-NULL column value `{v}` into `{f}`, prefixed with its length.
 _TEMPLATES = {
-    # At most 20 digits: always in the table.
+    # At most 20 digits, so the length is always in the table.
     "integer_text": "{f} = b'%d' % {v}; {f} = LENGTHS[len({f})] + {f}",
     "boolean_text": "{f} = TRUE_TEXT if {v} else FALSE_TEXT",
     "boolean_binary": "{f} = TRUE_BINARY if {v} else FALSE_BINARY",
@@ -109,7 +116,13 @@ _GLOBALS: dict[str, object] = {
 
 
 def column_kind(type_oid: int, format_code: int, has_encoder: bool) -> str:
-    """Which template serves a column. Types with code of their own here never call their encoder."""
+    """Return the name of the code template for a column.
+
+    Types with a template of their own never call their output function.
+
+    Raises:
+        ValueError: The type needs an output function and `has_encoder` is False.
+    """
     if type_oid in STRING_OIDS and not (type_oid == CHAR_OID and format_code == 1):
         return "string"
     if format_code == 0:
@@ -125,11 +138,12 @@ def column_kind(type_oid: int, format_code: int, has_encoder: bool) -> str:
 
 
 def compile_row_encoder(columns: Sequence[tuple[int, int, ValueEncoder | None]]) -> RowEncoder:
-    """The encoder for rows of these columns.
+    """Build the DataRow encoder for rows with these columns.
 
     Args:
-        columns: per column its type OID, format (0 text, 1 binary), and the type's output function for that format. The
-            function may be None for the types that have code of their own here (see `column_kind`).
+        columns: For each column, (type OID, format code, the type's output function for that format). The format is 0
+            for text or 1 for binary. The function may be None for types with a template of their own (see
+            `column_kind`).
     """
     kinds = tuple(column_kind(oid, format_code, encoder is not None) for oid, format_code, encoder in columns)
     encoders = [encoder for (_, _, encoder), kind in zip(columns, kinds, strict=True) if kind == "function"]
@@ -137,10 +151,12 @@ def compile_row_encoder(columns: Sequence[tuple[int, int, ValueEncoder | None]])
 
 
 def compile_tuple_encoder(columns: Sequence[tuple[int, int, int, ValueEncoder | None]]) -> TupleEncoder:
-    """The encoder of a row as logical replication sends it: `n` for NULL, `t` or `b`, a length and the value.
+    """Build an encoder for the TupleData format of logical replication.
+
+    After the column count, each column is `n` for NULL, or `t` or `b` followed by the length and the value.
 
     Args:
-        columns: per column its place in the row, then as `compile_row_encoder`.
+        columns: For each column, its index in the row followed by the same three items as in `compile_row_encoder`.
     """
     kinds = tuple([column_kind(oid, format_code, encoder is not None) for _, oid, format_code, encoder in columns])
     encoders = [encoder for (*_, encoder), kind in zip(columns, kinds, strict=True) if kind == "function"]
@@ -172,7 +188,7 @@ def _tuple_factory(kinds: tuple[str, ...], places: tuple[int, ...], formats: tup
 
 @lru_cache(maxsize=4096)
 def _heads(count: int) -> list[bytes]:
-    """What short rows of so many columns begin with, by their length."""
+    """Return the DataRow headers for short rows with `count` columns, indexed by the length of their fields."""
     return [b"D" + _INT32(length + 6) + _INT16(count) for length in range(SMALL)]
 
 
@@ -186,7 +202,7 @@ def _factory(kinds: tuple[str, ...]) -> Callable[..., RowEncoder]:
 
 
 def _source(kinds: tuple[str, ...]) -> str:
-    """Source of `factory(E…) -> encode(rows)` for these kinds of columns."""
+    """Generate the source of `factory(E…) -> encode(rows)` for these column templates."""
     functions = ", ".join(f"E{index}" for index, kind in enumerate(kinds) if kind == "function")
     values = "".join(f"v{index}, " for index in range(len(kinds)))
     fields = [f"f{index}" for index in range(len(kinds))]
@@ -205,7 +221,7 @@ def _source(kinds: tuple[str, ...]) -> str:
             "            else:",
             f"                {statement}",
         ]
-    # Concatenation wins for few fields, one join for many.
+    # Concatenation is faster for few fields, a single join for many.
     body = "b''" if not fields else " + ".join(fields) if len(fields) <= 3 else f"b''.join(({', '.join(fields)}))"
     lines += [
         f"            body = {body}",

@@ -1,1 +1,1 @@
-"""Real processes, real drivers, real faults, judged by `tests.checker`. See README.md."""
+"""Chaos tests with real processes, drivers and faults, verified by `tests.checker`. See README.md."""

@@ -1,6 +1,9 @@
-"""python -m tests.cluster.chaos --minutes M --seed S: real processes under clients and faults, then the verdict.
+"""Run a local cluster under client load and injected faults, then check the recorded history.
 
-Exit status 0: everything is right; 1: it is not, and the files are kept where the last line says.
+Usage: python -m tests.cluster.chaos --minutes M --seed S
+
+The exit status is 0 if all checks pass. Otherwise it is 1, and the last line of output names the directory in which the
+run's files are kept.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from tests.cluster.chaos.run import Plan, run
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """The command; returns its exit status."""
+    """Run the command and return its exit status."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.cluster.chaos",
         description=__doc__,

@@ -1,11 +1,12 @@
-"""Clients: transactions against any gateway, until told to stop, believing only what the protocol lets them.
+"""Workload clients that run transactions against any gateway and record only the outcomes the protocol guarantees.
 
-CommandComplete of COMMIT is committed. An error before COMMIT was sent, or one of COMMIT other than 40003 and 57P01, is not.
-Those two, or a connection that ends while COMMIT is on its way, are unknown.
+A transaction is committed if COMMIT returns CommandComplete. It is aborted if an error occurs before COMMIT is sent, or
+if COMMIT fails with an error other than 40003 or 57P01. Its outcome is unknown after those two errors, or if the
+connection is lost while COMMIT is in flight.
 
-A client has a home gateway; when that fails it, it goes elsewhere, and home again later. Every transaction ends with a statement
-that asks for its id and its snapshot, which the white-box proof needs; the snapshot of READ COMMITTED may move until then, and not
-after.
+Each client has a home gateway. When that gateway fails, the client fails over to another one and returns later. The
+last statement of every transaction fetches the transaction id and snapshot, which the white-box proof needs. A READ
+COMMITTED snapshot can advance up to that statement, but not after it.
 """
 
 from __future__ import annotations
@@ -39,12 +40,12 @@ WRITE = "INSERT INTO register VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET val
 READ_LIST = "SELECT elements FROM list WHERE id = $1"
 READ_REGISTER = "SELECT value FROM register WHERE id = $1"
 
-AWAY_SECONDS = 3.0
-"""After this, a client that went elsewhere looks whether its home serves again."""
+FAILBACK_SECONDS = 3.0
+"""Time after a failover at which a client tries its home gateway again."""
 RETRY_SECONDS = 0.05
 _UNKNOWN = frozenset({"40003", "57P01"})
 _ELSEWHERE = frozenset({"57P01", "57P03", "53100"})
-"""Errors after which another gateway may do better."""
+"""SQLSTATEs after which a client fails over to another gateway."""
 
 _LEVELS = (
     ("BEGIN", Isolation.READ_COMMITTED, 5),
@@ -54,12 +55,14 @@ _LEVELS = (
 
 
 class Keys:
-    """Which lists and registers are in use: a few at a time, each retired before its list is long; all of them when a
-    generation ends, so that the histories of generations share no key and can be judged one by one.
+    """The set of list and register keys that the clients currently use.
+
+    Only a few keys are active at a time, and each is retired before its list grows long. All keys are retired when a
+    generation ends, so the histories of different generations share no key and can be checked separately.
 
     Args:
-        generation_seconds: how long a generation lasts.
-        time: in seconds.
+        generation_seconds: Duration of a generation.
+        time: Returns the current time in seconds.
     """
 
     ACTIVE = 12
@@ -72,7 +75,7 @@ class Keys:
         self._next_key = count(1)
         self._ends = time() + generation_seconds
         self.generations: list[int] = []
-        """The first key of each."""
+        """The first key of each generation."""
         self._begin()
 
     def _begin(self) -> None:
@@ -82,12 +85,12 @@ class Keys:
         self.generations.append(self._active[0])
 
     def choose(self, dice: Random, number: int) -> list[int]:
-        """Some keys of the present generation, for one transaction."""
+        """Return `number` random keys of the current generation, for one transaction."""
         self._look_at_the_clock()
         return [dice.choice(self._active) for _ in range(number)]
 
     def own(self, client: str) -> int:
-        """A key of the present generation that no other client uses."""
+        """Return a key of the current generation that only `client` uses."""
         self._look_at_the_clock()
         if client not in self._own:
             self._own[client] = next(self._next_key)
@@ -99,7 +102,7 @@ class Keys:
             self._begin()
 
     def value(self, key: int) -> int:
-        """A value that nobody wrote before, to be written to `key`."""
+        """Return a new unique value to write to `key`, and retire the key after `WRITES_MAX` writes."""
         if key in self._active:
             place = self._active.index(key)
             self._writes[place] += 1
@@ -110,21 +113,21 @@ class Keys:
 
     @property
     def newest(self) -> range:
-        """All keys of the present generation, so far."""
+        """Return all keys that the current generation has allocated so far."""
         return range(self.generations[-1], max(*self._active, *self._own.values()) + 1)
 
 
 class Client:
-    """One client.
+    """Base class for a client that runs one transaction after another.
 
     Args:
-        name: unique among clients.
-        nodes: all gateways, its home first.
-        open_session: which driver.
-        recorder: where attempts go.
-        pause_seconds: mean time between two transactions.
-        dice: of its own.
-        going: False when it is to end.
+        name: Unique client name.
+        nodes: All gateways, with the client's home gateway first.
+        open_session: Opens a session with the driver that this client uses.
+        recorder: Receives every finished attempt.
+        pause_seconds: Mean time between two transactions.
+        dice: The client's own random number generator.
+        going: Returns False when the client should stop.
     """
 
     is_bank = False
@@ -152,11 +155,11 @@ class Client:
         self._left_home = 0.0
 
     async def run(self) -> None:
-        """Transactions until told to end."""
+        """Run transactions until `going` returns False."""
         loop = asyncio.get_running_loop()
         while self._going():
             await asyncio.sleep(self._dice.expovariate(1.0) * self._pause_seconds)
-            if self._place and loop.time() - self._left_home > AWAY_SECONDS:
+            if self._place and loop.time() - self._left_home > FAILBACK_SECONDS:
                 self._leave(0)
             try:
                 session = await self._connected()
@@ -175,7 +178,7 @@ class Client:
         return self._session
 
     def _leave(self, place: int) -> None:
-        """End the session; the next one is at that gateway."""
+        """Close the session and select the gateway at index `place` for the next one."""
         if self._session is not None:
             self._session.close()
             self._session = None
@@ -233,17 +236,22 @@ class Client:
             self._leave(self._place)
 
     async def work(self, session: Session, attempt: Attempt) -> bool:
-        """Between BEGIN and COMMIT; False: it is to be rolled back. Raises Refused, Gone."""
+        """Run the statements between BEGIN and COMMIT. Return False to roll back.
+
+        Raises:
+            Refused: The server returned an error.
+            Gone: The connection was lost or timed out.
+        """
         raise NotImplementedError
 
 
 class KeyedClient(Client):
-    """Appends to lists, overwrites registers, and reads both; one to four operations a transaction."""
+    """A client that appends to lists, overwrites registers and reads both, with 1 to 4 operations per transaction."""
 
     keys: Keys
 
     async def work(self, session: Session, attempt: Attempt) -> bool:
-        """See Client."""
+        """Run one to four random list and register operations."""
         dice, operations = self._dice, attempt.operations
         for key in self.keys.choose(dice, dice.choice((1, 2, 2, 3, 4))):
             match dice.choices(("append", "read list", "write", "read register"), (4, 3, 3, 3))[0]:
@@ -265,10 +273,13 @@ class KeyedClient(Client):
 
 
 class PulseClient(KeyedClient):
-    """Overwrites a register of its own as fast as it can: nobody conflicts with it, so its silence is the cluster's."""
+    """A client that overwrites a private register as fast as it can.
+
+    It never conflicts with other clients, so a pause in its commits means that the cluster is unavailable.
+    """
 
     async def work(self, session: Session, attempt: Attempt) -> bool:
-        """See Client."""
+        """Overwrite the client's private register."""
         key = self.keys.own(self._name)
         value = self.keys.value(key)
         await session.fetch(WRITE, key, value)
@@ -277,12 +288,12 @@ class PulseClient(KeyedClient):
 
 
 class BankClient(Client):
-    """Moves money, never more than there is, or reads all accounts."""
+    """A client that transfers money without overdrawing an account, or reads all accounts."""
 
     is_bank = True
 
     async def work(self, session: Session, attempt: Attempt) -> bool:
-        """See Client."""
+        """Read all accounts or make one transfer. Return False if an account or the funds are missing."""
         dice, operations = self._dice, attempt.operations
         if dice.random() < 0.2:
             rows = await session.fetch("SELECT id, balance FROM account ORDER BY id")
@@ -290,7 +301,7 @@ class BankClient(Client):
             return True
         source, target = dice.sample(range(1, ACCOUNTS + 1), 2)
         money = dice.randrange(1, 20)
-        # What is decided here must still be so when the money goes; the other levels would be told at COMMIT.
+        # The balance must not change before the transfer. Higher isolation levels detect a change at COMMIT.
         locked = attempt.isolation is Isolation.READ_COMMITTED
         lock = " FOR UPDATE" if locked else ""
         rows = await session.fetch(f"SELECT balance FROM account WHERE id = $1{lock}", source)

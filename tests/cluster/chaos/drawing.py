@@ -1,4 +1,7 @@
-"""Clients that have nodes give something out (tests/checker/allocations.py): sequence values, keys, tables, columns, large transactions."""
+"""Clients that make nodes allocate sequence values, keys, tables, columns and large transactions.
+
+`tests.checker.allocations` generates the statements and checks the results.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +17,20 @@ from tests.cluster.chaos.sessions import AsyncpgSession, Gone, PsycopgSession, R
 
 BATCH_ROWS = 8000
 EXPLAINED = frozenset({"40001", "40003", "53100", "53400", "57P01", "57P03"})
-"""What faults and competition explain; that nobody competes for values, `Allocations` knows."""
+"""SQLSTATEs that faults or contention explain.
+
+`Allocations` checks separately that allocating values never conflicts.
+"""
 
 
 class DrawingClient:
-    """One client, at one gateway after the other.
+    """A client that runs allocation statements, and moves to the next gateway after any error but a conflict.
 
     Args:
-        name: unique, fit for an identifier.
-        nodes: the gateways, its first one first.
-        made: what all clients share.
-        going: False when it is to end.
+        name: Unique client name, usable as an SQL identifier.
+        nodes: The gateways, in the order in which the client uses them.
+        made: The record of allocations that all clients share.
+        going: Returns False when the client should stop.
     """
 
     def __init__(
@@ -48,7 +54,7 @@ class DrawingClient:
         self.problems: list[str] = []
 
     async def run(self) -> None:
-        """Statements until told to end."""
+        """Run statements until `going` returns False."""
         while self._going():
             await asyncio.sleep(self._dice.expovariate(1.0) * self._pause_seconds)
             try:
@@ -88,7 +94,7 @@ class DrawingClient:
 
 
 async def judge(nodes: Sequence[NodePlace], made: Allocations) -> None:
-    """At the end, at every gateway."""
+    """Check the recorded allocations against every gateway at the end of a run."""
     for node in nodes:
         with psycopg.connect(node.dsn, autocommit=True) as connection:
 

@@ -1,9 +1,11 @@
-"""The longest time without a commit, by the fault that caused it.
+"""Measure the longest time without a commit that each injected fault causes.
 
-A gap is the time between two acknowledged commits, one after the other, anywhere in the cluster. It belongs to a strike if it ends
-after the strike began, and begins after, or at most `BEFORE_US` before, that. `during` begins before the healing, `after` behind it.
-For a fault that silences its victim, what the victim's gateway acknowledges until the healing does not count: commits of the
-surviving nodes are what the gap is in.
+A gap is the time between two consecutive acknowledged commits anywhere in the cluster. It is attributed to a fault if
+it ends after the fault began, and starts no earlier than `BEFORE_US` before the fault began. A gap counts as `during`
+if it starts before the fault is healed, and as `after` otherwise.
+
+If a fault takes its victim out of service (`Fault.silences`), commits that the victim's gateway acknowledges before the
+fault is healed are ignored, so that the gap measures the surviving nodes.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ _MARGIN_US = 2_000_000
 
 @dataclass(frozen=True)
 class Gap:
-    """Longest gaps of one strike, in ms."""
+    """The longest gaps during and after one injected fault, in milliseconds."""
 
     strike: Strike
     during_ms: float
@@ -28,12 +30,12 @@ class Gap:
 
 
 def measure(commits: Sequence[tuple[int, str]], strikes: Sequence[Strike], end_us: int) -> list[Gap]:
-    """For each strike.
+    """Return the longest gaps for each injected fault.
 
     Args:
-        commits: (time, node), in order of time.
-        strikes: in order of time.
-        end_us: when clients were told to stop.
+        commits: (time in microseconds, node name) of each acknowledged commit, in time order.
+        strikes: The injected faults, in time order.
+        end_us: The time at which the clients were told to stop.
     """
     times = [time_us for time_us, _ in commits]
     found = []
@@ -61,7 +63,7 @@ def measure(commits: Sequence[tuple[int, str]], strikes: Sequence[Strike], end_u
 
 
 def table(gaps: Sequence[Gap]) -> list[str]:
-    """For people: a line for each kind of fault."""
+    """Format the gaps as a text table with one line per kind of fault."""
     lines = [
         f"{'fault':<20} {'strikes':>7}  {'during: worst':>13} {'median':>7}  {'after: worst':>12} {'median':>7}   ms"
     ]

@@ -1,4 +1,4 @@
-"""When the faults are over: do all members agree, is everything there that was acknowledged, and was every read right?"""
+"""Final checks of a chaos run: all members agree, no acknowledged commit is lost, and every read was correct."""
 
 from __future__ import annotations
 
@@ -40,10 +40,10 @@ _decode_row = msgspec.msgpack.decode
 
 
 class Decoder:
-    """From an event's writes to the keys of the workload.
+    """Translates the writes of a journal event into the keys and values of the workload.
 
     Args:
-        tables: first six bytes of the keys of each table's rows → prefix of its keys in the history.
+        tables: Maps the first six bytes of each table's row keys to that table's key prefix in the history.
     """
 
     def __init__(self, tables: dict[bytes, str]) -> None:
@@ -51,7 +51,7 @@ class Decoder:
 
     @classmethod
     def of(cls, connection: psycopg.Connection[tuple[object, ...]]) -> Decoder:
-        """For the tables as they are stored."""
+        """Build a decoder from the storage ids of the workload's tables."""
         rows = connection.execute("SELECT DISTINCT table_name, storage_id FROM sys.storage").fetchall()
         return cls(
             {
@@ -62,7 +62,7 @@ class Decoder:
         )
 
     def __call__(self, event: Event) -> Iterator[tuple[Key, Content]]:
-        """See `tests.checker.chain.Decoder`."""
+        """Yield (key, content) for each workload row that `event` writes. See `tests.checker.chain.Decoder`."""
         for key, value, _ in event.writes:
             prefix = self._tables.get(key[:6])
             if prefix is not None and value:
@@ -71,7 +71,7 @@ class Decoder:
 
 
 def converge(cluster: LocalCluster) -> list[str]:
-    """Wait until every member has every event."""
+    """Wait until every member has every event. Return a list of problems, which is empty on success."""
     deadline = time.monotonic() + CONVERGE_SECONDS_MAX
     while True:
         statuses = [cluster.status(node.name, CONVERGE_SECONDS_MAX) for node in cluster.nodes]
@@ -90,7 +90,10 @@ def converge(cluster: LocalCluster) -> list[str]:
 def ask_gateways(
     cluster: LocalCluster, recorder: Recorder, keys: Iterable[int], pgbench: Sequence[tpcb.Pgbench]
 ) -> list[str]:
-    """Read everything at every gateway: totals are checked here, the last lists and registers become part of the history."""
+    """Read the final state at every gateway and return the problems found.
+
+    The totals are checked here. The reads of the last lists and registers are added to the recorded history.
+    """
     problems = []
     acknowledged = sum(each.acknowledged for each in pgbench)
     lost = sum(each.lost for each in pgbench)
@@ -131,16 +134,19 @@ def _read_all(
 
 
 def position(cluster: LocalCluster) -> int:
-    """How many events every member has."""
+    """Return the lowest journal position of any member."""
     statuses = [cluster.status(node.name, CONVERGE_SECONDS_MAX) for node in cluster.nodes]
     return min(status.journal_position for status in statuses if status is not None)
 
 
 def compare_logs(cluster: LocalCluster, asked: int) -> tuple[list[Event], list[str]]:
-    """The events of the first member, and whether the others' are the same; the nodes have stopped.
+    """Return the first member's events and the problems found by comparing the other members with it.
+
+    The nodes must be stopped.
 
     Args:
-        asked: the position up to which every member must have them. Nodes give back what they have reserved of sequences while others stop already.
+        asked: The position that every member must have reached. Logs may differ in length beyond it, because
+            a node releases its reserved sequence values while other nodes are already shutting down.
     """
     problems = []
     reference: list[Event] = []
@@ -164,7 +170,7 @@ def compare_logs(cluster: LocalCluster, asked: int) -> tuple[list[Event], list[s
 
 
 def _same(reference: Sequence[Event], log: EventLog) -> bool:
-    """As far as both go."""
+    """Check whether both logs have the same events, up to the end of the shorter one."""
     return all(mine.hash == other.hash for mine, other in zip(log.read(1), reference, strict=False))
 
 
@@ -178,7 +184,7 @@ def _difference(name: str, reference: Sequence[Event], log: EventLog) -> str:
 def judge(
     recorder: Recorder, events: Sequence[Event], decode: Decoder, generations: Sequence[int], *, inversions: bool
 ) -> tuple[list[tuple[str, Report]], tuple[JournalEvent, ...]]:
-    """Every checker; (name, verdict) of each, and the journal as they saw it."""
+    """Run every checker. Return (name, report) for each, and the decoded journal that they checked."""
     journal = decode_events(events, decode)
     verdicts = [("hash chain", check_chain(events))]
     verdicts += [
@@ -192,7 +198,7 @@ def judge(
 
 
 def _by_generation(transactions: Sequence[Transaction], first_keys: Sequence[int]) -> list[list[Transaction]]:
-    """Apart by the keys that they work on; those that did nothing concern nobody."""
+    """Group transactions by the generation of their keys, omitting those without operations."""
     parts: list[list[Transaction]] = [[] for _ in first_keys]
     for transaction in transactions:
         if transaction.operations:
@@ -203,13 +209,13 @@ def _by_generation(transactions: Sequence[Transaction], first_keys: Sequence[int
 
 
 def unknown_fates(recorder: Recorder, journal: Sequence[JournalEvent]) -> tuple[int, int]:
-    """(transactions of unknown outcome that wrote, those of them that had committed)."""
+    """Return (number of writing transactions with unknown outcome, number of those that committed)."""
     committed = {event.txid for event in journal}
     unknown = [each for each in (*recorder.keyed, *recorder.bank) if each.outcome is Outcome.UNKNOWN and each.writes]
     return len(unknown), sum(each.txid in committed for each in unknown)
 
 
 def save(directory: Path, recorder: Recorder, journal: tuple[JournalEvent, ...], note: str) -> None:
-    """Both histories, for `python -m tests.checker`; the bank's with `--bank`."""
+    """Save both histories for `python -m tests.checker`. The bank history needs its `--bank` option."""
     save_history(History(tuple(recorder.keyed), journal, note), directory / "history.jsonl")
     save_history(History(tuple(recorder.bank), journal, note), directory / "bank.jsonl")

@@ -1,8 +1,8 @@
-"""Faults by the clock: every five seconds one of a shuffled deck strikes, lasts a few seconds, and is healed.
+"""Fault injector: every five seconds, inject the next fault of a shuffled list and heal it a few seconds later.
 
-Which, for how long, how hard and, among equals, whom is drawn from the seed before anything happens; who leads at that moment is the
-cluster's affair. Before a strike the nemesis waits, within a bound, until the cluster is whole, so that what is measured after
-it is due to it.
+The seed alone determines each fault's kind, duration and severity, and the choice among equivalent victims. Which node
+is the leader at that time is up to the cluster. Before each fault, the nemesis waits a bounded time for the cluster to
+become healthy, so that later measurements can be attributed to that fault.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from tests.cluster.chaos.recorder import now_us
 
 INTERVAL_SECONDS = 5.0
 LASTS_SECONDS = (0.8, 3.0)
-WHOLE_SECONDS_MAX = 10.0
-"""How long a strike waits for a whole cluster."""
+HEALTHY_SECONDS_MAX = 10.0
+"""Maximum wait for a healthy cluster before a fault is injected."""
 BACK_SECONDS_MAX = 60.0
-"""A node that was started again and is not ready by then is a failure."""
+"""Time within which a restarted node must be ready, or the run fails."""
 _POLL_SECONDS = 0.05
 
 Act = Callable[[LocalCluster, str, float], None]
-"""(cluster, victim, strength within 0 … 1)"""
+"""A function that injects a fault. Its arguments are (cluster, victim, severity from 0 to 1)."""
 
 
 @dataclass(frozen=True)
@@ -32,10 +32,12 @@ class Fault:
     """A kind of fault.
 
     Attributes:
-        target: `leader`, `follower` (a full node that does not lead), `witness` (no such fault without one) or `any`.
-        strike: what it does; it is undone by `LocalCluster.heal`, by starting what does not run and resuming what is paused.
-        silences: what the victim's gateway acknowledges is left out of the measured gaps.
-        stops: the node may stop by itself.
+        target: `leader`, `follower` (a full node that is not the leader), `witness` or `any`. Witness faults are
+            skipped in a cluster without a witness.
+        strike: Injects the fault. It is undone by `LocalCluster.heal`, restarting stopped nodes and resuming
+            paused ones.
+        silences: Whether commits acknowledged by the victim's gateway are excluded from the measured gaps.
+        stops: Whether the fault may cause the node to exit.
     """
 
     name: str
@@ -47,11 +49,11 @@ class Fault:
 
 @dataclass
 class Strike:
-    """One fault as it happened; times by the clients' clock, µs.
+    """One injected fault. Times are in microseconds on the clients' clock.
 
     Attributes:
-        whole: the cluster had recovered from whatever came before.
-        whole_us: when it had recovered from this one; 0: not before the next.
+        whole: Whether the cluster had recovered from all earlier faults when this one began.
+        whole_us: When the cluster recovered from this fault, or 0 if it did not recover before the next one.
     """
 
     fault: Fault
@@ -65,7 +67,7 @@ class Strike:
 
 
 def _nothing(cluster: LocalCluster, victim: str, strength: float) -> None:
-    """What the same seconds look like without a fault."""
+    """Inject no fault, to provide a baseline for the measurements."""
 
 
 def _kill(cluster: LocalCluster, victim: str, strength: float) -> None:
@@ -90,7 +92,7 @@ def _mute(cluster: LocalCluster, victim: str, strength: float) -> None:
 
 
 def _deafen(cluster: LocalCluster, victim: str, strength: float) -> None:
-    cluster.deafen([victim])
+    cluster.drop_inbound([victim])
 
 
 def _bridge(cluster: LocalCluster, victim: str, strength: float) -> None:
@@ -98,7 +100,7 @@ def _bridge(cluster: LocalCluster, victim: str, strength: float) -> None:
 
 
 def _split(cluster: LocalCluster, victim: str, strength: float) -> None:
-    """The largest minority that has the victim in it."""
+    """Partition off the largest minority that contains the victim."""
     names = [node.name for node in cluster.nodes]
     place = names.index(victim)
     cluster.partition((names[place:] + names[:place])[: (len(names) - 1) // 2])
@@ -113,7 +115,7 @@ def _fill_disk(cluster: LocalCluster, victim: str, strength: float) -> None:
 
 
 def skew_by(skew_us_max: int) -> Act:
-    """A wrong clock, ahead or behind, by up to that."""
+    """Return a fault that sets the victim's clock ahead or behind by up to `skew_us_max`."""
 
     def act(cluster: LocalCluster, victim: str, strength: float) -> None:
         cluster.skew(victim, round((2 * strength - 1) * skew_us_max))
@@ -122,7 +124,7 @@ def skew_by(skew_us_max: int) -> Act:
 
 
 def faults(skew_us_max: int = 5_000_000) -> tuple[Fault, ...]:
-    """All kinds."""
+    """Return all kinds of fault."""
     skew = skew_by(skew_us_max)
     return (
         Fault("kill leader", "leader", _kill, silences=True),
@@ -150,13 +152,13 @@ def faults(skew_us_max: int = 5_000_000) -> tuple[Fault, ...]:
 
 
 class Nemesis:
-    """Strikes a cluster.
+    """Injects faults into a cluster and heals them.
 
     Args:
-        kinds: to draw from; each once before any comes again.
-        dice: for the schedule.
-        say: one line for people.
-        going: False when no further strike is to begin.
+        kinds: The faults to choose from. Each is used once before any is repeated.
+        dice: Random number generator for the schedule.
+        say: Prints one line of progress.
+        going: Returns False when no further fault should be injected.
     """
 
     def __init__(
@@ -179,24 +181,27 @@ class Nemesis:
         self.problems: list[str] = []
 
     def run(self) -> None:
-        """Strike until told to end; blocks, so it belongs in a thread. The last fault is healed, and the cluster whole again."""
+        """Inject faults until `going` returns False, then wait for the cluster to recover.
+
+        This method blocks, so call it in a thread. The last fault is healed before it returns.
+        """
         schedule = self._schedule()
         due = time.monotonic() + 1.0
         while self._going():
             time.sleep(max(0.0, min(_POLL_SECONDS, due - time.monotonic())))
             if time.monotonic() < due:
                 continue
-            whole = self.wait_until_whole(WHOLE_SECONDS_MAX)
+            whole = self.wait_until_healthy(HEALTHY_SECONDS_MAX)
             began = time.monotonic()
             self._strike(*next(schedule), whole=whole)
             due = max(began + INTERVAL_SECONDS, time.monotonic())
-            if self.wait_until_whole(due - time.monotonic()):
+            if self.wait_until_healthy(due - time.monotonic()):
                 self.strikes[-1].whole_us = now_us()
-        if not self.wait_until_whole(BACK_SECONDS_MAX):
+        if not self.wait_until_healthy(BACK_SECONDS_MAX):
             self.problems.append(f"the cluster is not whole {BACK_SECONDS_MAX:g} s after the last fault")
 
     def _schedule(self) -> Iterator[tuple[Fault, float, float, float]]:
-        """(fault, seconds it lasts, which of equals, strength); a function of the seed."""
+        """Yield (fault, duration in seconds, victim selector, severity), determined only by the seed."""
         while True:
             deck = list(self._kinds)
             self._dice.shuffle(deck)
@@ -211,12 +216,12 @@ class Nemesis:
         self.strikes.append(strike)
         try:
             fault.strike(cluster, victim, strength)
-        except ClusterError as error:  # it has just ended by itself
+        except ClusterError as error:  # the node has just exited on its own
             strike.note = str(error)
         time.sleep(seconds)
         strike.healed_us = now_us()
         cluster.heal()
-        self._mend()
+        self._restore_nodes()
         when = (strike.began_us - self._began_us) / 1e6
         self._say(
             f"{when:8.1f} s  {fault.name:<20} {victim} for {seconds:.1f} s{'' if whole else ' (not whole before)'}"
@@ -231,8 +236,8 @@ class Nemesis:
         }.get(target) or [node.name for node in nodes]
         return candidates[int(which * len(candidates))]
 
-    def _mend(self) -> None:
-        """Resume what is paused, and start what has ended."""
+    def _restore_nodes(self) -> None:
+        """Resume paused nodes and restart nodes that have exited."""
         cluster = self._cluster
         for name, status in cluster.ended().items():
             self.strikes[-1].note += f"{name} stopped by itself with exit status {status}; "
@@ -246,21 +251,24 @@ class Nemesis:
             else:
                 cluster.resume(node.name)
 
-    def wait_until_whole(self, seconds_max: float) -> bool:
-        """Whether all nodes are ready by then, and a full node leads. Starts what has ended late."""
+    def wait_until_healthy(self, seconds_max: float) -> bool:
+        """Wait until all nodes are ready and a full node is the leader. Return False on timeout.
+
+        Nodes that exit during the wait are restarted.
+        """
         deadline = time.monotonic() + seconds_max
-        while not self._is_whole():
+        while not self._is_healthy():
             if time.monotonic() > deadline:
                 return False
             time.sleep(_POLL_SECONDS)
         return True
 
-    def _is_whole(self) -> bool:
+    def _is_healthy(self) -> bool:
         statuses = [self._cluster.status(node.name) for node in self._cluster.nodes]
         if all(status is not None and status.ready for status in statuses):
             return any(status.leader and "storage" in status.roles for status in statuses if status is not None)
         for name, status in self._cluster.ended().items():
-            # A full disk may stop a node after it has space again: it fails when it looks.
+            # A full disk can stop a node even after space is available again, because the node may notice late.
             last = self.strikes[-1] if self.strikes else None
             if last is None or not last.fault.stops:
                 self.problems.append(f"{name} ended with exit status {status}")

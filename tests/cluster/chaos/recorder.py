@@ -1,4 +1,4 @@
-"""What clients saw, in the form that `tests.checker` judges, and when commits were acknowledged."""
+"""Record what the clients observed, in the format of `tests.checker`, and when commits were acknowledged."""
 
 from __future__ import annotations
 
@@ -9,18 +9,21 @@ from dataclasses import dataclass, field
 from tests.checker.history import Isolation, Operation, Outcome, Transaction
 
 EXPECTED_SQLSTATES = frozenset({"40001", "40003", "40P01", "53100", "53400", "57P01", "57P03"})
-"""What faults and others explain: conflict, unknown outcome, deadlock, full disk, full queue, a node that stops, a node without a majority."""
+"""SQLSTATEs that faults or concurrency explain.
+
+In order: conflict, unknown outcome, deadlock, full disk, full queue, node shutdown, node without quorum.
+"""
 _MESSAGES_MAX = 20
 
 
 def now_us() -> int:
-    """The one clock of all clients."""
+    """Return the time in microseconds on the monotonic clock that all clients share."""
     return time.monotonic_ns() // 1000
 
 
 @dataclass
 class Attempt:
-    """A transaction while it runs."""
+    """A transaction in progress."""
 
     client: str
     process: int
@@ -34,13 +37,15 @@ class Attempt:
 
 
 class Recorder:
-    """Collects attempts as they end.
+    """Collects the finished transaction attempts of all clients.
 
     Attributes:
-        keyed, bank: by workload; balances repeat, so the bank is judged by itself.
-        commits: acknowledged transactions that wrote: (when, µs; the gateway's node), in order.
-        refusals: by SQLSTATE. `gone`: connections that ended.
-        surprises: errors that no fault explains.
+        keyed: Transactions of the list and register workload.
+        bank: Transactions of the bank workload. They are checked separately, because balances are not unique.
+        commits: (time in microseconds, gateway node) of each acknowledged writing transaction, in order.
+        refusals: Error counts by SQLSTATE.
+        gone: Number of lost connections.
+        surprises: Errors that no fault explains.
     """
 
     def __init__(self) -> None:
@@ -53,7 +58,7 @@ class Recorder:
         self.surprises: list[str] = []
 
     def ended(self, attempt: Attempt, outcome: Outcome, error: str = "", *, bank: bool) -> None:
-        """The attempt has its answer, or will never have one."""
+        """Record an attempt whose outcome is known, or will never be known to its client."""
         transaction = Transaction(
             client=attempt.client,
             process=attempt.process,
@@ -73,7 +78,7 @@ class Recorder:
             self.commits.append((transaction.ended_us, attempt.node))
 
     def refused(self, where: str, sqlstate: str, message: str) -> None:
-        """The database said no."""
+        """Count an error from the server, and keep its message if the SQLSTATE is unexpected."""
         self.refusals[sqlstate] += 1
         if sqlstate not in EXPECTED_SQLSTATES and len(self.surprises) < _MESSAGES_MAX:
             self.surprises.append(f"{where}: {message}")

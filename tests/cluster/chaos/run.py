@@ -1,4 +1,4 @@
-"""One run: a cluster, sixteen clients, a nemesis, and the verdict."""
+"""One chaos run: start a cluster, run sixteen clients while the nemesis injects faults, and check the results."""
 
 from __future__ import annotations
 
@@ -24,28 +24,30 @@ from tests.cluster.chaos.recorder import Recorder, now_us
 from tests.cluster.chaos.sessions import AsyncpgSession, PsycopgSession
 
 KEYED_CLIENTS, BANK_CLIENTS, PULSE_CLIENTS = 5, 5, 2
-"""With pgbench's, sixteen at two gateways."""
+"""Together with the pgbench clients at two gateways, these make sixteen."""
 PULSE_PAUSE_SECONDS = 0.005
 LAST_SECONDS = 2.0
-"""After the faults, clients go on in a whole cluster for so long."""
+"""How long the clients keep running against the recovered cluster after the last fault."""
 CLOCK_ERROR_US = 10_000
 
 
 @dataclass(frozen=True)
 class Plan:
-    """What to do.
+    """The parameters of a run.
 
     Attributes:
-        seconds: how long the nemesis strikes.
-        wan: round-trip times, as `boreal cluster start --wan` has them.
-        kinds: names of faults; all if empty.
-        regions, witness: of the cluster; every other node is full.
-        read_path: `local`, `index` or `clock`. By the clock, skews stay within the configured error, since recency depends on it.
-        settings: further settings of every node.
-        pause_seconds: mean time between two transactions of a client.
-        drawing_clients: how many there are beside the sixteen (drawing.py).
-        generation_seconds: how long the same lists and registers are in use.
-        directory: where files are kept; None: somewhere, and only if it fails.
+        seconds: How long the nemesis injects faults.
+        wan: Round-trip times, in the format of `boreal cluster start --wan`.
+        kinds: Names of the faults to inject. Empty means all.
+        regions: Number of regions.
+        witness: Whether one node is a witness. All other nodes are full nodes.
+        read_path: `local`, `index` or `clock`. With `clock`, injected skew stays within the configured clock error,
+            because the recency of reads depends on that bound.
+        settings: Additional settings for every node.
+        pause_seconds: Mean time between two transactions of a client.
+        drawing_clients: Number of allocation clients (drawing.py) in addition to the sixteen.
+        generation_seconds: How long one generation of lists and registers is in use.
+        directory: Where to keep the files. None means a temporary directory that is kept only if the run fails.
     """
 
     seed: int
@@ -65,14 +67,14 @@ class Plan:
 
 @dataclass
 class Result:
-    """What came of it.
+    """The result of a run.
 
     Attributes:
-        problems: empty if all is right.
-        gaps: one for each strike.
-        text: the report.
-        directory: where the files are, if they were kept.
-        drawn_count: sequence values that clients have got.
+        problems: The violations found. Empty if the run passed.
+        gaps: The longest times without a commit, one entry per injected fault.
+        text: The report.
+        directory: Where the run's files are, or None if they were removed.
+        drawn_count: Number of sequence values that the clients received.
     """
 
     problems: list[str]
@@ -83,7 +85,7 @@ class Result:
 
 
 def run(plan: Plan, say: Callable[[str], None] = print) -> Result:
-    """Blocks until all is judged."""
+    """Execute `plan`, blocking until all checks are complete."""
     directory = plan.directory or Path(tempfile.mkdtemp(prefix="boreal-chaos-"))
     directory.mkdir(parents=True, exist_ok=True)
     result = _Run(plan, directory, say).run()
@@ -112,7 +114,7 @@ class _Run:
         self._load = 0.0
 
     def run(self) -> Result:
-        """Everything."""
+        """Start the cluster, run the workload with faults, stop the cluster and check the results."""
         plan = self._plan
         settings = {
             "read_path": plan.read_path,
@@ -134,7 +136,7 @@ class _Run:
             self._problems += judgement.converge(cluster)
             self._problems += judgement.ask_gateways(cluster, self._recorder, self._keys.newest, self._pgbench)
             asyncio.run(drawing.judge([node for node in cluster.nodes if not node.witness], self._allocations))
-            self._problems += judgement.converge(cluster)  # once more: the judge has drawn values, which are events
+            self._problems += judgement.converge(cluster)  # again: the check allocated values, which added events
             asked = judgement.position(cluster)
         finally:
             late = cluster.stop()
@@ -161,7 +163,7 @@ class _Run:
             return judgement.Decoder.of(connection)
 
     async def _storm(self, cluster: LocalCluster) -> None:
-        """Clients and nemesis, until the time is over and the cluster has recovered."""
+        """Run the clients and the nemesis until the time is up and the cluster has recovered."""
         plan, loop = self._plan, asyncio.get_running_loop()
         gateways = [node for node in cluster.nodes if not node.witness]
         self._keys = clients.Keys(plan.generation_seconds, time.monotonic)
@@ -232,13 +234,16 @@ class _Run:
         return made
 
     def _uncaught(self, cluster: LocalCluster) -> list[str]:
-        """Nodes that logged an exception which nobody caught; what falls out of one that stops by itself does not count."""
+        """Return a problem for each uncaught exception in the node logs.
+
+        Exceptions that a node logs after it has stopped itself are ignored.
+        """
         problems = []
         for node in cluster.nodes:
             stopped = False
             for line in cluster.log(node.name).read_text("utf-8", "replace").splitlines():
                 if " boreal: the node stopped" in line or " deploy.sandbox.faults: " in line:
-                    stopped = "the node stopped" in line  # a node that starts tells its faults first
+                    stopped = "the node stopped" in line  # a starting node first logs its injected faults
                 elif " ERROR asyncio: " in line and not stopped:
                     problems.append(
                         f"{node.name}: an exception that nobody caught, in {cluster.log(node.name)}: {line}"

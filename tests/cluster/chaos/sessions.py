@@ -1,11 +1,11 @@
-"""One database session through a real driver, with the two ways in which a statement can fail.
+"""Database sessions over real drivers, with a common way to report the two kinds of failure.
 
     fetch(sql, arguments) ─▶ rows
-                          ─▶ Refused: the database said no, and why (SQLSTATE)
-                          ─▶ Gone: the connection ended, or nothing was answered in time; what was asked may have happened
+                          ─▶ Refused: the server returned an error with a SQLSTATE
+                          ─▶ Gone: the connection was lost or timed out; the statement may have taken effect
 
-asyncpg speaks the extended protocol with prepared statements it keeps, psycopg binds anew each time, so both of the gateway's
-ways are taken.
+asyncpg uses the extended protocol with cached prepared statements, while psycopg prepares nothing and binds each
+statement anew. Together they exercise both code paths of the gateway.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Row = tuple[Any, ...]
 
 
 class Refused(Exception):
-    """An ErrorResponse."""
+    """The server sent an ErrorResponse."""
 
     def __init__(self, sqlstate: str, message: str) -> None:
         super().__init__(f"{sqlstate} {message}")
@@ -35,30 +35,30 @@ class Refused(Exception):
 
 
 class Gone(Exception):
-    """The connection is of no use any more."""
+    """The connection was lost or timed out, and cannot be used again."""
 
 
 class Session(Protocol):
-    """What a client needs of a driver."""
+    """The interface that a workload client needs from a driver."""
 
     async def fetch(self, sql: str, *arguments: object) -> list[Row]:
-        """The statement's rows. Raises Refused, Gone."""
+        """Execute a statement and return its rows. Raises `Refused` or `Gone` on failure."""
         ...
 
     def close(self) -> None:
-        """Leave at once, without a word to the server, which may be paused."""
+        """Close the connection immediately, without a handshake, because the server may be paused."""
         ...
 
 
 class AsyncpgSession:
-    """A connection of asyncpg."""
+    """A `Session` that uses asyncpg."""
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
 
     @classmethod
     async def open(cls, node: NodePlace) -> AsyncpgSession:
-        """Connect. Raises Refused, Gone."""
+        """Connect to `node`. Raises `Refused` or `Gone` on failure."""
         try:
             return cls(
                 await asyncpg.connect(
@@ -74,7 +74,6 @@ class AsyncpgSession:
             raise _failure(error) from error
 
     async def fetch(self, sql: str, *arguments: object) -> list[Row]:
-        """See Session."""
         try:
             async with asyncio.timeout(ANSWER_SECONDS_MAX):
                 return [tuple(row) for row in await self._connection.fetch(sql, *arguments)]
@@ -82,19 +81,18 @@ class AsyncpgSession:
             raise _failure(error) from error
 
     def close(self) -> None:
-        """See Session."""
         self._connection.terminate()
 
 
 class PsycopgSession:
-    """A connection of psycopg 3."""
+    """A `Session` that uses psycopg 3."""
 
     def __init__(self, connection: psycopg.AsyncConnection[Row]) -> None:
         self._connection = connection
 
     @classmethod
     async def open(cls, node: NodePlace) -> PsycopgSession:
-        """Connect. Raises Refused, Gone."""
+        """Connect to `node`. Raises `Refused` or `Gone` on failure."""
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
                 return cls(await psycopg.AsyncConnection.connect(node.dsn, autocommit=True, prepare_threshold=None))
@@ -104,7 +102,11 @@ class PsycopgSession:
             raise Gone("connecting: no answer") from error
 
     async def fetch(self, sql: str, *arguments: object) -> list[Row]:
-        """See Session. On a time-out the socket is shut, since a driver whose task is cancelled asks the server to cancel."""
+        """Execute a statement and return its rows.
+
+        On a timeout, shut down the socket instead of canceling the task, because psycopg would then send a cancel
+        request to the server.
+        """
         task = asyncio.ensure_future(self._fetch(sql, arguments))
         done, _ = await asyncio.wait({task}, timeout=ANSWER_SECONDS_MAX)
         if not done:
@@ -125,7 +127,6 @@ class PsycopgSession:
             shared.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """See Session."""
         self._connection.pgconn.finish()
 
 
@@ -133,6 +134,9 @@ _ASYNCPG_ERRORS = (asyncpg.PostgresError, asyncpg.InterfaceError, OSError, Timeo
 
 
 def _failure(error: Exception) -> Refused | Gone:
-    """Errors of class 08 are the driver's own words for a connection that ended."""
+    """Convert a driver error to `Refused` or `Gone`.
+
+    The drivers themselves raise SQLSTATE class 08 for a lost connection, so that class maps to `Gone`.
+    """
     sqlstate = getattr(error, "sqlstate", None)
     return Refused(sqlstate, str(error)) if sqlstate and not sqlstate.startswith("08") else Gone(repr(error))

@@ -1,6 +1,7 @@
-"""Some seconds of chaos, and with BOREAL_SOAK=1 thirty: no acknowledged transaction is lost, no anomaly, all event logs equal.
+"""Under injected faults, no acknowledged transaction is lost, no anomaly occurs, and all event logs are equal.
 
-Limits of time are generous, since the machine may be busy; the aims and what was measured are in docs/performance.md.
+The default run takes seconds; with BOREAL_SOAK=1 the longest takes thirty minutes. Time limits are generous because the
+machine may be busy. Targets and measurements are in docs/performance.md.
 """
 
 from __future__ import annotations
@@ -24,10 +25,10 @@ def passes(plan: Plan) -> Result:
 
 @pytest.mark.timeout(180)
 def test_a_few_faults() -> None:
-    """Some 20 s."""
+    """Kill the leader, pause it, and fill its disk. Takes about 20 s."""
     kinds = ("kill leader", "pause leader", "full disk leader")
     result = passes(Plan(seed=1, seconds=4.5 * len(kinds), kinds=kinds))
-    assert result.gaps  # the next fault waits until all members are there again, so a slow machine has time for fewer
+    assert result.gaps  # each fault waits for all members to recover, so a slow machine injects fewer
     assert result.drawn_count > 100
     for gap in result.gaps:
         if gap.strike.whole and gap.strike.fault.name.startswith("kill"):
@@ -43,7 +44,7 @@ def test_thirty_minutes() -> None:
 @pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="five minutes")
 @pytest.mark.timeout(900)
 def test_a_hundred_thousand_values_from_three_nodes() -> None:
-    """None twice, and nobody in the way of who draws."""
+    """No sequence value is returned twice, and allocating a value never conflicts with another transaction."""
     result = passes(Plan(seed=6, seconds=300, witness=False, drawing_clients=12, pause_seconds=0.02))
     assert result.drawn_count >= 100_000
 

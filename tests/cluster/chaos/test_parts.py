@@ -1,6 +1,6 @@
-"""What judges and what strikes, without a cluster: gaps by hand, schedules by seed, an event that is missing.
+"""Unit tests of the chaos harness: gap measurement, seeded fault schedules, and detection of a missing event.
 
-Method: commits and strikes as numbers; a cluster that is made and never started.
+Method: commits and faults are given as handwritten timestamps. Clusters are configured but never started.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def test_a_gap_belongs_to_the_fault_that_it_follows() -> None:
     strikes = [strike("isolate leader", "n1", 1000, 3000), strike("nothing", "n2", 6000, 7000)]
     seen = commits("n2", 900, 990, 1890, 2000, 3100, 3130, 3150, 5800, 5990, 6090, 6100, 7000)
     first, second = gaps.measure(seen, strikes, 8_000_000)
-    assert (first.during_ms, first.after_ms) == (1100, 2650)  # 2000–3100 began before the healing
+    assert (first.during_ms, first.after_ms) == (1100, 2650)  # the gap 2000–3100 began before the fault was healed
     assert (second.during_ms, second.after_ms) == (900, 0)
     spilling = gaps.measure(commits("n2", 900, 1000, 5000, 6500, 6600), strikes, 8_000_000)
     assert [(gap.during_ms, gap.after_ms) for gap in spilling] == [(4000, 1500), (100, 0)]
@@ -63,7 +63,7 @@ def schedule(cluster: LocalCluster, seed: int, kinds: tuple[Fault, ...]) -> list
     return [(fault.name, *rest) for fault, *rest in itertools.islice(nemesis._schedule(), 3 * len(kinds))]
 
 
-def test_the_seed_is_the_schedule(tmp_path: Path) -> None:
+def test_seed_determines_the_fault_schedule(tmp_path: Path) -> None:
     cluster = LocalCluster.make(tmp_path / "with", witness=True)
     found = schedule(cluster, 7, faults())
     assert found == schedule(cluster, 7, faults())
@@ -84,7 +84,7 @@ def test_victims(tmp_path: Path) -> None:
     assert nemesis._victim("follower", "n2", 0.9) == "n1"
     assert nemesis._victim("witness", "n2", 0.0) == "n3"
     assert [nemesis._victim("any", "n2", which) for which in (0.0, 0.5, 0.99)] == ["n1", "n2", "n3"]
-    assert nemesis._victim("leader", "", 0.99) == "n3"  # nobody leads: whoever
+    assert nemesis._victim("leader", "", 0.99) == "n3"  # without a leader, any node can be the victim
 
 
 def test_minorities(tmp_path: Path) -> None:
@@ -149,7 +149,7 @@ def test_an_acknowledged_transaction_that_is_missing_is_found(lost: bool) -> Non
     assert not found["isolation of generation 1"]
 
 
-def test_what_nobody_expects_is_kept() -> None:
+def test_unexpected_errors_and_unknown_outcomes_are_recorded() -> None:
     recorder = Recorder()
     recorder.refused("c1 at n1", "40001", "conflict")
     recorder.refused("c1 at n1", "XX000", "internal")

@@ -1,7 +1,7 @@
-"""pgbench's TPC-B-like transaction, by the real pgbench: one process for each gateway, in short runs, again and again.
+"""Run the TPC-B-like workload with the real pgbench, as repeated short runs of one process per gateway.
 
-A run whose node dies ends early and says how many transactions it had been told of. So at the end the history table has at least that
-many rows, and at most one more for each client whose connection was lost.
+If its node dies, a run ends early and reports how many transactions were acknowledged. The history table must therefore
+end up with at least that many rows, and at most one extra row for each lost client connection.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from loadtest.postgresql import client
 BRANCHES, TELLERS, ACCOUNTS = 10, 100, 1000
 CLIENTS = 2
 RUN_SECONDS = 4
-PATIENCE_SECONDS = 30.0
-"""A run that has not ended this long after its time hangs."""
+HANG_TIMEOUT_SECONDS = 30.0
+"""A run that exceeds its planned duration by this much is considered hung."""
 
 SCHEMA = (
     "CREATE TABLE pgbench_branches (bid int PRIMARY KEY, bbalance int NOT NULL)",
@@ -51,12 +51,12 @@ _PROCESSED = re.compile(r"number of transactions actually processed: (\d+)")
 
 
 class Pgbench:
-    """pgbench against one gateway.
+    """Runs pgbench against one gateway.
 
     Attributes:
-        acknowledged: transactions that pgbench was told have committed.
-        lost: connections that ended in between; each may have committed one more.
-        problems: what should not have happened.
+        acknowledged: Number of commits acknowledged to pgbench.
+        lost: Number of connections lost during a run. Each may have committed one more transaction.
+        problems: Descriptions of unexpected failures.
     """
 
     def __init__(self, node: NodePlace, directory: Path, rate: float, going: Callable[[], bool]) -> None:
@@ -70,7 +70,7 @@ class Pgbench:
         self.problems: list[str] = []
 
     async def run(self) -> None:
-        """Run after run until told to end."""
+        """Run pgbench repeatedly until `going` returns False."""
         while self._going():
             await self._run_once()
             await asyncio.sleep(0.3)
@@ -86,7 +86,7 @@ class Pgbench:
             stderr=asyncio.subprocess.PIPE,
         )
         try:
-            async with asyncio.timeout(RUN_SECONDS + PATIENCE_SECONDS):
+            async with asyncio.timeout(RUN_SECONDS + HANG_TIMEOUT_SECONDS):
                 output, errors = (data.decode(errors="replace") for data in await process.communicate())
         except TimeoutError:
             process.kill()
@@ -98,7 +98,7 @@ class Pgbench:
         if processed is not None:
             self.acknowledged += int(processed[1])
         if process.returncode:
-            # Without figures it did not even begin: its connections were refused.
+            # Without a transaction count, pgbench never started: its connections were refused.
             self.lost += CLIENTS if processed is not None else 0
         elif processed is None:
             self.problems.append(f"pgbench at {self._node.name} said nothing of transactions: {output} {errors}")

@@ -1,1 +1,4 @@
-"""Random statements over wide tables full of NULLs, judged by a real PostgreSQL. See `__main__.py` for how to run them."""
+"""Differential fuzzing against PostgreSQL: random statements over wide tables with many NULLs.
+
+See `__main__.py` for usage.
+"""

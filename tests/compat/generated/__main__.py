@@ -1,7 +1,8 @@
-"""python -m tests.compat.generated --seed N --queries M: random statements on Boreal and on PostgreSQL, and where they differ.
+"""Run random statements on Boreal and on PostgreSQL, and print the differences.
 
-`--seeds COUNT` goes on with the seeds behind N, after differences, too. Servers are started for it, unless `--boreal` names one. Exit
-status 1 if there is a difference that is not on the list.
+Usage: `python -m tests.compat.generated --seed N --queries M`. `--seeds COUNT` runs COUNT consecutive seeds starting at
+N, and continues even if a seed finds differences. Both servers are started automatically unless `--boreal` or
+`--oracle` names a running one. The exit status is 1 if any difference is not a known one.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from tests.server import Server
 
 
 def main() -> int:
-    """See above."""
+    """Run the fuzzer with the command-line options and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m tests.compat.generated", description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="decides every statement")
     parser.add_argument("--seeds", type=int, default=1, help="how many, one after the other")

@@ -1,9 +1,12 @@
-"""Random changes of constrained tables, and their constraints checked by brute force.
+"""Random DML on tables with constraints, and a brute-force check that the constraints hold.
 
-    k0 ◀── k1 ◀── k2      `up` refers to the row above: at once or at COMMIT, with any action; `u` is unique at COMMIT, `v` at once,
-                          and `u` is never 7
+    k0 ◀── k1 ◀── k2
 
-What decides is never the order in which a statement takes its rows: what is unique at once is set for single rows only.
+`up` is a foreign key to the previous table, immediate or deferred, with a random referential action. `u` has a deferred
+unique constraint and must not be 7. `v` has an immediate unique constraint.
+
+The outcome of a statement must not depend on the order in which it processes rows, so columns with an immediate unique
+constraint are only updated one row at a time.
 """
 
 from __future__ import annotations
@@ -22,14 +25,14 @@ _TIMES = ("", " deferrable initially deferred", " deferrable")
 
 @dataclass(frozen=True)
 class ConstrainedTables:
-    """The tables and how they are made."""
+    """The constrained tables, and the SQL script that creates and fills them."""
 
     tables: Sequence[Table]
     script: Sequence[str]
 
     @classmethod
     def draw(cls, chance: Random) -> ConstrainedTables:
-        """Three tables of random widths, constraints and rows."""
+        """Generate three tables with random widths, constraints and rows."""
         tables: list[Table] = []
         script = ["create schema changed"]
         for number in range(3):
@@ -65,7 +68,11 @@ class ConstrainedTables:
         return cls(tables, script)
 
     def violations(self, rows: Callable[[str], int]) -> Iterator[str]:
-        """Constraints that do not hold. `rows` says how many rows a query has."""
+        """Yield a description of each violated constraint.
+
+        Args:
+            rows: Callback that runs a query and returns its row count.
+        """
         for number, table in enumerate(self.tables):
             for column in ("id", "u", "v"):
                 if rows(
@@ -80,7 +87,7 @@ class ConstrainedTables:
 
 
 class Changes:
-    """Makes transactions over constrained tables."""
+    """Generator of random transactions that modify the constrained tables."""
 
     def __init__(self, tables: Sequence[Table], chance: Random) -> None:
         self._tables = tables
@@ -88,7 +95,7 @@ class Changes:
         self._generator = Generator(tables, chance)
 
     def transaction(self) -> list[str]:
-        """One to five statements."""
+        """Return one to five DML statements, sometimes with a savepoint and a rollback to it."""
         statements = [self._statement() for _ in range(self._chance.randint(1, 5))]
         if len(statements) > 2 and self._chance.random() < 0.3:
             statements.insert(1, "savepoint s")
@@ -119,7 +126,7 @@ class Changes:
         return f"insert into {table.name} values ({', '.join(values)}){ending}"
 
     def _else_update(self, table: Table, scope: Scope) -> str:
-        """DO UPDATE of the row with this id or `v`, out of both rows."""
+        """Build an ON CONFLICT DO UPDATE clause on `id` or `v` that reads the existing and excluded rows."""
         chance = self._chance
         arbiter = chance.choice(("(id)", "(id)", "(v)", f"on constraint {table.name}_pkey"))
         both = scope + tuple(Value(f"excluded.{column.name}", column.type) for column in table.columns)
@@ -128,7 +135,7 @@ class Changes:
         return f" on conflict {arbiter} do update set {', '.join(assigned)}{where}"
 
     def _moved(self, table: Table, scope: Scope) -> str:
-        """Rows that a WITH clause has changed or deleted, read by a statement about another table."""
+        """Build a statement that reads the rows that a data-modifying CTE changed in another table."""
         chance, generator = self._chance, self._generator
         other = chance.choice([each for each in self._tables if each is not table])
         inner = tuple(Value(f"{other.name}.{column.name}", column.type) for column in other.columns)
@@ -142,7 +149,7 @@ class Changes:
         return f"{made} update {table.name} set {', '.join(assigned)} where {table.name}.id in (select moved.id from moved)"
 
     def _copy(self, table: Table, scope: Scope) -> str:
-        """Rows from another table, behind all ids that there are."""
+        """Build an INSERT … SELECT whose ids are offset by ID_MAX, beyond those of the initial rows."""
         other = self._chance.choice(self._tables)
         inner = tuple(Value(f"o.{column.name}", column.type) for column in other.columns)
         further = [column for column in table.columns[4:] if self._chance.random() < 0.5]
@@ -159,7 +166,7 @@ class Changes:
         return [f"{column.name} = {self._generator.value(column.type, scope, 2)}" for column in columns]
 
     def _update(self, table: Table, scope: Scope) -> str:
-        """Any number of rows: nothing that is unique at once."""
+        """Build a multi-row UPDATE that assigns no column with an immediate unique constraint."""
         assigned = self._assignments(table, scope)
         if not assigned or self._chance.random() < 0.4:
             assigned.append(
@@ -181,7 +188,7 @@ class Changes:
         return f"update {table.name} set {', '.join(assigned)} where {where}"
 
     def _joined(self, table: Table, scope: Scope) -> str:
-        """UPDATE … FROM and DELETE … USING: at most one row of the other table for each."""
+        """Build an UPDATE … FROM or DELETE … USING that joins at most one row to each target row."""
         other = self._chance.choice([each for each in self._tables if each is not table])
         inner = tuple(Value(f"o.{column.name}", column.type) for column in other.columns)
         joined = (
@@ -193,7 +200,7 @@ class Changes:
         return f"update {table.name} set {', '.join(assigned)} from {other.name} o where {joined}"
 
     def _update_one(self, table: Table, scope: Scope) -> str:
-        """One row: its keys, too."""
+        """Build a single-row UPDATE that also assigns key columns."""
         assigned = self._assignments(table, scope)
         keys = (
             f"id = {self._chance.randint(1, ID_MAX)}",

@@ -1,4 +1,7 @@
-"""A random statement on both servers: PostgreSQL's answer once, Boreal's in every way in which a program may ask."""
+"""Runs random statements on both servers and compares the results.
+
+PostgreSQL runs each statement once. Boreal runs it in each of the ways a client might submit it.
+"""
 
 from __future__ import annotations
 
@@ -18,18 +21,18 @@ from tests.compat.generated.tables import make_tables, script
 
 STATEMENT_MS_MAX = 4000
 QUERIES_PER_SCHEMA = 150
-"""After so many, other tables are made."""
+"""Number of queries after which new tables are generated."""
 VARIATIONS = 10
-"""So often a query is asked again with other literals: whatever Boreal keeps of it has to fit them, too."""
+"""Number of times a query is repeated with different literals, to check that cached plans remain valid for them."""
 
 
 @dataclass(frozen=True)
 class Answer:
-    """Rows, or an SQLSTATE.
+    """The result of a statement: either rows or an error.
 
     Attributes:
-        rows: as text; sorted where no order is promised.
-        types: OIDs of the columns.
+        rows: Values in text format; sorted if the query does not determine the order.
+        types: Type OIDs of the columns.
     """
 
     rows: tuple[tuple[bytes | None, ...], ...] = ()
@@ -38,7 +41,7 @@ class Answer:
     message: str = ""
 
     def same(self, other: Answer) -> bool:
-        """Whether a program could not tell them apart; messages may differ."""
+        """Check whether rows, column types and SQLSTATE are equal. Error messages may differ."""
         return (self.rows, self.types, self.sqlstate) == (other.rows, other.types, other.sqlstate)
 
     def __str__(self) -> str:
@@ -49,7 +52,7 @@ class Answer:
 
 
 class Server:
-    """One connection."""
+    """A connection to one of the two servers."""
 
     def __init__(self, dsn: str) -> None:
         self._connection = psycopg.connect(dsn, autocommit=True)
@@ -57,7 +60,10 @@ class Server:
         self.run(f"set statement_timeout = {STATEMENT_MS_MAX}")
 
     def run(self, sql: str, values: Sequence[str] | None = None, *, ordered: bool = True) -> Answer:
-        """The answer to the last statement of a text; with `values`, of a prepared one."""
+        """Run `sql` and return the result of its last statement.
+
+        If `values` is given, prepare `sql` and execute it with those parameters.
+        """
         if values is None:
             result = self._wire.exec_(sql.encode())
         else:
@@ -73,7 +79,7 @@ class Server:
         return Answer(tuple(rows), tuple(result.ftype(place) for place in range(result.nfields)))
 
     def must(self, sql: str) -> Answer:
-        """What may not fail."""
+        """Run `sql` and return its result, raising AssertionError if it fails."""
         answer = self.run(sql)
         if answer.sqlstate:
             raise AssertionError(f"{answer}\n{sql}")
@@ -81,11 +87,11 @@ class Server:
 
     @property
     def in_block(self) -> bool:
-        """Whether a transaction is open, failed or not."""
+        """Check whether a transaction block is open, including a failed one."""
         return self._wire.transaction_status != pq.TransactionStatus.IDLE
 
     def close(self) -> None:
-        """Leave."""
+        """Close the connection."""
         self._connection.close()
 
 
@@ -98,7 +104,7 @@ def _failure(result: pq.abc.PGresult) -> Answer:
 
 @dataclass(frozen=True)
 class Difference:
-    """Where Boreal differs."""
+    """A statement for which Boreal's result differs from the expected one."""
 
     seed: int
     number: int
@@ -125,25 +131,25 @@ EXPLAINED: tuple[tuple[str, Callable[[Answer, Answer], bool]], ...] = (
     ),
     ("one of them took too long", lambda theirs, ours: "57014" in (theirs.sqlstate, ours.sqlstate)),
 )
-"""Differences that are meant, or that prove nothing, and why."""
+"""Known differences, intended or inconclusive, as (reason, predicate on PostgreSQL's and Boreal's results)."""
 
 
 def explanation(theirs: Answer, ours: Answer) -> str | None:
-    """Why a difference is on the list; None where it is not."""
+    """Return the reason from `EXPLAINED` for a known difference, or None if it is not a known one."""
     return next((reason for reason, applies in EXPLAINED if applies(theirs, ours)), None)
 
 
 class Run:
-    """Random statements from one seed.
+    """One fuzzing run, with all statements generated from one seed.
 
     Args:
-        seed: decides everything.
-        boreal, oracle: where the servers are.
+        seed: Random seed that determines all tables and statements.
+        boreal, oracle: Connection strings of Boreal and PostgreSQL.
 
     Attributes:
-        statements: how many Boreal has answered.
-        with_rows, with_errors: how many of PostgreSQL's answers had some.
-        explained: how many differences were on the list, by reason.
+        statements: Number of compared statements that Boreal has run.
+        with_rows, with_errors: Number of comparisons in which PostgreSQL returned rows, or an error.
+        explained: Number of known differences, by reason.
     """
 
     def __init__(self, seed: int, boreal: str, oracle: str) -> None:
@@ -156,7 +162,7 @@ class Run:
         self.explained: Counter[str] = Counter()
 
     def differences(self, queries: int) -> Iterator[Difference]:
-        """So many queries, and a transaction of changes for every third."""
+        """Run `queries` queries, plus a DML transaction for every third, and yield unknown differences."""
         while queries > 0:
             self._clean()
             tables = make_tables(self._chance)
@@ -174,7 +180,7 @@ class Run:
             queries -= QUERIES_PER_SCHEMA
 
     def close(self) -> None:
-        """Remove the tables and close the connections."""
+        """Drop the tables and close the connections."""
         self._clean()
         for server in (self._boreal, self._oracle):
             server.close()
@@ -210,11 +216,9 @@ class Run:
             answer = boreal.run(sql, ordered=ordered)
             yield from self._difference(form, sql, expected, answer)
             if "57014" in (answer.sqlstate, expected.sqlstate):
-                return  # it would take as long every time
+                return  # The other variants would time out too.
         boreal.must("set search_path = indexed")
-        if (
-            expected.sqlstate[:2] != "42"
-        ):  # a literal without a type may be wrong where a parameter, which has one, is not
+        if expected.sqlstate[:2] != "42":  # An untyped literal can be an error where a typed parameter is valid.
             yield from self._prepared(query, expected)
             for _ in range(VARIATIONS):
                 varied = query.varied(self._chance)
@@ -233,7 +237,7 @@ class Run:
         boreal.must("rollback")
 
     def _prepared(self, query: Query, expected: Answer) -> Iterator[Difference]:
-        """The query with its literals as parameters."""
+        """Run the query as a prepared statement with parameters for its literals, and yield any difference."""
         prepared, values = query.prepared()
         answer = self._boreal.run(prepared, values, ordered=query.ordered)
         yield from self._difference(f"prepared with {values}", prepared, expected, answer)
@@ -241,7 +245,7 @@ class Run:
     # ── changes ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _transaction(self, changes: Sequence[str], constrained: ConstrainedTables) -> Iterator[Difference]:
-        """The same changes on both, and all rows afterwards."""
+        """Run the same DML on both servers, compare results and table contents, and yield the differences."""
         both = (self._oracle, self._boreal)
         for server in both:
             server.must("set search_path = changed")
@@ -251,7 +255,7 @@ class Run:
             theirs, ours = (server.run(change, ordered=False) for server in both)
             yield from self._difference("change", change, theirs, ours)
             if theirs.sqlstate or ours.sqlstate:
-                # Where only one of them has refused it, the other's would stay.
+                # If only one server failed, roll back, or the other server would keep the changes.
                 end = "commit" if theirs.sqlstate and ours.sqlstate else "rollback"
                 break
         told = ";\n  ".join(changes)

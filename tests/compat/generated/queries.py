@@ -1,7 +1,8 @@
-"""Random queries whose answer PostgreSQL's rules determine: no order that is nobody's promise, no error that depends on the plan.
+"""Building blocks for random queries whose results are fully determined by PostgreSQL's semantics.
 
-Every LIMIT has an ORDER BY that ends with keys, a scalar subquery gives one row at most, and arithmetic stays small. Literals are
-remembered, so that a query can be written with them in place or as parameters.
+No result depends on an unspecified row order, and no error depends on the plan: every LIMIT has an ORDER BY that ends
+with keys, a scalar subquery returns at most one row, and arithmetic stays far from overflow. Literals are recorded so
+that a query can be rendered either with inline literals or with parameters.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _MARK = re.compile("\x01(\\d+)\x01")
 
 @dataclass(frozen=True)
 class Value:
-    """A column that expressions may name."""
+    """A column that expressions may reference."""
 
     code: str
     type: str
@@ -32,10 +33,10 @@ Scope = tuple[Value, ...]
 
 @dataclass(frozen=True)
 class Query:
-    """A statement, its literals marked.
+    """A statement with placeholders for its literals.
 
     Attributes:
-        ordered: the order of its rows is determined.
+        ordered: Whether the statement determines the order of its rows.
     """
 
     marked: str
@@ -44,7 +45,7 @@ class Query:
 
     @property
     def text(self) -> str:
-        """With its literals in place."""
+        """Return the SQL text with inline literals."""
         return _MARK.sub(lambda match: self._typed(int(match[1])), self.marked)
 
     def _typed(self, place: int) -> str:
@@ -52,11 +53,11 @@ class Query:
         return text if kind in ("int", "numeric", "bool", "text") else f"{text}::{kind}"
 
     def varied(self, chance: Random) -> Query:
-        """The same statement with other literals."""
+        """Return the same statement with new random literals."""
         return replace(self, literals=tuple((literal(kind, chance), kind) for _, kind in self.literals))
 
     def prepared(self) -> tuple[str, list[str]]:
-        """(text with $1 … for each literal, their values as text)."""
+        """Return (SQL text with $1, $2, … in place of the literals, parameter values in text format)."""
         values: list[str] = []
 
         def number(match: re.Match[str]) -> str:
@@ -69,27 +70,27 @@ class Query:
 
 @dataclass
 class Generator:
-    """Makes queries over some tables."""
+    """Generator of random expressions, conditions and FROM clauses over a set of tables."""
 
     tables: Sequence[Table]
     chance: Random
     literals: list[tuple[str, str]] = field(default_factory=list)
     _aliases: int = 0
 
-    # ── words ──────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── aliases and literals ──────────────────────────────────────────────────────────────────────────────────────────
 
     def alias(self) -> str:
-        """A name that no other range of this statement has."""
+        """Return a table alias that is unique within the current statement."""
         self._aliases += 1
         return f"r{self._aliases}"
 
     def mark(self, kind: str) -> str:
-        """A literal."""
+        """Record a random literal of type `kind` and return its placeholder."""
         self.literals.append((literal(kind, self.chance), kind))
         return f"\x01{len(self.literals) - 1}\x01"
 
     def finish(self, marked: str, ordered: bool = False) -> Query:
-        """The statement, with the literals since the last one."""
+        """Return a `Query` with the literals recorded so far, and reset the state for the next statement."""
         made = Query(marked, tuple(self.literals), ordered)
         self.literals.clear()
         self._aliases = 0
@@ -98,7 +99,7 @@ class Generator:
     # ── scalar expressions ─────────────────────────────────────────────────────────────────────────────────────────
 
     def value(self, kind: str, scope: Scope, depth: int) -> str:
-        """An expression of a type."""
+        """Return a random expression of type `kind`."""
         fitting = [value.code for value in scope if value.type == kind]
         roll = self.chance.random()
         if fitting and (roll < 0.5 or depth <= 0):
@@ -140,12 +141,15 @@ class Generator:
         return self.chance.choice(forms)
 
     def column(self, kind: str, scope: Scope) -> str:
-        """A column of a type if there is one, else a key: what ORDER BY and GROUP BY do not take for a number of a column."""
+        """Return a column of type `kind`, or a key column if there is none.
+
+        The result is never a literal, which ORDER BY and GROUP BY would interpret as a column number.
+        """
         fitting = [value.code for value in scope if value.type == kind]
         return self.chance.choice(fitting or [value.code for value in scope if value.code.endswith(".id")])
 
     def scalar_subquery(self, kind: str, scope: Scope, depth: int) -> str:
-        """One value out of another range, mostly of the outer row's."""
+        """Return a scalar subquery of type `kind`, usually correlated with the outer row."""
         source, inner = self.item(scope, depth)
         where = self.where(inner + scope, depth, always=True)
         argument = self.value(kind, inner, 0)
@@ -162,7 +166,7 @@ class Generator:
     # ── conditions ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def condition(self, scope: Scope, depth: int) -> str:
-        """A truth value."""
+        """Return a random Boolean expression."""
         chance = self.chance
         kind = chance.choice(ORDERED)
         if depth > 0 and chance.random() < 0.45:
@@ -212,15 +216,15 @@ class Generator:
         return f"{first} {chance.choice(('=', '<>', '<', '>='))} {chance.choice(('any', 'all'))} (select {column} from {source}{where})"
 
     def where(self, scope: Scope, depth: int, *, always: bool = False) -> str:
-        """A WHERE clause, or none."""
+        """Return a WHERE clause or, occasionally and unless `always` is set, an empty string."""
         if not always and self.chance.random() < 0.2:
             return ""
         return f" where {self.condition(scope, depth)}"
 
-    # ── ranges ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── FROM clauses ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def item(self, outer: Scope, depth: int) -> tuple[str, Scope]:
-        """Something to select from: a table, or a derived one. Its keys are columns whose names end with `.id`."""
+        """Return (SQL text, columns) of a table or derived table. Key column names end with `.id`."""
         name = self.alias()
         if depth > 0 and self.chance.random() < 0.25:
             return self._derived(name, outer, depth - 1)
@@ -271,7 +275,7 @@ class Generator:
         return f"(select {', '.join(targets)} from {source}{self.where(inner, depth)}{limit}) {name}", columns
 
     def ranges(self, depth: int) -> tuple[str, Scope]:
-        """FROM: one to three items, joined in all ways."""
+        """Return (SQL text, columns) of a FROM clause: one to three items with random join types."""
         source, scope = self.item((), depth)
         for _ in range(self.chance.choice((0, 0, 1, 1, 2))):
             other, inner = self.item((), depth)
@@ -295,7 +299,7 @@ class Generator:
         return source, scope
 
     def _lateral(self, outer: Scope) -> tuple[str, Scope]:
-        """A join with something that names the ranges before it."""
+        """Return (SQL text, columns) of a LATERAL join that references the preceding FROM items."""
         chance, name = self.chance, self.alias()
         join, condition = chance.choice((("cross join", ""), ("left join", " on true"), ("join", " on true")))
         if chance.random() < 0.2:

@@ -1,4 +1,4 @@
-"""Whole queries: SELECT in all its forms, made of what `queries.py` makes."""
+"""Random SELECT statements of all forms, built from the parts that `queries.py` generates."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from tests.compat.generated.queries import NUMBERS, ORDERED, Generator, Query, S
 
 
 class Selects(Generator):
-    """Makes SELECT statements over some tables."""
+    """Generator of random SELECT statements over a set of tables."""
 
     def query(self) -> Query:
-        """A SELECT."""
+        """Return a random SELECT statement."""
         depth = self.chance.choice((1, 2, 2, 3))
         kinds = (self._rows, self._groups, self._windows, self._union, self._with, self._recursive)
         kind = self.chance.choices(kinds, (6, 3, 2, 2, 1, 1))[0]
@@ -24,7 +24,7 @@ class Selects(Generator):
         return [self.value(kind, scope, depth) for kind in kinds]
 
     def _ending(self, scope: Scope) -> tuple[str, bool]:
-        """ORDER BY and LIMIT over all keys, or nothing."""
+        """Return (clause, is ordered): ORDER BY over all keys with an optional LIMIT, or an empty clause."""
         if self.chance.random() < 0.5:
             return "", False
         keys = [value.code for value in scope if value.code.endswith(".id")]
@@ -95,7 +95,7 @@ class Selects(Generator):
         return f"select {', '.join(targets)} from {source}{where}{grouping}{having}", False
 
     def _grouping_sets(self, by: list[str]) -> str:
-        """ROLLUP, CUBE or GROUPING SETS in which each of some columns occurs."""
+        """Return a ROLLUP, CUBE or GROUPING SETS clause that uses every column in `by`."""
         listed, first = ", ".join(by), by[0]
         return self.chance.choice(
             (
@@ -129,7 +129,7 @@ class Selects(Generator):
         return f"select {', '.join(targets)} from {source}{self.where(scope, depth)}", False
 
     def _window(self, scope: Scope, keys: str) -> str:
-        """PARTITION BY, an order that ends with all keys, or one by a number with a frame of values around it."""
+        """Return a window definition: optional PARTITION BY, ORDER BY ending with all keys, optional frame."""
         partition = f"partition by {self.column('int', scope)} " if self.chance.random() < 0.6 else ""
         frame = self.chance.choice(
             (
@@ -165,7 +165,7 @@ class Selects(Generator):
             text += (
                 f" {chance.choice(('union', 'union all', 'intersect', 'except', 'except all', 'intersect all'))} {part}"
             )
-        if "numeric" not in kinds and chance.random() < 0.4:  # equal numerics may look different
+        if "numeric" not in kinds and chance.random() < 0.4:  # Equal numerics can differ in scale.
             places = ", ".join(str(place + 1) for place in range(len(kinds)))
             return f"{text} order by {places}{chance.choice(('', ' limit 5', ' limit 3 offset 2'))}", True
         return text, False
@@ -187,7 +187,7 @@ class Selects(Generator):
         return f"with {name} as {form}({made}) select {targets} from {joined}{self.where(inner, depth - 1)}", False
 
     def _recursive(self, depth: int) -> tuple[str, bool]:
-        """Rows that lead to rows, three steps at most; what is done with them does not depend on their order."""
+        """Build a recursive CTE of at most three steps, with an outer query that ignores its row order."""
         chance = self.chance
         source, scope = self.item((), 0)
         below, inner = self.item((), 0)

@@ -1,10 +1,12 @@
-"""The tables that random statements are about: 4 to 40 columns, half of the values NULL, the same rows in several forms.
+"""Random tables for the generated statements: 4 to 40 columns, with about half of the values NULL.
 
-    plain      tables without indexes but their primary keys
-    indexed    the same with an index on nearly every column, and a primary key that came after the rows
+The same rows are available in three schemas:
+
+    plain      tables with only a primary key index
+    indexed    tables with an index on nearly every column, and a primary key added after loading
     viewed     views of the same names over `plain`
 
-A statement names tables without a schema, so that `search_path` decides which form it meets.
+Statements use unqualified table names, so `search_path` selects the schema.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ _WEIGHTS = (8, 2, 3, 6, 3, 2, 1)
 WORDS = ("", "a", "b", "c", "ab", "ba", "abc", "cab")
 ROWS = 14
 ID_MAX = 40
-"""Ids are up to this, with gaps."""
+"""Largest id of the initial rows. The ids have gaps."""
 
 
 _VIEWS = (
@@ -28,12 +30,12 @@ _VIEWS = (
     "with everything as (select * from {table}) select * from everything",
     "select * from {table} a where exists (select from {table} b where b.id = a.id)",
 )
-"""Queries with all rows of a table."""
+"""View definitions that each return all rows of a table."""
 
 
 @dataclass(frozen=True)
 class Column:
-    """One column."""
+    """The name and SQL type of a column."""
 
     name: str
     type: str
@@ -41,19 +43,19 @@ class Column:
 
 @dataclass(frozen=True)
 class Table:
-    """One table; its first column is the primary key `id`."""
+    """A table whose first column is the primary key `id`."""
 
     name: str
     columns: tuple[Column, ...]
 
 
 def make_columns(count: int, chance: Random) -> list[Column]:
-    """Columns of random types."""
+    """Return `count` columns of random types."""
     return [Column(f"c{place}", chance.choices(TYPES, _WEIGHTS)[0]) for place in range(count)]
 
 
 def make_tables(chance: Random) -> list[Table]:
-    """Four tables of different widths."""
+    """Return four tables of different widths."""
     tables: list[Table] = []
     for number, width in enumerate((4, chance.randint(5, 9), chance.randint(10, 20), chance.randint(21, 40))):
         tables.append(Table(f"t{number}", (Column("id", "int"), *make_columns(width - 1, chance))))
@@ -61,7 +63,7 @@ def make_tables(chance: Random) -> list[Table]:
 
 
 def literal(kind: str, chance: Random) -> str:
-    """A value of a type as SQL text, without its type; never NULL."""
+    """Return a random non-NULL SQL literal of type `kind`, without a cast."""
     match kind:
         case "int" | "bigint":
             return str(chance.randint(0, 12))
@@ -79,7 +81,7 @@ def literal(kind: str, chance: Random) -> str:
 
 
 def row(table: Table, identifier: int, chance: Random) -> str:
-    """A row of VALUES."""
+    """Return a random row for a VALUES list, with `identifier` as its id."""
     values = [str(identifier)]
     for column in table.columns[1:]:
         values.append("null" if chance.random() < 0.45 else literal(column.type, chance))
@@ -87,7 +89,7 @@ def row(table: Table, identifier: int, chance: Random) -> str:
 
 
 def script(tables: list[Table], chance: Random) -> list[str]:
-    """The statements that make all three forms."""
+    """Return the statements that create and fill all three schemas."""
     made = ["create schema plain", "create schema indexed", "create schema viewed"]
     for table in tables:
         definitions = ", ".join(f"{column.name} {column.type}" for column in table.columns[1:])

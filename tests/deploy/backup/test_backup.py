@@ -1,8 +1,9 @@
-"""What a backup promises: whatever it gives back is what the journal had at that moment, and whatever it cannot give back it refuses, naming the object.
+"""A restore yields exactly the journal's state at the requested point, or fails and names the faulty object.
 
-Method: one node writes a history of known content, and its backup is taken on the way, with a base in the middle. Restored directories are compared with the node's own
-journal, by the hash chain's value at that position, and by `verify_directory`, which replays them. Then the backup is damaged, cut, encrypted, taken by two at once,
-and given up before each of its steps.
+Method: one node writes a known history and is backed up as it goes, with a base snapshot in the middle. Restored
+directories are compared with the node's own journal by the hash chain value at that position, and are replayed by
+`verify_directory`. The backup is then damaged, truncated, encrypted, written by two processes concurrently, and
+interrupted before each of its steps.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deploy.backup import create
-from deploy.backup.create import MERGED_MIN, Taker, mergeable
+from deploy.backup.create import MERGED_MIN, BackupWriter, mergeable
 from deploy.backup.encryption import SealedTarget, make_key, read_identities
 from deploy.backup.journal_reader import JournalReader, Place
-from deploy.backup.listing import EVENTS, MARK, Piece, exact_time
-from deploy.backup.planning import Moment, parse_moment
+from deploy.backup.listing import EVENTS, MARK, Segment, exact_time
+from deploy.backup.planning import RestorePoint, parse_restore_point
 from deploy.backup.prune import expire, read_backup, spans, verify
 from deploy.backup.restore import Restored, restore
-from deploy.backup.segments import BYTES_MAX, next_piece
+from deploy.backup.segments import BYTES_MAX, next_segment
 from deploy.backup.target import BackupError, DirectoryTarget, OtherHistory
 from deploy.config import Config
 from deploy.data.verify import verify_directory
@@ -44,15 +45,15 @@ from tests.bucket import bucket
 from tests.server import Server
 from tests.soak import soak
 
-Written = tuple[Piece, Place] | None
+Written = tuple[Segment, Place] | None
 
 ROWS = 40
 BASE_AT = 20
-ALL = Moment()
+ALL = RestorePoint()
 
 
 class History(NamedTuple):
-    """A node's directory, its backup, and what its journal has: per position the commit timestamp (µs) and the hash chain's value."""
+    """A node's data directory, its backup, and the commit timestamp (µs) and chain hash of each journal position."""
 
     data: Path
     backup: Path
@@ -62,13 +63,13 @@ class History(NamedTuple):
 
 @pytest.fixture(scope="module")
 def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[History]:
-    """A table with the rows 0, 1, 2 …, each written by its own transaction, the last one a large transaction in parts."""
+    """Insert rows 0, 1, 2 … in one transaction each, then commit a large multi-part transaction, with backups."""
     directory = tmp_path_factory.mktemp("history")
     backup = directory / "backup"
     with Server(directory / "node") as server:
         with server.connect() as connection:
             connection.execute("CREATE TABLE item (number integer PRIMARY KEY, name text)")
-            taker = Taker(SealedTarget(DirectoryTarget(backup)), server.data)
+            taker = BackupWriter(SealedTarget(DirectoryTarget(backup)), server.data)
             for number in range(ROWS):
                 connection.execute("INSERT INTO item VALUES (%s, 'item')", [number])
                 if number % 7 == 0:
@@ -91,7 +92,7 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[History]:
 
 @pytest.fixture
 def copied(history: History, tmp_path: Path) -> Path:
-    """The backup, to be damaged."""
+    """Return a copy of the backup that the test may damage."""
     copy = tmp_path / "copied"
     shutil.copytree(history.backup, copy)
     return copy
@@ -106,11 +107,11 @@ def silent(what: str, done: int, total: int) -> None:
 
 
 def restored(
-    target: SealedTarget | Path, directory: Path, moment: Moment = ALL, *, is_recent: bool = False
+    target: SealedTarget | Path, directory: Path, point: RestorePoint = ALL, *, is_recent: bool = False
 ) -> Restored:
-    """Restore, and compare the tables with the replay of what was restored."""
+    """Restore into `directory`, and verify the restored tables against a replay of the restored journal."""
     target = opened(target) if isinstance(target, Path) else target
-    found = restore(target, Config(data_directory=str(directory)), moment, is_recent=is_recent, progress=silent)
+    found = restore(target, Config(data_directory=str(directory)), point, is_recent=is_recent, progress=silent)
     report = verify_directory(directory)
     assert report.ok
     assert (report.events, report.frontier, report.begins) == (found.position, found.position, found.first)
@@ -118,32 +119,32 @@ def restored(
 
 
 @pytest.mark.parametrize("position", [1, 2, BASE_AT - 3, BASE_AT + 2, BASE_AT + 5, ROWS + 1, ROWS + 2])
-def test_every_position_comes_back(history: History, tmp_path: Path, position: int) -> None:
-    found = restored(history.backup, tmp_path / "data", Moment(position=position))
+def test_restore_to_a_position(history: History, tmp_path: Path, position: int) -> None:
+    found = restored(history.backup, tmp_path / "data", RestorePoint(position=position))
     assert (found.position, found.hash) == (position, history.hashes[position])
 
 
 @pytest.mark.parametrize("before_us", [0, 1])
-def test_a_time_has_what_was_committed_up_to_it(history: History, tmp_path: Path, before_us: int) -> None:
-    moment = parse_moment(exact_time(history.commit_ts[30] - before_us))
+def test_restore_to_a_time_includes_commits_up_to_that_time(history: History, tmp_path: Path, before_us: int) -> None:
+    moment = parse_restore_point(exact_time(history.commit_ts[30] - before_us))
     found = restored(history.backup, tmp_path / "data", moment, is_recent=True)
     assert found.hash == history.hashes[30 - before_us]
     assert found.first > 1
 
 
-def test_moments_that_the_backup_does_not_have(history: History, tmp_path: Path) -> None:
+def test_restore_point_outside_the_backup_is_rejected(history: History, tmp_path: Path) -> None:
     last = max(history.commit_ts)
     for moment, message in (
-        (Moment(position=last + 1), f"the backup ends at position {last}"),
-        (Moment(commit_ts=history.commit_ts[last] + 1), "whether anything was committed between"),
-        (Moment(commit_ts=history.commit_ts[1] - 1), "the backup begins later"),
-        (Moment(position=0), "the backup begins later"),
+        (RestorePoint(position=last + 1), f"the backup ends at position {last}"),
+        (RestorePoint(commit_ts=history.commit_ts[last] + 1), "it may be missing commits between"),
+        (RestorePoint(commit_ts=history.commit_ts[1] - 1), "the restore point is before the start of the backup"),
+        (RestorePoint(position=0), "the restore point is before the start of the backup"),
     ):
         with pytest.raises(BackupError, match=message):
             restored(history.backup, tmp_path / "data", moment)
     for text in ("yesterday", "2026-01-31T12:00:00"):
         with pytest.raises(BackupError, match="2026-01-31T12:00:00Z"):
-            parse_moment(text)
+            parse_restore_point(text)
 
 
 def _flip(path: Path) -> None:
@@ -165,7 +166,7 @@ def _empty(path: Path) -> None:
 def test_a_damaged_object_is_refused_by_name(
     copied: Path, tmp_path: Path, damage: Callable[[Path], None], place: str
 ) -> None:
-    """What is missing is another test's, but for files of a base."""
+    """Only base snapshot files are deleted here. `test_missing_objects` covers other missing objects."""
     files = sorted(copied.glob(place))
     damaged = files[len(files) // 2]
     if damage is Path.unlink and damaged.suffix != ".sst":
@@ -177,29 +178,32 @@ def test_a_damaged_object_is_refused_by_name(
 
 
 def test_missing_objects(copied: Path, tmp_path: Path, history: History) -> None:
-    """Without a piece before the base, only the moments in it and before it are lost; without one behind it, all that follow."""
-    pieces = read_backup(opened(copied)).pieces
+    """A missing segment before the base snapshot loses only earlier restore points.
+
+    A missing segment after the base snapshot loses all restore points from that segment on.
+    """
+    pieces = read_backup(opened(copied)).segments
     base = read_backup(opened(copied)).bases[0]
     before, behind = pieces[1], next(piece for piece in pieces if piece.first > base.position)
     (copied / before.name).unlink()
-    with pytest.raises(CorruptData, match=f"lacks events between the positions {before.first - 1} and"):
+    with pytest.raises(CorruptData, match=f"lacks events between positions {before.first - 1} and"):
         verify(opened(copied), silent)
     found = restored(copied, tmp_path / "later")
     assert (found.first, found.hash) == (before.last + 1, history.hashes[ROWS + 2])
-    assert restored(copied, tmp_path / "earlier", Moment(position=before.first - 1)).position == before.first - 1
+    assert restored(copied, tmp_path / "earlier", RestorePoint(position=before.first - 1)).position == before.first - 1
     (copied / behind.name).unlink()
     for position in (before.last, behind.last, behind.last + 1):
         with pytest.raises(BackupError, match="lacks the events before position"):
-            restored(copied, tmp_path / "data", Moment(position=position))
+            restored(copied, tmp_path / "data", RestorePoint(position=position))
     shutil.rmtree(copied / base.folder)
     assert [span.last for span in spans(read_backup(opened(copied)))] == [before.first - 1]
     (copied / "boreal-backup.json").unlink()
-    with pytest.raises(BackupError, match="and no backup of Boreal's"):
+    with pytest.raises(BackupError, match="but is not a Boreal backup"):
         restored(copied, tmp_path / "data")
 
 
-def test_a_full_disk_says_so(history: History, tmp_path: Path) -> None:
-    """A file system of a megabyte, where root can have one."""
+def test_full_disk_is_reported(history: History, tmp_path: Path) -> None:
+    """Uses a 1 MB file system, which only root can mount."""
     small = tmp_path / "small"
     small.mkdir()
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", small], capture_output=True).returncode:
@@ -217,13 +221,15 @@ def test_a_full_disk_says_so(history: History, tmp_path: Path) -> None:
         subprocess.run(["umount", small], check=True)
 
 
-def test_only_new_directories_are_written_and_only_whole_ones_used(history: History, tmp_path: Path) -> None:
+def test_restore_needs_an_empty_directory_and_an_incomplete_one_does_not_start(
+    history: History, tmp_path: Path
+) -> None:
     directory = tmp_path / "data"
     (directory / "journal").mkdir(parents=True)
     with pytest.raises(BackupError, match="is not empty: it holds journal"):
         restored(history.backup, directory)
     (directory / RESTORING_NAME).touch()
-    with pytest.raises(RuntimeError, match="has not ended: run `boreal restore` again"), Server(tmp_path):
+    with pytest.raises(RuntimeError, match="did not complete: run `boreal restore` again"), Server(tmp_path):
         pass
     (directory / "log").unlink(missing_ok=True)
     assert restored(history.backup, directory).position == ROWS + 2
@@ -245,7 +251,7 @@ def test_encrypted_with_the_operators_key(history: History, tmp_path: Path) -> N
 
 
 def new_target(history: History, path: Path) -> Path:
-    """Make an empty target for the stopped node, which cannot tell its database's name."""
+    """Create an empty target that already names the database, because a stopped node cannot report the name."""
     return shutil.copytree(history.backup, path, ignore=shutil.ignore_patterns("events", "bases"))
 
 
@@ -262,7 +268,7 @@ def test_an_encrypted_target_accepts_no_plaintext(tmp_path: Path) -> None:
         connection.execute("INSERT INTO t VALUES ('second secret')")
         assert run_boreal("backup", target, "--data", server.data, "--base").returncode == 0
         with pytest.raises(BackupError, match=f"is encrypted to {key}"):
-            Taker(SealedTarget(DirectoryTarget(target), [make_key(tmp_path / "other")]), server.data)
+            BackupWriter(SealedTarget(DirectoryTarget(target), [make_key(tmp_path / "other")]), server.data)
     files = [path for path in target.rglob("*") if path.is_file()]
     assert [path.name for path in files if path.suffix != ".age" or b"secret" in path.read_bytes()] == [MARK]
     assert run_boreal("restore", target, "--data", tmp_path / "restored", "--key", tmp_path / "key").returncode == 0
@@ -274,32 +280,32 @@ def test_an_encrypted_target_accepts_no_plaintext(tmp_path: Path) -> None:
 
 def test_targets_from_before_recipients_were_recorded(history: History, copied: Path, tmp_path: Path) -> None:
     key, target = make_key(tmp_path / "key"), new_target(history, tmp_path / "sealed")
-    Taker(SealedTarget(DirectoryTarget(target), [key]), history.data).advance()
+    BackupWriter(SealedTarget(DirectoryTarget(target), [key]), history.data).advance()
     mark = json.loads((target / MARK).read_text())
     (target / MARK).write_text(json.dumps({"format": 1, "database": mark["database"]}))
     with pytest.raises(BackupError, match="give them once with --encrypt-to"):
-        Taker(opened(target), history.data)
+        BackupWriter(opened(target), history.data)
     shutil.copytree(target / EVENTS, copied / EVENTS, dirs_exist_ok=True)
     assert "are not encrypted" in run_boreal("backup", "list", copied).stdout
 
 
 def test_a_running_backup_notices_that_the_target_is_encrypted_now(history: History, tmp_path: Path) -> None:
     target = new_target(history, tmp_path / "sealed")
-    earlier = Taker(opened(target), history.data)
-    Taker(SealedTarget(DirectoryTarget(target), [make_key(tmp_path / "key")]), history.data)
+    earlier = BackupWriter(opened(target), history.data)
+    BackupWriter(SealedTarget(DirectoryTarget(target), [make_key(tmp_path / "key")]), history.data)
     assert earlier.advance()
     assert {path.suffix for path in (target / EVENTS).iterdir()} == {".age"}
 
 
 def test_no_plaintext_is_in_a_temporary_file(history: History, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whenever an object is stored or has been checked, every named and unnamed temporary file is searched."""
+    """Search all named and unnamed temporary files each time an object is stored or verified."""
     temporary = tmp_path / "temporary"
     temporary.mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(temporary))
     searched = []
 
     def search(*_: object) -> None:
-        assert list(temporary.iterdir()) == []  # so a killed process leaves nothing either
+        assert list(temporary.iterdir()) == []  # no named files, so a killed process leaves none behind
         for path in Path("/proc/self/fd").iterdir():
             if str(temporary) in os.path.realpath(path):
                 searched.append(path)
@@ -311,7 +317,7 @@ def test_no_plaintext_is_in_a_temporary_file(history: History, tmp_path: Path, m
             super().put(name, file)
 
     target = Searching(new_target(history, tmp_path / "sealed"))
-    Taker(SealedTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
+    BackupWriter(SealedTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
     verify(SealedTarget(target, (), read_identities(tmp_path / "key")), search)
     assert len(searched) >= 3
 
@@ -321,7 +327,7 @@ def test_a_damaged_encrypted_object_is_refused(
     history: History, tmp_path: Path, damage: Callable[[Path], None]
 ) -> None:
     target = DirectoryTarget(new_target(history, tmp_path / "sealed"))
-    Taker(SealedTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
+    BackupWriter(SealedTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
     damage(next((tmp_path / "sealed" / EVENTS).iterdir()))
     with pytest.raises(BackupError, match="cannot decrypt .*[.]age"):
         verify(SealedTarget(target, (), read_identities(tmp_path / "key")), silent)
@@ -339,7 +345,7 @@ def test_an_error_while_encrypting_stores_nothing(tmp_path: Path) -> None:
 
 
 def test_following_a_growing_journal_reads_little(history: History, tmp_path: Path) -> None:
-    """The node appends right after the reader has found the end. That must not cost the rest of the 64 MB file."""
+    """The node appends just after the reader reaches the end. The reader must not read the rest of the 64 MB file."""
     source = EventLog(SystemDisk(), str(history.data / "journal" / "events"), segment_bytes=0)
     records = [found.record for found in source.records(1)][:10]
     source.abandon()
@@ -363,11 +369,11 @@ def test_following_a_growing_journal_reads_little(history: History, tmp_path: Pa
 
 
 class Ended(Exception):
-    """The process that took the backup."""
+    """Simulates the death of the backup process."""
 
 
 class Ending(DirectoryTarget):
-    """A target whose user ends before one of the steps that change something."""
+    """A target that raises `Ended` after `steps` write or delete operations."""
 
     def __init__(self, path: Path, steps: int) -> None:
         super().__init__(path)
@@ -390,24 +396,24 @@ class Ending(DirectoryTarget):
 
 @pytest.fixture
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A piece has two events, as if the journal grew while it is backed up."""
+    """Limit each backup segment to two events, as if the journal were growing during the backup."""
 
     def write_small(reader: JournalReader, begin: Place, through: int | None = None) -> Written:
-        return next_piece(reader, begin, through or begin.position + 2)
+        return next_segment(reader, begin, through or begin.position + 2)
 
-    monkeypatch.setattr(create, "next_piece", write_small)
+    monkeypatch.setattr(create, "next_segment", write_small)
 
 
 @pytest.mark.usefixtures("small_pieces")
-def test_a_backup_that_ends_anywhere_can_be_used(history: History, tmp_path: Path) -> None:
-    """It ends before each of its steps, some further than the time before; who comes after goes on."""
+def test_backup_interrupted_at_any_step_is_usable(history: History, tmp_path: Path) -> None:
+    """Interrupt the backup after a varying number of steps. Each new run continues where the last one stopped."""
     backup = tmp_path / "backup"
     backup.mkdir()
     shutil.copy(history.backup / "boreal-backup.json", backup)
     last = ended = 0
     for attempt in range(200):
         try:
-            taker = Taker(SealedTarget(Ending(backup, attempt % 4 + 1)), history.data)
+            taker = BackupWriter(SealedTarget(Ending(backup, attempt % 4 + 1)), history.data)
             while taker.advance():
                 pass
             break
@@ -418,15 +424,15 @@ def test_a_backup_that_ends_anywhere_can_be_used(history: History, tmp_path: Pat
             assert found[0].last >= last
             last = found[0].last
     assert ended > 5
-    assert len(verify(opened(backup), silent).pieces) < 2 * MERGED_MIN
+    assert len(verify(opened(backup), silent).segments) < 2 * MERGED_MIN
     assert restored(backup, tmp_path / "data").hash == history.hashes[ROWS + 2]
 
 
 @pytest.mark.usefixtures("small_pieces")
-def test_two_members_back_up_at_once(history: History, tmp_path: Path) -> None:
-    """Neither knows of the other; one begins later."""
+def test_two_members_back_up_concurrently(history: History, tmp_path: Path) -> None:
+    """The two backup writers do not coordinate, and one starts later."""
     shutil.copytree(history.backup, tmp_path / "backup", ignore=shutil.ignore_patterns("events", "bases"))
-    first, second = [Taker(opened(tmp_path / "backup"), history.data) for _ in range(2)]
+    first, second = [BackupWriter(opened(tmp_path / "backup"), history.data) for _ in range(2)]
     for _ in range(5):
         first.advance()
     while first.advance() + second.advance():
@@ -436,11 +442,11 @@ def test_two_members_back_up_at_once(history: History, tmp_path: Path) -> None:
 
 
 @given(st.lists(st.integers(300, 9_000_000), max_size=300))
-def test_pieces_stay_few_and_are_seldom_written_again(sizes: list[int]) -> None:
-    pieces: list[Piece] = []
+def test_merging_bounds_segment_count_and_write_amplification(sizes: list[int]) -> None:
+    pieces: list[Segment] = []
     written = 0
     for number, size in enumerate(sizes, 1):
-        pieces.append(Piece(number, number, number, "", "", str(number), size))
+        pieces.append(Segment(number, number, number, "", "", str(number), size))
         while run := mergeable(pieces):
             assert run == sorted(pieces)[-len(run) :]
             merged = run[0]._replace(
@@ -453,42 +459,44 @@ def test_pieces_stay_few_and_are_seldom_written_again(sizes: list[int]) -> None:
     assert written <= 12 * sum(sizes)
 
 
-def test_what_is_too_old_goes(copied: Path, tmp_path: Path, history: History) -> None:
-    """What came before the newest base that is old enough; nothing where there is no such base."""
+def test_old_objects_expire(copied: Path, tmp_path: Path, history: History) -> None:
+    """Expiry removes what precedes the newest sufficiently old base snapshot, and nothing if there is none."""
     target = opened(copied)
     base = read_backup(target).bases[0]
     assert expire(target, base.commit_ts - 1) == ([], [])
     _, pieces = expire(target, base.commit_ts)
     assert pieces
     verify(target, silent)
-    assert restored(copied, tmp_path / "old", Moment(position=base.position)).hash == history.hashes[base.position]
+    assert (
+        restored(copied, tmp_path / "old", RestorePoint(position=base.position)).hash == history.hashes[base.position]
+    )
     assert restored(copied, tmp_path / "new").hash == history.hashes[ROWS + 2]
     with pytest.raises(BackupError, match="lacks the events before position"):
-        restored(copied, tmp_path / "older", Moment(position=base.position - 1))
+        restored(copied, tmp_path / "older", RestorePoint(position=base.position - 1))
 
 
 def test_other_objects_and_other_databases(history: History, tmp_path: Path) -> None:
-    """Only what is empty or holds this database's backup is written to."""
-    assert restored(history.backup, tmp_path / "node" / "data", Moment(position=ROWS)).position == ROWS
+    """A backup is written only to a target that is empty or holds this database's backup."""
+    assert restored(history.backup, tmp_path / "node" / "data", RestorePoint(position=ROWS)).position == ROWS
     (tmp_path / "letters").mkdir()
     (tmp_path / "letters" / "to a friend").write_text("Dear …")
     with Server(tmp_path / "node") as server:
         with server.connect() as connection:
             assert connection.execute("SELECT count(*) FROM item").fetchone() == (ROWS - 1,)
             connection.execute("INSERT INTO item VALUES (-1, 'elsewhere')")
-        with pytest.raises(BackupError, match="holds to a friend, and no backup"):
-            Taker(opened(tmp_path / "letters"), server.data)
+        with pytest.raises(BackupError, match="holds to a friend but is not a Boreal backup"):
+            BackupWriter(opened(tmp_path / "letters"), server.data)
         with pytest.raises(OtherHistory, match="it needs a target of its own"):
-            Taker(opened(history.backup), server.data)
-        Taker(opened(tmp_path / "own"), server.data).advance()
-    with pytest.raises(OtherHistory, match="another timeline"):  # it is stopped, and cannot say its name
-        Taker(opened(history.backup), server.data).advance()
+            BackupWriter(opened(history.backup), server.data)
+        BackupWriter(opened(tmp_path / "own"), server.data).advance()
+    with pytest.raises(OtherHistory, match="another timeline"):  # a stopped node cannot report its name
+        BackupWriter(opened(history.backup), server.data).advance()
     assert restored(tmp_path / "own", tmp_path / "again").position > ROWS
 
 
 @soak
 def test_a_real_object_store(tmp_path: Path) -> None:
-    """By the command, as an operator does it: a backup that follows, and one of its moments."""
+    """Use the CLI as an operator would: run a continuous backup, then restore to a point in time."""
     with bucket() as environment, Server(tmp_path / "node") as server:
         command = [sys.executable, "-m", "deploy.cli"]
         follow = subprocess.Popen(
@@ -503,7 +511,7 @@ def test_a_real_object_store(tmp_path: Path) -> None:
                 connection.execute("CREATE TABLE item (number integer)")
                 for number in range(50):
                     connection.execute("INSERT INTO item VALUES (%s)", [number])
-                (moment,) = (
+                (restore_time,) = (
                     connection.execute(
                         "SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')"
                     ).fetchone()
@@ -516,7 +524,7 @@ def test_a_real_object_store(tmp_path: Path) -> None:
         server.kill()
         shutil.rmtree(server.data)
         done = subprocess.run(
-            [*command, "restore", "s3://backups/main", "--data", server.data, "--at", str(moment)],
+            [*command, "restore", "s3://backups/main", "--data", server.data, "--at", str(restore_time)],
             env={**foreign_environment(), **environment},
             capture_output=True,
             text=True,

@@ -21,15 +21,15 @@ import pytest
 from psycopg import pq
 
 from deploy import config
-from deploy.backup.create import Taker
+from deploy.backup.create import BackupWriter
 from deploy.backup.encryption import SealedTarget
-from deploy.backup.planning import Moment
+from deploy.backup.planning import RestorePoint
 from deploy.backup.prune import read_backup, spans
 from deploy.backup.restore import restore
 from deploy.backup.target import DirectoryTarget, OtherHistory
 from deploy.sandbox.local_cluster import LocalCluster
 from journal.log.timelines import Timelines, TooManyTimelines
-from tests.frontend.http.receiving import Receiver
+from tests.frontend.http.webhook_receiver import Receiver
 from tests.server import Server
 from tests.soak import soak
 
@@ -52,7 +52,7 @@ def lines(http_port: int, begin: str) -> Iterator[dict[str, Any]]:
 
 
 def cursors_through(http_port: int, begin: str, last: int) -> dict[int, str]:
-    """Follow the stream up to the row `last`; the cursor after each row."""
+    """Follow the stream up to the row `last`, and return the cursor after each row by row id."""
     found = {}
     for line in lines(http_port, begin):
         found |= {change["after"]["id"]: line["cursor"] for change in line.get("changes", ())}
@@ -80,13 +80,13 @@ def insert(connection: Connection, numbers: range) -> None:
 def restored(target: SealedTarget, directory: Path, position: int) -> Server:
     server = Server(directory)
     settings = config.Config(data_directory=str(server.data))
-    restore(target, settings, Moment(position=position), is_recent=False, progress=lambda *_: None)
+    restore(target, settings, RestorePoint(position=position), is_recent=False, progress=lambda *_: None)
     return server
 
 
 def back_up(server: Server, path: Path) -> SealedTarget:
     target = SealedTarget(DirectoryTarget(path))
-    Taker(target, server.data).advance_to_now()
+    BackupWriter(target, server.data).advance_to_now()
     return target
 
 
@@ -99,7 +99,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original]:
         connection.execute("SELECT sys.create_webhook('billing', %s, 't')", [receiver.url])
         insert(connection, range(1, 2))
         path = tmp_path_factory.mktemp("original") / "backup"
-        Taker(back_up(server, path), server.data).take_base()
+        BackupWriter(back_up(server, path), server.data).take_base()
         back_up(server, path)
         insert(connection, range(2, 4))
         position = value(connection, "SELECT max(position) FROM sys.journal")
@@ -137,13 +137,13 @@ def test_http_positions(original: Original, copy: Server) -> None:
 
 
 def test_a_stopped_copy_does_not_continue_the_backup_of_its_original(original: Original, tmp_path: Path) -> None:
-    """Restored to the backup's end, the copy's events follow those of the target without a gap."""
+    """The copy is restored to the backup's end, so its events follow those of the target without a gap."""
     target = SealedTarget(DirectoryTarget(shutil.copytree(str(original.target), tmp_path / "backup")))
     last = spans(read_backup(target))[-1].last
     with restored(target, tmp_path / "copy", last) as server, server.connect() as connection:
         insert(connection, range(101, 102))
     with pytest.raises(OtherHistory, match="timeline"):
-        Taker(target, server.data).advance_to_now()
+        BackupWriter(target, server.data).advance_to_now()
     assert spans(read_backup(target))[-1].last == last
 
 
@@ -166,7 +166,8 @@ def test_slots_and_the_replication_protocol(original: Original, copy: Server) ->
             with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match=message):
                 session.execute(statement)
         insert(connection, range(121, 122))
-        assert value(connection, f"SELECT count(*) FROM {changes.format('new', 'NULL')}") == 4  # B, R, I, C
+        # Begin, Relation, Insert, Commit
+        assert value(connection, f"SELECT count(*) FROM {changes.format('new', 'NULL')}") == 4
         connection.execute("SELECT pg_drop_replication_slot('old')")
         started = walsender.pgconn.exec_(f"START_REPLICATION SLOT new LOGICAL {original.cursors[3]} {options}".encode())
         assert started.status == pq.ExecStatus.COPY_BOTH
@@ -229,7 +230,13 @@ def test_all_members_of_a_restored_cluster_have_the_same_lsns(
     try:
         for name in names:
             settings = config.load(cluster.directory / name / "boreal.toml", {}, {})
-            restore(original.target, settings, Moment(original.position), is_recent=is_recent, progress=lambda *_: None)
+            restore(
+                original.target,
+                settings,
+                RestorePoint(original.position),
+                is_recent=is_recent,
+                progress=lambda *_: None,
+            )
             cluster.start(name)
         cluster.wait_until_ready(names, 240)
         cluster.join("n4", vote=False, seconds_max=240)
@@ -241,7 +248,7 @@ def test_all_members_of_a_restored_cluster_have_the_same_lsns(
         for port in ports:
             assert_refused(port, original.cursors[6])
         log = cluster.log("n4").read_text()
-        assert ("the base comes from" in log) == is_recent
+        assert ("fetching the base snapshot from" in log) == is_recent
         assert "CRITICAL" not in log
         assert "Traceback" not in log
     finally:

@@ -1,4 +1,4 @@
-"""The command `boreal` as somebody at a terminal or systemd meets it: output, exit statuses, signals, systemd's socket.
+"""The `boreal` command as a user or systemd sees it: output, exit statuses, signals and systemd notifications.
 
 Method: real processes (`tests.server.Server` and plain subprocesses) on free ports and in temporary directories.
 """
@@ -35,7 +35,7 @@ pytestmark = pytest.mark.xdist_group("command_line")
 
 
 def boreal(*arguments: str, environment: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    """Run the command to its end."""
+    """Run the `boreal` command and wait for it to exit."""
     return subprocess.run(
         [sys.executable, "-m", "deploy.cli", *arguments],
         capture_output=True,
@@ -61,7 +61,7 @@ def get(server: Server, path: str) -> tuple[int, str]:
         return error.code, error.read().decode()
 
 
-# ── without a node ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Without a node ──
 
 
 def test_help_and_version() -> None:
@@ -112,7 +112,7 @@ def test_tls_key_of_another_certificate(tmp_path: Path) -> None:
 
 
 def make_certificate(certificate: Path, key: Path) -> None:
-    """A self-signed certificate for localhost."""
+    """Write a self-signed certificate for localhost and its private key."""
     import datetime
 
     from cryptography import x509
@@ -160,11 +160,11 @@ def test_verify_and_drain_without_a_node(tmp_path: Path) -> None:
     assert "127.0.0.1:9" in done.stderr
 
 
-# ── a running node ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── With a running node ──
 
 
 def test_start_is_quick_and_small(tmp_path: Path) -> None:
-    """On an empty directory; once in three attempts, for other tests run at the same time."""
+    """Start on an empty directory. One of three attempts must be fast enough, since other tests run in parallel."""
     ready = [math.inf]
     while len(ready) < 4 and min(ready) >= READY_SECONDS_MAX:
         with Server(tmp_path / str(len(ready))) as server:
@@ -215,18 +215,21 @@ def test_port_taken(server: Server, setting: str, tmp_path: Path) -> None:
     assert "Traceback" not in done.stderr
 
 
-# ── stopping ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Shutdown ──
 
 
 def ask_until_error(connection: psycopg.Connection[tuple[object, ...]]) -> None:
-    """Queries for two seconds."""
+    """Run queries for two seconds, or until one fails."""
     for _ in range(100):
         connection.execute("SELECT 1")
         time.sleep(0.02)
 
 
 def idle_session(server: Server) -> socket.socket:
-    """A session that says nothing: a client that sends into a closing connection may lose what it was told last."""
+    """Open a raw session that sends nothing after startup.
+
+    A client that writes to a closing connection may lose the server's last message.
+    """
     session = socket.create_connection(("127.0.0.1", server.port), timeout=10)
     body = struct.pack(">i", 196608) + b"user\0postgres\0database\0postgres\0\0"
     session.sendall(struct.pack(">i", len(body) + 4) + body)
@@ -269,7 +272,7 @@ def test_drain_ends_idle_sessions_and_lets_transactions_finish(tmp_path: Path) -
         server.kill()
 
 
-def test_drain_interrupts_after_its_time(tmp_path: Path) -> None:
+def test_drain_interrupts_transactions_after_its_timeout(tmp_path: Path) -> None:
     server = Server(tmp_path, drain_seconds="0.3")
     server.start()
     try:
@@ -296,10 +299,10 @@ def test_interrupt_stops_like_terminate(tmp_path: Path) -> None:
     assert server.process.wait(10) == 0
 
 
-# ── systemd ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── systemd ──
 
 
-def test_systemd_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_systemd_is_notified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     address = str(tmp_path / "notify")
     received: list[bytes] = []
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:

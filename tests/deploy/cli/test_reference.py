@@ -1,7 +1,8 @@
-"""The reference documents everything: settings, commands, metrics, relations of sys, SQLSTATEs, error classes.
+"""The reference documents all settings, commands, metrics, sys relations, SQLSTATEs and error classes.
 
-Method: the pages are made again from the tables in code and compared with what is committed; each declaration must appear in its
-page; each SQLSTATE must have PostgreSQL's own name; the pages written by hand must name every command and exit status.
+Method: regenerate the pages from the tables in the code and compare them with the committed files. Each declaration
+must appear on its page, and each SQLSTATE must have PostgreSQL's name. The handwritten pages must mention every command
+and exit status.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def committed(name: str) -> str:
 
 
 def test_pages_are_current() -> None:
-    # Made in a process of its own: what other tests import must not add anything.
+    # Generate the pages in a separate process, so that the imports of other tests cannot add entries.
     script = "import json; from deploy.cli import reference; print(json.dumps({name: make() for name, make in reference.PAGES.items()}))"
     made = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, text=True, check=True, cwd=reference.ROOT
@@ -67,7 +68,7 @@ def test_every_sqlstate_has_postgresqls_name() -> None:
     assert set(found) == set(reference.CONDITIONS)
     for state, name in reference.CONDITIONS.items():
         if state.startswith("01") or state in ("00000", "XX000"):
-            continue  # psycopg knows no warnings
+            continue  # psycopg has no classes for warnings
         expected = re.sub(r"(?<!^)(?=[A-Z])", "_", psycopg.errors.lookup(state).__name__).lower()
         assert name.replace("_", "") == expected.rstrip("_").replace("_", "")
 

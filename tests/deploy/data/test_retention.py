@@ -1,8 +1,9 @@
-"""Which events the journal keeps, and that nothing else is lost with the others.
+"""Tests of journal retention: which events are kept, and that removing the others loses no data.
 
-Method: the choice as a function, against its definition; and a node in this process that forgets quickly, with clients who write, read the past and
-follow; it is killed, its view is damaged, deleted, its base too. After each start the tables are what the clients wrote, and `boreal verify`
-agrees.
+Method: `choose` is tested against its specification. Then a node with a very short retention runs in this process while
+clients write, read history and follow the change stream. The node is killed, its storage view is damaged and deleted,
+and its base snapshot is deleted. After each start the tables must hold what the clients wrote, and `boreal verify` must
+pass.
 """
 
 from __future__ import annotations
@@ -41,8 +42,13 @@ ROWS = 40
     st.lists(st.integers(1, 500), max_size=12),
     st.lists(st.tuples(st.integers(0, 4000), st.integers(0, 150)), max_size=3),
 )
-def test_the_choice(age_us: int, bytes_max: int, sizes: list[int], needed: list[tuple[int, int]]) -> None:
-    """Ten µs lie between two places. What goes is a beginning of the log; each part of it is unwanted and needed by nobody."""
+def test_choose_matches_its_specification(
+    age_us: int, bytes_max: int, sizes: list[int], needed: list[tuple[int, int]]
+) -> None:
+    """Only a prefix of the log is removed, and every part of it exceeds a limit and is not needed.
+
+    The candidate cut points are 10 µs apart.
+    """
     begin, now_us = 100, 10 * len(sizes) + 10
     places, lsn = [], begin
     for number, size in enumerate(sizes, 1):
@@ -72,7 +78,7 @@ def test_the_choice(age_us: int, bytes_max: int, sizes: list[int], needed: list[
 
 @contextmanager
 def running(directory: Path, *, crash: bool = False, **settings: float) -> Iterator[Node]:
-    """A node on a thread of its own, whose journal keeps next to nothing."""
+    """Run a node with minimal journal retention on its own thread."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
@@ -103,7 +109,7 @@ def running(directory: Path, *, crash: bool = False, **settings: float) -> Itera
 
 
 def status(node: Node) -> NodeStatus:
-    """As operators get it: the node's parts belong to its own thread."""
+    """Fetch the status over HTTP, because the node's objects belong to its own thread."""
     return fetch_status(f"http://127.0.0.1:{node.http_port}")
 
 
@@ -112,14 +118,14 @@ def connect(node: Node) -> psycopg.Connection[tuple[object, ...]]:
 
 
 class Written:
-    """What the clients wrote."""
+    """The rows that the clients have written."""
 
     def __init__(self) -> None:
         self.rows: dict[int, str] = {}
         self.count = 0
 
     def write_until_removed(self, node: Node, times: int = 1) -> None:
-        """Write on until the journal begins later, so many times."""
+        """Keep writing until the start of the journal has advanced `times` times."""
         with connect(node) as client:
             client.execute("create table if not exists t (i int primary key, v text)")
             client.execute("create table gone as select generate_series(1, 50) as i")
@@ -174,7 +180,7 @@ def test_nothing_is_lost_with_old_events(tmp_path: Path) -> None:
     assert verify_directory(tmp_path).ok
 
 
-def test_a_base_that_is_gone_is_made_anew(tmp_path: Path) -> None:
+def test_missing_base_snapshot_is_recreated(tmp_path: Path) -> None:
     written = Written()
     with running(tmp_path) as node:
         written.write_until_removed(node)

@@ -24,7 +24,7 @@ from loadtest.target import foreign_environment
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.encoding.rows import row_encoder, table_decoder
-from storage.view import View
+from storage.view import StorageView
 from tests.deploy.kept import DIRECTORY, SMALL
 from tests.server import Server
 
@@ -125,10 +125,10 @@ def test_a_healthy_database_passes(healthy: Path) -> None:
     ]
 
 
-Fault = Callable[[View], list[Write]]
+Fault = Callable[[StorageView], list[Write]]
 
 
-def first_pair(view: View, name: str, index_name: str = "") -> tuple[Table, bytes, bytes]:
+def first_pair(view: StorageView, name: str, index_name: str = "") -> tuple[Table, bytes, bytes]:
     catalog = view.catalogs.first
     table = next(item for item in catalog.objects.values() if isinstance(item, Table) and item.name == name)
     index_id = next((index.index_id for index in catalog.indexes_of(table) if index.name == index_name), 0)
@@ -139,7 +139,7 @@ def first_pair(view: View, name: str, index_name: str = "") -> tuple[Table, byte
 def changed(name: str, kind: WriteKind = WriteKind.UPDATE, /, **values: object) -> Fault:
     """Overwrite the first row of a table without maintaining its indexes."""
 
-    def writes(view: View) -> list[Write]:
+    def writes(view: StorageView) -> list[Write]:
         table, key, value = first_pair(view, name)
         row = table_decoder(table.columns)(value)
         row = [values.get(column.name, old) for column, old in zip(table.columns, row, strict=True)]
@@ -148,8 +148,8 @@ def changed(name: str, kind: WriteKind = WriteKind.UPDATE, /, **values: object) 
     return writes
 
 
-def deferrable_duplicate(view: View) -> list[Write]:
-    """Give the first row the second one's `place`, with correct index entries."""
+def deferrable_duplicate(view: StorageView) -> list[Write]:
+    """Give the first row the same `place` as the second, with correct index entries."""
     _, entry, suffix = first_pair(view, "t", "t_place_key")
     moved = entry[: -len(suffix) - 1] + b"\2" + suffix
     entries = [(entry, b"", int(WriteKind.ENTRY_DELETE)), (moved, suffix, int(WriteKind.ENTRY_PUT))]
@@ -177,7 +177,7 @@ FAULTS: dict[str, tuple[Fault, set[tuple[str, str]]]] = {
 def test_each_kind_of_violation_is_found(name: str, healthy: Path, tmp_path: Path) -> None:
     fault, expected = FAULTS[name]
     shutil.copytree(healthy / "view", tmp_path / "view")
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     try:
         position, commit_ts, _ = view.frontier
         view.apply([Event(position + 1, commit_ts + 1, 1, NO_PROVENANCE, [], [], 0, False, [], False, fault(view))])

@@ -1,4 +1,4 @@
-"""A view that is ahead of the event log takes nothing twice, nothing too early, and nothing of another history."""
+"""A storage view that is ahead of the event log applies no event twice, too early, or from another history."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from deploy.data.view_consumer import Overtaken
+from deploy.data.view_consumer import ViewAheadOfLog
 from journal.event import Event
 from storage.encoding.versions import DamagedView
 
@@ -16,7 +16,7 @@ def event(position: int, commit_ts: int, part: int = 0, more: bool = False) -> E
     return Event(position, commit_ts, position, (1, "", ""), [], [], part, more, [], False, [])
 
 
-def overtaken(position: int) -> tuple[Overtaken, list[Event]]:
+def view_ahead_at(position: int) -> tuple[ViewAheadOfLog, list[Event]]:
     taken: list[Event] = []
     view = SimpleNamespace(
         path=Path("view"),
@@ -26,11 +26,11 @@ def overtaken(position: int) -> tuple[Overtaken, list[Event]]:
         unstage=None,
         move=None,
     )
-    return Overtaken(view), taken  # type: ignore[arg-type]
+    return ViewAheadOfLog(view), taken  # type: ignore[arg-type]
 
 
-def test_the_log_arrives() -> None:
-    subject, taken = overtaken(5)
+def test_events_are_skipped_until_the_log_catches_up() -> None:
+    subject, taken = view_ahead_at(5)
     subject.apply([event(3, 30)])
     subject.apply([event(4, 40, 0, True)])
     subject.apply([event(4, 40, 1), event(5, 50)])
@@ -40,15 +40,15 @@ def test_the_log_arrives() -> None:
     assert [each.position for each in taken] == [6, 7]
 
 
-def test_the_log_arrives_and_goes_on_at_once() -> None:
-    subject, taken = overtaken(5)
+def test_log_catches_up_and_continues_in_one_batch() -> None:
+    subject, taken = view_ahead_at(5)
     subject.apply([event(5, 50), event(6, 60)])
-    # A view skips by itself what it has (storage.view.View.apply).
+    # The storage view itself skips the events that it has already applied.
     assert taken[-1].position == 6
 
 
-def test_another_history() -> None:
-    subject, taken = overtaken(5)
+def test_diverging_history_is_detected() -> None:
+    subject, taken = view_ahead_at(5)
     subject.apply([event(4, 44)])
     with pytest.raises(DamagedView, match="position 5 at 50, but the journal has it at 55"):
         subject.apply([event(5, 55), event(6, 60)])

@@ -1,6 +1,7 @@
-"""`boreal debug bundle` has what helps, of a node that works, hangs or has ended, and nothing of its users'.
+"""`boreal debug bundle` collects diagnostics from a healthy, hung or stopped node, and contains no user data.
 
-Method: real nodes, of which everything is logged that can be, with one word in every value, statement, password, token and key; then that word is looked for.
+Method: run real nodes with all logging enabled, and put one marker word into every value, statement and password. Then
+search the bundle for that word and for the node's tokens and keys.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ import pytest
 
 from deploy.certificates import make_token_key
 from deploy.config import Config
-from deploy.debug.bundle import Taken, take, within
+from deploy.debug.bundle import CollectedPart, run_with_limits, take
 from deploy.debug.collectors import Subject, log
-from deploy.debug.log_redaction import without_users
+from deploy.debug.log_redaction import redact
 from deploy.debug.stacks import NoStacks
 from deploy.debug.stacks import take as take_stacks
 from loadtest.target import foreign_environment
@@ -35,7 +36,7 @@ LOST = "SELECT * FROM t WHERE a = 'mellon'"
 
 
 def bundle(server: Server, *options: str) -> dict[str, str]:
-    """By the command, as it is sent to who helps."""
+    """Create a bundle with the CLI, as a user would for support. Return its contents by file name."""
     done = subprocess.run(
         [sys.executable, "-m", "deploy.cli", "debug", "bundle", "-o", "-", "--data", server.data, *options],
         capture_output=True,
@@ -53,7 +54,7 @@ def bundle(server: Server, *options: str) -> dict[str, str]:
     return found
 
 
-def test_nothing_of_the_users_is_in_it(tmp_path: Path) -> None:
+def test_bundle_contains_no_user_data(tmp_path: Path) -> None:
     make_token_key(tmp_path)
     rules = tmp_path / "hba"
     rules.write_text("local all all trust\nhost all all 127.0.0.1/32 scram-sha-256\n")
@@ -98,7 +99,7 @@ def test_nothing_of_the_users_is_in_it(tmp_path: Path) -> None:
     assert "journal/events" in found["files.txt"]
 
 
-def parts(server: Server, log: Path | None = None) -> dict[str, Taken]:
+def parts(server: Server, log: Path | None = None) -> dict[str, CollectedPart]:
     subject = Subject(Config(data_directory=str(server.data)), "none.service", log, 100)
     return {part.name: part for part in take(subject, seconds_max=3)}
 
@@ -111,32 +112,32 @@ def test_a_node_that_hangs_or_has_ended() -> None:
         server.process.send_signal(signal.SIGCONT)
         server.kill()
         ended = parts(server, server.log)
-    assert hung["node.json"].error == "it took longer than 3 s"
+    assert hung["node.json"].error == "timed out after 3 s"
     assert "is stopped" in hung["stacks.txt"].error
     assert b"T (stopped)" in hung["process.txt"].content
-    assert "does not answer" in ended["node.json"].error
-    assert "no node uses" in ended["process.txt"].error
+    assert "does not respond" in ended["node.json"].error
+    assert "no node is running" in ended["process.txt"].error
     for found in (hung, ended):
         assert b"listening after" in found["log.txt"].content
         assert b"journal/events" in found["files.txt"].content
 
 
-def test_a_part_has_its_limits() -> None:
+def test_collector_has_time_and_size_limits() -> None:
     def endless() -> str:
         subprocess.run(["sleep", "60"], check=False)
         return ""
 
     began = time.monotonic()
-    assert within(endless, 0.2) == (b"", "it took longer than 0.2 s")
+    assert run_with_limits(endless, 0.2) == (b"", "timed out after 0.2 s")
     assert time.monotonic() - began < 30
-    assert within(lambda: "a" * 100, 30, 10) == (b"a" * 10, "there is more than 10 bytes")
-    assert within(lambda: str(1 // 0), 30) == (b"", "integer division or modulo by zero")
-    assert within(lambda: "a" * 100_000, 30) == (b"a" * 100_000, "")
+    assert run_with_limits(lambda: "a" * 100, 30, 10) == (b"a" * 10, "truncated to 10 bytes")
+    assert run_with_limits(lambda: str(1 // 0), 30) == (b"", "integer division or modulo by zero")
+    assert run_with_limits(lambda: "a" * 100_000, 30) == (b"a" * 100_000, "")
 
 
 @pytest.fixture
 def busy() -> Iterator[subprocess.Popen[bytes]]:
-    """A process that gives no other thread of Python a chance."""
+    """Yield a process that holds the GIL indefinitely, so that no other Python thread can run."""
     work = "import re; from deploy.debug.stacks import offer; offer(); print(flush=True); re.match('(a*)*b', 'a' * 99)"
     with subprocess.Popen([sys.executable, "-c", work], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
@@ -145,14 +146,14 @@ def busy() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_stacks_of_who_does_not_answer(busy: subprocess.Popen[bytes]) -> None:
+def test_stacks_of_an_unresponsive_process(busy: subprocess.Popen[bytes]) -> None:
     for _ in range(2):
         text = take_stacks(busy.pid)
         assert text.count("Current thread") == 3
         assert "in match" in text
 
 
-def test_who_shows_no_stacks_is_left_alone() -> None:
+def test_process_without_a_stack_dump_handler_is_left_running() -> None:
     with subprocess.Popen(["sleep", "60"]) as process:
         with pytest.raises(NoStacks):
             take_stacks(process.pid)
@@ -202,8 +203,8 @@ Fatal Python error: Segmentation fault
 {"time":"t","level":"info","logger":"a","message":"b  statement: (6 characters)","exception":"(16 characters)"}"""
 
 
-def test_what_is_kept_of_a_log() -> None:
-    assert list(without_users(LINES.splitlines())) == KEPT.splitlines()
+def test_log_redaction() -> None:
+    assert list(redact(LINES.splitlines())) == KEPT.splitlines()
 
 
 JOURNAL = """\
@@ -212,10 +213,10 @@ JOURNAL = """\
 {"MESSAGE":[109,101,108,108,111,110,255],"SYSLOG_IDENTIFIER":"boreal","PRIORITY":"6","__REALTIME_TIMESTAMP":"1797787066000000","_PID":"7"}
 {"MESSAGE":"boreal.service: Main process exited, code=killed, status=9/KILL","SYSLOG_IDENTIFIER":"systemd","PRIORITY":"5","__REALTIME_TIMESTAMP":"1797787067000000"}
 """
-"""As `journalctl --output json` has it."""
+"""Log entries in the format of `journalctl --output json`."""
 
 
-def test_the_log_in_the_journal(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_log_is_read_from_journald(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("deploy.debug.collectors._run", lambda *command: JOURNAL)
     text = log(Subject(Config(data_directory=str(tmp_path)), "boreal.service", None, 100))
     assert text.splitlines() == [
@@ -226,8 +227,8 @@ def test_the_log_in_the_journal(monkeypatch: pytest.MonkeyPatch, tmp_path: Path)
     ]
 
 
-def test_the_file_is_its_owners(tmp_path: Path) -> None:
-    """And the node need not have been there ever."""
+def test_bundle_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
+    """The command also works if no node has ever used the data directory."""
     file = tmp_path / "bundle.tar.gz"
     command = [sys.executable, "-m", "deploy.cli", "debug", "bundle", "-o", file, "--data", tmp_path / "none"]
     done = subprocess.run(command, capture_output=True, text=True, check=True, env=foreign_environment())

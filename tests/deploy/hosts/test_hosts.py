@@ -1,6 +1,6 @@
-"""`boreal hosts` without any host: what an inventory may say, what is wrong with a host, and what would change on it.
+"""Tests of `boreal hosts` that need no host: inventory validation, host checks and deployment plans.
 
-Method: inventories as a person would write them, and hosts as they describe themselves. tests/hosts does it all on real ones.
+Method: use realistic inventories and handwritten host facts. tests/hosts runs the same features on real hosts.
 """
 
 from __future__ import annotations
@@ -15,7 +15,15 @@ from deploy.certificates import make_authority, make_token_key
 from deploy.config import ConfigError
 from deploy.hosts import credentials, package, plan
 from deploy.hosts.checks import Facts, judge
-from deploy.hosts.inventory import ACCESS_FILES, BACKUP_FILE, CONFIGURATION, SOCKET_UNIT, Inventory, kept_beside, read
+from deploy.hosts.inventory import (
+    ACCESS_FILES,
+    BACKUP_FILE,
+    CONFIGURATION,
+    SOCKET_UNIT,
+    Inventory,
+    read,
+    state_directory,
+)
 from deploy.hosts.nodes import IDLE, NO_BACKUP, backup_state, problems
 from deploy.hosts.package import Package
 from deploy.hosts.plan import Effect
@@ -88,13 +96,13 @@ def test_configurations_agree(shop: Inventory) -> None:
     [
         ("retention_hours = 48", "retention_hour = 48", "n1: .*retention_hour"),
         ("retention_hours = 48", "retention_hours = -1", "n1: .*retention_hours"),
-        ("retention_hours = 48", "node_id = 7", "settings: node_id follows from the inventory"),
-        ("pg_port = 5432", 'region = "x"', "hosts.n2.settings: region follows from the inventory"),
+        ("retention_hours = 48", "node_id = 7", "settings: node_id is derived from the inventory"),
+        ("pg_port = 5432", 'region = "x"', "hosts.n2.settings: region is derived from the inventory"),
         ("witness = true", "witness = 1", r"hosts\[\.\.\.\]\.witness|witness"),
         ('region = "north"', "", "region"),
         ("[hosts.n2]", "[hosts.'n 2']", "pattern|regex"),
-        ("10.0.3.1", "10.0.1.1", "10.0.1.1:7433 is there twice"),
-        ("witness = true", "witness = true\ngateway = true", "n3: a witness has no clients"),
+        ("10.0.3.1", "10.0.1.1", "10.0.1.1:7433 is listed twice"),
+        ("witness = true", "witness = true\ngateway = true", "n3: a host cannot be both a witness and a gateway"),
         ("retention_hours = 48", 'hba_file = "missing"', "missing.*No such file"),
         ('cluster = "shop"', "cluster = ", "Invalid value"),
     ],
@@ -114,26 +122,26 @@ def test_a_good_host(shop: Inventory) -> None:
 @pytest.mark.parametrize(
     ("change", "ahead_seconds", "stops", "words"),
     [
-        ({"interpreters": ["3.13"]}, 0.0, True, "is for Python 3.11 in /usr/bin, and here is 3.13"),
+        ({"interpreters": ["3.13"]}, 0.0, True, "is for Python 3.11 in /usr/bin, but this host has 3.13"),
         ({"machine": "aarch64"}, 0.0, True, "is for x86_64, not for aarch64"),
-        ({"libc": "2.31"}, 0.0, True, "needs glibc 2.34, and here is 2.31"),
+        ({"libc": "2.31"}, 0.0, True, "needs glibc 2.34, but this host has 2.31"),
         ({"has_cpp_library": False}, 0.0, True, "libstdc++6"),
-        ({"has_systemd": False}, 0.0, True, "systemd does not run"),
-        ({"taken": {"10.0.1.1:5433": "Address already in use"}}, 0.0, True, "nobody can listen on 10.0.1.1:5433"),
+        ({"has_systemd": False}, 0.0, True, "systemd is not running"),
+        ({"taken": {"10.0.1.1:5433": "Address already in use"}}, 0.0, True, "cannot listen on 10.0.1.1:5433"),
         ({"disk_free_bytes": 1 << 20}, 0.0, True, "only 1 MB are free"),
         ({"memory_bytes": 512 << 20}, 0.0, False, "512 MB of memory"),
-        ({"synchronization_ms": 100.0}, 0.0, False, "100 ms for a write"),
+        ({"synchronization_ms": 100.0}, 0.0, False, "fsync takes 100 ms"),
         ({}, 90.0, True, "+90 s off"),
         ({}, -2.0, False, "-2.0 s off"),
         ({"clock_is_synchronized": False}, 0.0, False, "run chrony"),
-        ({"home_of_user": "/home/boreal"}, 0.0, True, "another user boreal"),
-        ({"has_data": True}, 0.0, True, "without a configuration"),
+        ({"home_of_user": "/home/boreal"}, 0.0, True, "a user named boreal already exists"),
+        ({"has_data": True}, 0.0, True, "has no configuration file"),
         ({"files": {CONFIGURATION: 'cluster = "other"'}}, 0.0, True, "whose cluster is other, not shop"),
         ({"files": {CONFIGURATION: "node_id = 2"}}, 0.0, True, "whose node_id is 2, not 1"),
         ({"files": {CONFIGURATION: "="}}, 0.0, True, "cannot be read"),
     ],
 )
-def test_what_is_wrong_with_a_host(
+def test_host_checks_report_each_problem(
     shop: Inventory, change: dict[str, object], ahead_seconds: float, stops: bool, words: str
 ) -> None:
     (finding,) = judge(shop.node("n1"), msgspec.structs.replace(BARE, **change), PACKAGE, ahead_seconds)
@@ -161,7 +169,7 @@ def test_plans(shop: Inventory) -> None:
     assert "retention_hours = 24 (was 48)" in changed.sentences[0]
 
     moved = plan.make("n1", runs, "0.2.0-new", {CONFIGURATION: text.replace("db2.example", "10.0.2.2")}, {})
-    assert (moved.effect, moved.is_empty) == (Effect.NONE, False)  # where to look for others is read at the next start
+    assert (moved.effect, moved.is_empty) == (Effect.NONE, False)  # peer addresses are read at next start
 
     newer = plan.make("n1", runs, "0.3.0", texts, {})
     assert (newer.unpacks, newer.effect) == (True, Effect.RESTART)
@@ -185,7 +193,7 @@ settings = { pg_port = 5432, idle_exit_seconds = 0 }
 
 
 def test_gateways(file: Path) -> None:
-    """They have no vote, and nobody's number changes when one comes."""
+    """Gateways do not vote, and adding one does not change the id of any other node."""
     file.write_text(SHOP + GATEWAY)
     shop = read(file)
     assert [shop.node(name).node_id for name in shop.hosts] == [1, 2, 3, 1023, 4, 1022]
@@ -202,15 +210,18 @@ def test_gateways(file: Path) -> None:
     assert SOCKET_UNIT not in shop.files("n1", file.parent)
 
     file.write_text('cluster = "shop"' + GATEWAY.partition("[hosts.n4]")[0])
-    with pytest.raises(ConfigError, match="only gateways"):
+    with pytest.raises(ConfigError, match="all hosts are gateways"):
         read(file)
 
 
 RULES = "local all postgres peer\nhostssl all app all token\nhostssl all all all cert\n"
 
 
-def test_who_may_come_in(file: Path) -> None:
-    """Files beside the inventory are read as a node would, and each host gets copies; changing them later restarts nothing."""
+def test_authentication_files_are_validated_and_deployed(file: Path) -> None:
+    """Authentication files next to the inventory are parsed as a node would, and copied to each host.
+
+    Changing them later needs a reload, but no restart.
+    """
     directory = file.parent
     (directory / "pg_hba.conf").write_text(RULES)
     make_token_key(directory / "tokens")
@@ -221,7 +232,7 @@ def test_who_may_come_in(file: Path) -> None:
     texts = shop.files("n1", directory)
     assert texts[ACCESS_FILES["hba_file"]] == RULES
     assert shop.node("n1").hba_file == ACCESS_FILES["hba_file"]
-    assert list(shop.files("n3", directory)) == [CONFIGURATION]  # a witness lets nobody in
+    assert list(shop.files("n3", directory)) == [CONFIGURATION]  # a witness accepts no clients
     runs = msgspec.structs.replace(BARE, is_active=True, has_data=True, release="r", releases=["r"], files=texts)
     assert plan.make("n1", runs, "r", texts, {}).is_empty
     more = plan.make("n1", runs, "r", texts | {ACCESS_FILES["hba_file"]: "# new"}, {})
@@ -229,8 +240,8 @@ def test_who_may_come_in(file: Path) -> None:
 
     for rules, message in (
         ("local all postgres pear", "line 1: invalid authentication method"),
-        ("hostssl all all all token", "comes in as postgres by the Unix socket"),
-        ("local all all scram-sha-256", "comes in as postgres by the Unix socket"),
+        ("hostssl all all all token", "log in as postgres over the Unix socket"),
+        ("local all all scram-sha-256", "log in as postgres over the Unix socket"),
     ):
         (directory / "pg_hba.conf").write_text(rules)
         with pytest.raises(ConfigError, match=message):
@@ -241,8 +252,8 @@ def test_who_may_come_in(file: Path) -> None:
         read(file)
 
 
-def test_problems_of_all() -> None:
-    """Each sentence once, whoever says it; hosts that do not answer are a problem, gateways that nobody uses are none."""
+def test_problems_of_all_hosts_are_merged() -> None:
+    """Each problem is listed once, whichever nodes report it. An unreachable host is one; an idle gateway is not."""
     n1, n2 = status(), status()
     n1.problems, n2.problems = (
         ["The disk is slow.", "n3 cannot be reached from here."],
@@ -251,12 +262,12 @@ def test_problems_of_all() -> None:
     assert problems({"n1": n1, "n2": n2, "n3": "No route to host", "g1": IDLE}) == [
         "n1: The disk is slow.",
         "n1, n2: n3 cannot be reached from here.",
-        "n3: does not answer: No route to host",
+        "n3: not responding: No route to host",
     ]
 
 
 def test_certificates(file: Path) -> None:
-    kept = kept_beside(file)
+    kept = state_directory(file)
     members, clients = (credentials.authority(kept, kind) for kind in credentials.KINDS)
     assert credentials.authority(kept, "members") == members
     files = credentials.make(members, "n1", "10.0.1.1")
@@ -265,7 +276,7 @@ def test_certificates(file: Path) -> None:
     assert not credentials.is_good("", issuer, "n1", "10.0.1.1")
     assert not credentials.is_good(files["node.pem"], issuer, "n1", "10.0.1.2")
     assert not credentials.is_good(files["node.pem"], (clients / "ca.pem").read_text(), "n1", "10.0.1.1")
-    assert not list(kept.rglob("*node*"))  # keys of nodes do not stay here
+    assert not list(kept.rglob("*node*"))  # node keys are not kept on the operator's machine
 
 
 KEY = "age1" + "q" * 58
@@ -302,13 +313,13 @@ def test_the_backup_environment(backed_up: Inventory, file: Path) -> None:
     ("before", "after", "message"),
     [
         ("encrypt_to =", "# ", "encrypt_to"),
-        (KEY, "AGE-SECRET-KEY-1", "entry 1 is no public key"),
+        (KEY, "AGE-SECRET-KEY-1", "entry 1 is not an age"),
         ("s3://backups/shop", "/mnt/backups", "backup.target"),
         ("s3.env", "missing.env", "missing.env"),
         ("s3.env", "shop.toml", "line 2 is not NAME=value"),
     ],
 )
-def test_backup_sections_that_do_not_fit(file: Path, before: str, after: str, message: str) -> None:
+def test_invalid_backup_sections_are_rejected(file: Path, before: str, after: str, message: str) -> None:
     file.write_text(SHOP + BACKUP.replace(before, after))
     with pytest.raises(ConfigError, match=message):
         read(file)

@@ -1,7 +1,8 @@
-"""What ships for Prometheus and Grafana fits the node's metrics, and them.
+"""The shipped Prometheus alerts and Grafana dashboard are valid and use only metrics that the node exports.
 
-Method: PromQL is read by a parser that Greptime keeps, the dashboard by Grafana's own model of one: what that does not know does not come back from it. (With
-Debian's package `prometheus`, `promtool check rules deploy/monitoring/alerts.yml` says the same of the rules.)
+Method: PromQL is parsed with Greptime's parser. The dashboard is round-tripped through Grafana's own model, which drops
+any field that it does not know. With Debian's `prometheus` package, `promtool check rules deploy/monitoring/alerts.yml`
+validates the rules as well.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ SERIES = {name: metric for metric in METRICS for name in metric.series}
 
 
 def selectors(expression: str) -> list[VectorSelector]:
-    """Of an expression; Grafana's variables get values first."""
+    """Return the vector selectors of a PromQL expression, after substituting Grafana's variables."""
     found: list[VectorSelector] = []
 
     def visit(node: Expr) -> bool:
@@ -46,7 +47,7 @@ QUERIES += [(panel["title"], target["expr"]) for panel in panels() for target in
 
 
 @pytest.mark.parametrize(("name", "expression"), QUERIES)
-def test_queries_ask_for_what_there_is(name: str, expression: str) -> None:
+def test_queries_use_only_existing_metrics(name: str, expression: str) -> None:
     asked = selectors(expression)
     assert asked
     assert {selector.name for selector in asked} <= SERIES.keys()
@@ -58,7 +59,7 @@ def test_names_are_unique() -> None:
 
 
 def missing(written: Any, read: Any, path: str = "") -> Iterator[str]:
-    """Where something was written that Grafana has not read."""
+    """Yield the path of each value in `written` that is missing or different in `read`."""
     if isinstance(written, dict):
         for key, value in written.items():
             if isinstance(read, dict) and key in read:

@@ -1,6 +1,8 @@
-"""`boreal status` says in sentences what is wrong.
+"""`boreal status` describes a node's problems in plain sentences.
 
-Goal: nothing is said of a healthy node, and each fault is named. Method: reports made by hand, and a real node whose disk is slowed.
+Goal: a healthy node reports no problems, and each fault is named.
+
+Method: use handwritten status reports, and a real node with a slowed disk.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.certificates import certificates_end, make_authority, make_node
+from deploy.certificates import certificate_expiry_times, make_authority, make_node
 from deploy.config import Config
 from deploy.monitoring.diagnostics import REFUSED_PER_MINUTE_MAX, problems_of
 from deploy.monitoring.status import MemberStatus, NodeStatus, fetch_status
@@ -35,11 +37,11 @@ def healthy() -> NodeStatus:
     return made
 
 
-def test_a_healthy_node_has_none() -> None:
+def test_healthy_node_has_no_problems() -> None:
     assert not list(problems_of(healthy(), {"tls_certificate_file": time.time() + 60 * DAY}))
 
 
-def test_each_is_named() -> None:
+def test_each_problem_is_named() -> None:
     ill = healthy()
     ill.waiting_for = "a majority of the members"
     ill.disk_ms = 103.2
@@ -59,16 +61,16 @@ def test_each_is_named() -> None:
     for place, words in enumerate(
         (
             ("not ready", "a majority"),
-            ("The disk is slow", "103 ms", "because n1 leads"),
+            ("The disk is slow", "103 ms", "because n1 is the leader"),
             ("n3 (10.0.0.3:7433)", "cannot be reached"),
-            ("cannot lose another member",),
-            ("The disk of n2", "140 ms", "Clients of n2"),
-            ("n2 lags", "12,345"),
+            ("One more failure will lose quorum",),
+            ("The disk of n2", "140 ms", "clients of n2"),
+            ("n2 is 12,345", "behind the leader"),
             ("clock of n4", "312 ms behind"),
-            ("This host's clock", "wrong"),
-            ("peer_certificate_file", "ends in 7 days"),
-            ("tls_certificate_file", "ended 2 days ago"),
-            ("61 transactions", "rows of counters"),
+            ("This host's clock", "more than its error bound"),
+            ("peer_certificate_file", "expires in 7 days"),
+            ("tls_certificate_file", "expired 2 days ago"),
+            ("61 transactions", "write conflicts on counters"),
             ("journal", "a replication slot"),
         )
     ):
@@ -76,25 +78,25 @@ def test_each_is_named() -> None:
     assert len(said) == 12
 
 
-def test_who_is_cut_off_says_so_once() -> None:
+def test_isolated_node_reports_a_single_problem() -> None:
     alone = healthy()
     assert alone.cluster is not None
     alone.cluster.has_majority = False
     for other in ("n2", "n3", "n4"):
         member(alone, other).connected = False
     (said,) = problems_of(alone, {})
-    assert "reaches none of the others (n2, n3)" in said
+    assert "cannot reach any other voting member (n2, n3)" in said
 
 
-def test_when_certificates_end(tmp_path: Path) -> None:
+def test_certificate_expiry_times(tmp_path: Path) -> None:
     make_authority(tmp_path)
     make_node("n1", ["127.0.0.1"], tmp_path, tmp_path, days=10)
     file = str(tmp_path / "n1.pem")
-    ends = certificates_end(Config(tls_certificate_file=file, tls_client_ca_file=str(tmp_path / "none")))
+    ends = certificate_expiry_times(Config(tls_certificate_file=file, tls_client_ca_file=str(tmp_path / "none")))
     assert ends == {"tls_certificate_file": pytest.approx(time.time() + 10 * DAY, abs=DAY / 2)}
 
 
-def test_a_slow_disk_is_seen_and_forgotten(tmp_path: Path) -> None:
+def test_slow_disk_is_reported_until_it_recovers(tmp_path: Path) -> None:
     faults = tmp_path / "faults.json"
     write_faults(faults, FaultSettings(disk_delay_ms=60))
     with Server(faults_file=str(faults)) as server, server.connect() as connection:
@@ -106,12 +108,12 @@ def test_a_slow_disk_is_seen_and_forgotten(tmp_path: Path) -> None:
         assert said.startswith("The disk is slow")
         write_faults(faults, FaultSettings())
         number = 10
-        while fetch_status(url).problems:  # the pace of this machine's own disk is not ours to say
+        while fetch_status(url).problems:  # the speed of the real disk is unknown
             connection.execute("insert into t values (%s)", (number,))
             number += 1
 
 
-def test_rows_that_many_want_are_seen() -> None:
+def test_row_contention_is_reported() -> None:
     with Server() as server, server.connect() as winner, server.connect(autocommit=False) as loser:
         winner.execute("create table counters (id int primary key, n int)")
         winner.execute("insert into counters values (1, 0)")
@@ -124,4 +126,4 @@ def test_rows_that_many_want_are_seen() -> None:
                 loser.commit()
             loser.rollback()
         said = fetch_status(f"http://127.0.0.1:{server.http_port}").problems
-        assert any("rows of counters" in each for each in said)
+        assert any("write conflicts on counters" in each for each in said)

@@ -1,6 +1,7 @@
-"""GET /metrics: values with and without labels, of a node that serves and of a witness.
+"""Tests of GET /metrics: values with and without labels, for a full node and for a witness.
 
-Method: a node in this process, a client, and Prometheus' own parser; the witness is a journal's report made by hand.
+Method: run a node in this process with one client, and parse the output with Prometheus's own parser. The witness is
+simulated by a handwritten replica report.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def samples(text: str) -> Samples:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    """A node on a thread of its own."""
+    """Yield a node that runs on its own thread."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
@@ -92,7 +93,7 @@ def test_a_node_counts_errors_and_shows_the_view_without_writing(node: Node, mon
     assert missing == {"boreal_backup_timestamp_seconds", "boreal_backup_overdue", "boreal_replication_lag_seconds"}
 
 
-def test_what_takes_long_is_measured(node: Node) -> None:
+def test_latencies_are_measured(node: Node) -> None:
     with psycopg.connect(f"host=127.0.0.1 port={node.pg_port} user=postgres", autocommit=True) as client:
         client.execute("create table t (a int primary key)")
         before = scrape(node)
@@ -110,11 +111,11 @@ def test_what_takes_long_is_measured(node: Node) -> None:
     assert grown["boreal_commit_seconds_count", ()] == 21
     assert grown["boreal_commit_seconds_sum", ()] > 0
     assert grown["boreal_log_synchronization_seconds_count", ()] >= 21
-    # One who came at its beginning waited for more than a second, others for less; all are counted.
+    # Every probe that was due during the stall is counted: the first waited over a second, later ones less.
     assert grown["boreal_loop_wait_seconds_count", ()] - grown["boreal_loop_wait_seconds_bucket", ("0.25",)] >= 3
 
 
-def test_the_loop_is_asked_as_often_while_it_is_kept() -> None:
+def test_loop_lag_is_sampled_at_the_same_rate_during_a_stall() -> None:
     async def keep() -> LoopWaiting:
         waiting = LoopWaiting()
         waiting.start()

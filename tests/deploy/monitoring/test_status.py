@@ -1,6 +1,6 @@
-"""What `boreal status` says of a member, in both forms.
+"""Tests of the `boreal status` output for a cluster member, as JSON and as tables.
 
-Method: a journal's report made by hand, its JSON read back, its tables printed.
+Method: build a replica report by hand, round-trip its JSON, and print its tables.
 """
 
 from __future__ import annotations

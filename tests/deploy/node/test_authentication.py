@@ -1,7 +1,9 @@
-"""Doors, and who may pass: the whole table, on a node that other machines reach.
+"""Authentication on every endpoint of a node that is reachable from other machines.
 
-Goal: with rules as a team would write them, every way in is open to those for whom it is meant and closed to all others. Method: one real node on all addresses of
-this machine; psycopg, asyncpg and pg8000 as clients, from loopback and from the machine's own address, which counts as another one's.
+Goal: with a realistic set of HBA rules, each authentication method admits the intended clients and rejects all others.
+
+Method: one real node listens on all addresses of this machine. psycopg, asyncpg and pg8000 connect over loopback and
+over the machine's external address, which the node treats as remote.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ from frontend.wire.auth.tokens import CLOCK_SECONDS_MAX, LIFE_SECONDS_MAX, sign
 from journal.frames import write_frame
 from journal.raft.transport import PROTOCOL_VERSION, Hello, _encode
 from loadtest.target import free_port
-from tests.frontend.http.following import Line, follow, run
+from tests.frontend.http.stream_client import Line, follow, run
 from tests.server import Server
 
 HBA = """
@@ -54,7 +56,7 @@ ROLES = "".join(
 
 
 def own_address() -> str:
-    """One that is not loopback's; "" on a machine without any."""
+    """Return a non-loopback address of this machine, or "" if it has none."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect(("192.0.2.1", 9))  # sends nothing
@@ -65,11 +67,11 @@ def own_address() -> str:
 
 
 ELSEWHERE = own_address()
-away = pytest.mark.skipif(not ELSEWHERE, reason="this machine has no address but loopback's")
+needs_external_address = pytest.mark.skipif(not ELSEWHERE, reason="this machine has no address but loopback's")
 
 
 class Keys:
-    """What clients have in their hands."""
+    """The certificates, token keys and rule files that the node and its clients use."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -89,12 +91,12 @@ class Keys:
         (directory / "ident").write_text("people /^[a-z]+\\.team$ team\n")
 
     def trust(self, *keys: str) -> None:
-        """Nodes take tokens of these."""
+        """Write the node's token key file so that it trusts exactly these keys."""
         text = "".join((self.directory / key / "token.pem").read_text() for key in keys)
         (self.directory / "tokens.pem").write_text(text)
 
     def certificate(self, name: str, authority: str = "clients") -> dict[str, str]:
-        """For libpq."""
+        """Return the libpq connection options for a client certificate."""
         files = self.directory / authority
         return {"sslcert": str(files / f"{name}.pem"), "sslkey": str(files / f"{name}.key")}
 
@@ -124,12 +126,12 @@ def server(keys: Keys) -> Iterator[Server]:
 
 
 def administrator(server: Server) -> psycopg.Connection[tuple[object, ...]]:
-    """Through the Unix socket."""
+    """Connect as the superuser over the Unix socket."""
     return psycopg.connect(f"host={server.data} port={server.port} user=postgres dbname=postgres", autocommit=True)
 
 
 def enter(server: Server, user: str, password: str = "", host: str = "127.0.0.1", **options: str) -> str:
-    """Come in; who one is then. Raises psycopg.OperationalError."""
+    """Log in and return `current_user`. Raises psycopg.OperationalError if the login is rejected."""
     options = {"sslmode": "require", "sslcert": "/none", **options}
     with psycopg.connect(
         host=host, port=server.port, user=user, password=password, dbname="postgres", connect_timeout=60, **options
@@ -138,8 +140,8 @@ def enter(server: Server, user: str, password: str = "", host: str = "127.0.0.1"
         return str(name)
 
 
-Keeper = Callable[[Keys], dict[str, str]]
-OPEN: dict[str, tuple[str, Keeper]] = {
+LoginOptions = Callable[[Keys], dict[str, str]]
+OPEN: dict[str, tuple[str, LoginOptions]] = {
     "password": ("paul", lambda keys: {"password": "right"}),
     "password, bound to the certificate": ("paul", lambda keys: {"password": "right", "channel_binding": "require"}),
     "password, from this machine, without TLS": ("paul", lambda keys: {"password": "right", "sslmode": "disable"}),
@@ -152,12 +154,12 @@ OPEN: dict[str, tuple[str, Keeper]] = {
 
 
 @pytest.mark.parametrize("way", OPEN)
-def test_open(server: Server, keys: Keys, way: str) -> None:
+def test_valid_credentials_are_accepted(server: Server, keys: Keys, way: str) -> None:
     user, options = OPEN[way]
     assert enter(server, user, **options(keys)) == user
 
 
-def test_who_has_a_certificate_is_seen(server: Server, keys: Keys) -> None:
+def test_pg_stat_ssl_shows_the_client_certificate(server: Server, keys: Keys) -> None:
     files = keys.certificate("dana")
     with psycopg.connect(host="127.0.0.1", port=server.port, user="dana", dbname="postgres", **files) as connection:  # type: ignore[arg-type]
         shown = connection.execute(
@@ -168,7 +170,7 @@ def test_who_has_a_certificate_is_seen(server: Server, keys: Keys) -> None:
 
 
 def token(key: Ed25519PrivateKey, since: float = 0.0, seconds: float = 900.0, **claims: object) -> dict[str, str]:
-    """As somebody would make it who has the key and no scruples."""
+    """Return login options with a token that has arbitrary claims, as any holder of the key could sign."""
     now = time.time()
     content = {"sub": "app", "aud": "boreal", "iat": now + since, "exp": now + since + seconds, **claims}
     return {"password": jwt.encode(content, key, "EdDSA")}
@@ -183,14 +185,14 @@ def unsigned(keys: Keys) -> dict[str, str]:
 
 
 def altered(keys: Keys) -> dict[str, str]:
-    """A token for one role, with the name of another put in."""
+    """Return login options with a token whose role name was replaced after signing."""
     head, body, signature = sign(keys.old, "paul", "boreal", 900).split(".")
     changed = base64.urlsafe_b64decode(body + "=" * (-len(body) % 4)).replace(b'"paul"', b'"app"')
     return {"password": f"{head}.{encoded(changed)}.{signature}"}
 
 
 def signed_by_secret(keys: Keys) -> dict[str, str]:
-    """With the public key as the secret of another algorithm."""
+    """Return login options with a token signed by HS256, using the public key as the secret."""
     public = (keys.directory / "old" / "token.pem").read_bytes()
     content = {"sub": "app", "aud": "boreal", "iat": time.time(), "exp": time.time() + 60}
     signed = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, content))
@@ -202,7 +204,7 @@ def encoded(data: bytes) -> str:
 
 
 FAILED = "password authentication failed"
-CLOSED: dict[str, tuple[str, Keeper, str]] = {
+CLOSED: dict[str, tuple[str, LoginOptions, str]] = {
     "nobody": ("nobody", lambda keys: {"password": "right"}, FAILED),
     "wrong password": ("paul", lambda keys: {"password": "wrong"}, FAILED),
     "token in place of a password": ("paul", lambda keys: {"password": sign(keys.old, "paul", "boreal", 900)}, FAILED),
@@ -214,9 +216,17 @@ CLOSED: dict[str, tuple[str, Keeper, str]] = {
         lambda keys: token(keys.old, since=-900 - CLOCK_SECONDS_MAX - 1),
         "it expired 3[12] s ago",
     ),
-    "token of the future": ("app", lambda keys: token(keys.old, since=CLOCK_SECONDS_MAX + 60), "is a clock wrong"),
+    "token of the future": (
+        "app",
+        lambda keys: token(keys.old, since=CLOCK_SECONDS_MAX + 60),
+        "in the future; check the clocks",
+    ),
     "token for too long": ("app", lambda keys: token(keys.old, seconds=LIFE_SECONDS_MAX + 1), "longer than 7 days"),
-    "token without an end": ("app", lambda keys: token(keys.old, exp=float("nan")), "longer than 7 days, or never"),
+    "token without an end": (
+        "app",
+        lambda keys: token(keys.old, exp=float("nan")),
+        "not positive or is longer than 7 days",
+    ),
     "token of another cluster": ("app", lambda keys: token(keys.old, aud="test"), 'for the cluster "test"'),
     "token of another role": ("app", lambda keys: token(keys.old, sub="paul"), 'for the role "paul"'),
     "forged token": ("app", lambda keys: token(keys.forger), FAILED),
@@ -254,15 +264,15 @@ CLOSED: dict[str, tuple[str, Keeper, str]] = {
 
 
 @pytest.mark.parametrize("way", CLOSED)
-def test_closed(server: Server, keys: Keys, way: str) -> None:
+def test_invalid_credentials_are_rejected(server: Server, keys: Keys, way: str) -> None:
     user, options, message = CLOSED[way]
     with pytest.raises(psycopg.OperationalError, match=message) as raised:
         enter(server, user, **options(keys))
     if message == FAILED:
-        assert "DETAIL" not in str(raised.value)  # strangers learn nothing
+        assert "DETAIL" not in str(raised.value)  # reveal nothing to an unauthenticated client
 
 
-@away
+@needs_external_address
 def test_from_other_machines_only_over_tls(server: Server, keys: Keys) -> None:
     assert enter(server, "paul", "right", ELSEWHERE) == "paul"
     with pytest.raises(psycopg.OperationalError, match="no encryption\nHINT.*sslmode=require"):
@@ -271,7 +281,7 @@ def test_from_other_machines_only_over_tls(server: Server, keys: Keys) -> None:
 
 @pytest.mark.parametrize("user", ["paul", "app"])
 def test_drivers(server: Server, keys: Keys, user: str) -> None:
-    """Passwords and tokens, without any setting, and with the server's certificate verified."""
+    """Passwords and tokens work with the drivers' default settings, and with server certificate verification."""
     password = "right" if user == "paul" else sign(keys.old, "app", "boreal", 900)
     verifying = ssl.create_default_context(cafile=str(keys.directory / "server" / "ca.pem"))
 
@@ -299,8 +309,8 @@ def test_a_stream_ends_when_its_token_is_revoked(server: Server, keys: Keys) -> 
     async def read() -> list[Line]:
         stream = follow(server, auth=("app", stolen), tls=unverified, database="streamed")
         await anext(stream)
-        (moment,) = connection.execute("select now()").fetchone() or ("",)
-        connection.execute(f"alter database streamed set boreal.tokens_valid_from = '{moment}'")
+        (revoked_at,) = connection.execute("select now()").fetchone() or ("",)
+        connection.execute(f"alter database streamed set boreal.tokens_valid_from = '{revoked_at}'")
         return [line async for line in stream if "heartbeat" not in line]
 
     unverified = ssl.create_default_context()
@@ -318,11 +328,11 @@ def test_a_role_s_tokens_are_revoked(server: Server, keys: Keys) -> None:
             connection.execute("alter role gone set boreal.tokens_valid_from = 'now'")
         with pytest.raises(psycopg.errors.CantChangeRuntimeParam):
             connection.execute("set boreal.tokens_valid_from = '2026-12-20 14:03:00+00'")
-        (moment,) = connection.execute("select now() - interval '30 seconds'").fetchone() or ("",)
-        connection.execute(f"alter role gone set boreal.tokens_valid_from = '{moment}'")
+        (revoked_at,) = connection.execute("select now() - interval '30 seconds'").fetchone() or ("",)
+        connection.execute(f"alter role gone set boreal.tokens_valid_from = '{revoked_at}'")
     with pytest.raises(psycopg.OperationalError, match="it was revoked"):
         enter(server, "gone", **stolen)
-    # Who has come in before cannot undo it.
+    # A session of that role cannot undo the revocation.
     thief = {"host": "127.0.0.1", "port": server.port, "dbname": "postgres", "sslmode": "require"}
     with psycopg.connect(user="gone", **fresh, **thief, autocommit=True) as connection:  # type: ignore[arg-type]
         connection.execute("alter role gone set work_mem = '1MB'")
@@ -332,7 +342,7 @@ def test_a_role_s_tokens_are_revoked(server: Server, keys: Keys) -> None:
                 connection.execute(f"alter role gone {change}")
     with administrator(server) as connection:
         assert connection.execute("select rolconfig from pg_roles where rolname = 'gone'").fetchone() == (
-            [f"boreal.tokens_valid_from={moment}"],
+            [f"boreal.tokens_valid_from={revoked_at}"],
         )
         connection.execute("alter role gone valid until '2001-01-01'")
     with pytest.raises(psycopg.OperationalError, match="it was revoked"):
@@ -340,7 +350,7 @@ def test_a_role_s_tokens_are_revoked(server: Server, keys: Keys) -> None:
 
 
 def reload(server: Server, message: str) -> None:
-    """SIGHUP, and wait for what the log says then."""
+    """Send SIGHUP and wait until the node logs `message`."""
     assert server.process is not None
     before = server.log.read_text().count(message)
     server.process.send_signal(signal.SIGHUP)
@@ -350,14 +360,14 @@ def reload(server: Server, message: str) -> None:
         time.sleep(0.02)
 
 
-READ = "access rules are read again"
+READ = "reloaded certificates and access rules"
 
 
 def test_keys_change_without_a_restart(server: Server, keys: Keys) -> None:
     old, new = token(keys.old), token(keys.new)
     keys.trust("new")
     try:
-        assert enter(server, "app", **old) == "app"  # until the node has read it
+        assert enter(server, "app", **old) == "app"  # still accepted until the node reloads its keys
         reload(server, READ)
         with pytest.raises(psycopg.OperationalError, match=FAILED):
             enter(server, "app", **old)
@@ -378,7 +388,7 @@ def test_rules_change_without_a_restart(server: Server, keys: Keys) -> None:
             ).fetchall()
             assert errors == [(12, 'invalid authentication method "faith"')]
             reload(server, f'{file}: line 12: invalid authentication method "faith"')
-            assert enter(server, "paul", "right") == "paul"  # by the rules that it has
+            assert enter(server, "paul", "right") == "paul"  # the previous rules still apply
             file.write_text(f"host all paul all reject\n{HBA}")
             reload(server, READ)
             with pytest.raises(psycopg.OperationalError, match="rejects connection"):
@@ -393,20 +403,20 @@ def test_rules_change_without_a_restart(server: Server, keys: Keys) -> None:
     assert enter(server, "paul", "right") == "paul"
 
 
-def test_guessing_keeps_nobody_else_out(server: Server, keys: Keys) -> None:
+def test_password_guessing_does_not_lock_out_other_clients(server: Server, keys: Keys) -> None:
     for _ in range(7):
         with pytest.raises(psycopg.OperationalError, match=FAILED):
             enter(server, "postgres", "guess")
-    with administrator(server) as connection:  # while the next guess would have to wait
+    with administrator(server) as connection:  # while the next guess would be throttled
         assert connection.execute("select 1").fetchone() == (1,)
     assert enter(server, "paul", "right") == "paul"
 
 
-# ── HTTP ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── HTTP ──
 
 
 def ask(server: Server, keys: Keys, url: str, login: str = "", certificate: str = "") -> int:
-    """The status of an answer."""
+    """Send a GET request and return the HTTP status code."""
     context = ssl.create_default_context(cafile=str(keys.directory / "server" / "ca.pem"))
     if certificate:
         files = keys.certificate(certificate)
@@ -422,10 +432,10 @@ def ask(server: Server, keys: Keys, url: str, login: str = "", certificate: str 
         return error.code
 
 
-@away
+@needs_external_address
 def test_http_from_other_machines(server: Server, keys: Keys) -> None:
     secure, plain = (f"{scheme}://{ELSEWHERE}:{server.http_port}" for scheme in ("https", "http"))
-    for path in ("health", "ready"):  # load balancers
+    for path in ("health", "ready"):  # open for load balancers
         assert [ask(server, keys, f"{base}/{path}") for base in (secure, plain)] == [200, 200]
     with administrator(server) as connection:
         connection.execute("grant pg_monitor to app, dana")
@@ -439,25 +449,25 @@ def test_http_from_other_machines(server: Server, keys: Keys) -> None:
         assert ask(server, keys, f"http://127.0.0.1:{server.http_port}/{path}") == 200
 
 
-# ── the peer port ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Peer port ──
 
 
 def test_the_peer_port_is_for_members(tmp_path: Path) -> None:
-    """Certificates of clients open no peer port: not those of their own authority, and none that the members' one has signed."""
+    """The peer port rejects client certificates, whether signed by the client CA or by the members' CA."""
     for authority in ("members", "clients"):
         make_authority(tmp_path / authority)
     for name in ("n1", "n2"):
         make_node(name, ["127.0.0.1"], tmp_path / "members", tmp_path / "members")
     make_client("n2", tmp_path / "clients", tmp_path / "clients")
     make_client("n2", tmp_path / "members", tmp_path / "strays")
-    # As a company's authority might make it for a client that is a host as well.
+    # A corporate CA might issue such a certificate to a client that is also a host.
     usages, names = [x509.ExtendedKeyUsageOID.CLIENT_AUTH], x509.SubjectAlternativeName([x509.DNSName("n2")])
     _make("n2", tmp_path / "members", tmp_path / "hosts", 1, usages, names)
     port = free_port()
     files = tmp_path / "members"
 
     async def knock(directory: str) -> bytes:
-        """What the port says to who introduces himself as n2."""
+        """Connect to the peer port as n2 with the certificate in `directory`, and return the response."""
         context = ssl.create_default_context(cafile=str(files / "ca.pem"))
         context.load_cert_chain(tmp_path / directory / "n2.pem", tmp_path / directory / "n2.key")
         try:

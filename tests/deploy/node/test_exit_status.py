@@ -1,7 +1,8 @@
-"""The exit status says whether starting again helps.
+"""The exit status tells whether restarting the node can help.
 
-Goal: 2, after which systemd leaves the node alone, only where the journal is to be looked at. Method: every kind of error that can stop a
-node, raised from its cause as the code does.
+Goal: status 2, after which systemd does not restart the node, is used only when an operator must inspect the journal.
+
+Method: build every kind of error that can stop a node, chained to its cause as in the real code.
 """
 
 from __future__ import annotations

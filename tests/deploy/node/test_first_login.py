@@ -1,6 +1,6 @@
-"""The first administrator's way into a node where everybody has to prove a password, and certificates that are renewed under way.
+"""Tests of the administrator's first login on a node that requires passwords, and of live certificate renewal.
 
-Method: real processes, psycopg as the client.
+Method: run real processes, with psycopg as the client.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def server(certificates: Path) -> Iterator[Server]:
         yield running
 
 
-def test_whoever_runs_the_node_comes_in_and_gives_out_passwords(server: Server) -> None:
+def test_node_owner_logs_in_by_unix_socket_and_sets_a_password(server: Server) -> None:
     local = f"host={server.data} port={server.port} user=postgres dbname=postgres"
     with pytest.raises(psycopg.OperationalError, match="no password supplied"):
         psycopg.connect(server.dsn)
@@ -61,8 +61,8 @@ def test_whoever_runs_the_node_comes_in_and_gives_out_passwords(server: Server) 
 
 
 @soak
-def test_who_has_no_certificate_makes_one() -> None:
-    """A node that other machines can reach encrypts from the beginning, and keeps its certificate."""
+def test_node_without_a_certificate_generates_one() -> None:
+    """A node that other machines can reach uses TLS from its first start, and keeps its certificate."""
     with Server(pg_host="0.0.0.0") as node:
         for _ in range(2):
             with psycopg.connect(f"{node.dsn} sslmode=require channel_binding=prefer") as connection:
@@ -82,13 +82,13 @@ def eventually(condition: Callable[[], bool]) -> None:
 
 
 class Superuser(NoRoles):
-    """All roles are."""
+    """A role lookup in which every role is a superuser."""
 
     def is_superuser(self, role: str) -> bool:
         return True
 
 
-def test_others_of_the_machine_come_in_as_the_role_of_their_name() -> None:
+def test_peer_authentication_maps_os_users_to_roles() -> None:
     somebody = next(user for user in pwd.getpwall() if user.pw_uid not in (0, os.geteuid()))
     nameless = max(user.pw_uid for user in pwd.getpwall() if user.pw_uid < 2**31 - 1) + 1
 
@@ -109,13 +109,13 @@ def test_others_of_the_machine_come_in_as_the_role_of_their_name() -> None:
     assert not comes_in(somebody.pw_uid, somebody.pw_name, mapped)
 
 
-def test_the_kernel_tells_who_has_the_other_end() -> None:
+def test_peer_user_id_comes_from_the_kernel() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         assert user_of(ours) == os.geteuid()
 
 
-def test_a_hangup_reads_certificates_again(server: Server, certificates: Path) -> None:
+def test_sighup_reloads_certificates(server: Server, certificates: Path) -> None:
     def trusts(authority: str) -> bool:
         options = f"sslmode=verify-full sslrootcert={certificates / authority / 'ca.pem'} password=wrong"
         with pytest.raises(psycopg.OperationalError) as error:
@@ -126,7 +126,7 @@ def test_a_hangup_reads_certificates_again(server: Server, certificates: Path) -
     assert server.process is not None
     (certificates / "server.key").write_bytes((certificates / "new" / "n1.key").read_bytes())
     server.process.send_signal(signal.SIGHUP)
-    eventually(lambda: "access rules are not read again" in server.log.read_text())
+    eventually(lambda: "could not reload certificates and access rules" in server.log.read_text())
     assert trusts("old")
     (certificates / "server.pem").write_bytes((certificates / "new" / "n1.pem").read_bytes())
     server.process.send_signal(signal.SIGHUP)

@@ -1,9 +1,11 @@
-"""What others notice of transactions of half a million rows, and what a node is like that was killed in one. For the soak.
+"""Soak tests of large transactions: the latency they cause for other sessions, and crash recovery.
 
-Method: one client updates a row again and again beside COPY, CREATE INDEX, UPDATE and DELETE. How long it waits is told by the processor
-time that the node's main thread spends meanwhile, which other work on the machine does not change much: a COMMIT that waits for a whole
-large event waits for a fifth to a half of all that the statement costs. Then the node is killed at moments of a large UPDATE, and its
-directory must be found healthy, and hold all of the transaction or nothing.
+Method: one client repeatedly updates a row while another runs COPY, CREATE INDEX, UPDATE and DELETE on half a million
+rows. Its latency is measured as the CPU time of the node's main thread, which other load on the machine hardly affects.
+A COMMIT that had to wait for an entire large event would wait for 20 to 50% of the statement's total cost.
+
+The node is then killed at several points during a large UPDATE. Its data directory must pass verification and contain
+either all of the transaction or none of it.
 """
 
 from __future__ import annotations
@@ -80,7 +82,7 @@ def test_others_commits_do_not_wait_for_a_large_one(server: Server) -> None:
     assert max(shares.values()) < SHARE_MAX, shares
 
 
-def test_killed_in_a_large_transaction_a_node_is_healthy(tmp_path: Path) -> None:
+def test_node_killed_in_a_large_transaction_recovers(tmp_path: Path) -> None:
     rows = 30_000
     with Server(tmp_path) as server:
         with server.connect() as connection:

@@ -1,7 +1,7 @@
-"""A transaction may last longer than the journal remembers what others have changed (`conflict_window_seconds`).
+"""A transaction may last longer than the journal's conflict window (`conflict_window_seconds`).
 
-Method: a node with a window of one second, and somebody who commits all the while. Long transactions commit all the same, unless they have lost; the answer is
-then that of any other conflict.
+Method: run a node with a one-second window while another client commits continuously. Long transactions must still
+commit unless they have a real conflict, which is reported like any other.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def server() -> Iterator[Server]:
 
 @contextmanager
 def writing(server: Server) -> Iterator[None]:
-    """Somebody else changes the table `other`."""
+    """Update the table `other` continuously from another session."""
     stopped = threading.Event()
 
     def write() -> None:
@@ -49,7 +49,7 @@ def writing(server: Server) -> Iterator[None]:
         thread.join()
 
 
-def test_copy_beside_a_writer(server: Server) -> None:
+def test_long_copy_with_a_concurrent_writer(server: Server) -> None:
     with writing(server), server.connect() as connection, connection.cursor() as cursor:
         with cursor.copy("copy loaded from stdin") as copy:
             for start in range(0, ROWS, ROWS // LASTS_SECONDS):
@@ -60,7 +60,7 @@ def test_copy_beside_a_writer(server: Server) -> None:
 
 @pytest.mark.parametrize("changes", [False, True], ids=["nobody changes the same", "somebody did"])
 def test_a_long_repeatable_read(server: Server, changes: bool) -> None:
-    """One that has changed many rows by the end."""
+    """The transaction has written many rows by the time it ends."""
     with writing(server), server.connect() as connection:
         connection.execute("begin isolation level repeatable read")
         connection.execute("select count(*) from other")

@@ -1,7 +1,7 @@
-"""Which read path serves, whether a read has to wait, and what it waits for.
+"""Tests of strong reads: which read path is chosen, whether a read must wait, and what it waits for.
 
-Method: `ReplicaReads` over a replica that is what a test says it is. That the journal's own answers are right is shown in
-tests/journal/reads/test_strong_reads.py; here the choice between them is.
+Method: run `ReplicaReads` over a fake replica whose state each test sets. tests/journal/reads/test_strong_reads.py checks the
+journal's side of each path; this module checks the choice between them.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def test_path(preference: str, leads: bool, fast: bool, error_us: int | None, pa
 
 
 @pytest.mark.parametrize("preference", ["auto", "clock"])
-def test_a_clock_that_others_contradict_does_not_serve(preference: str) -> None:
+def test_distrusted_clock_is_not_used_for_reads(preference: str) -> None:
     replica = FakeReads(closed_us=2 * NOW_US, clock_error_us=50, may_read_by_clock=False)
     for error_us in (None, 100):
         subject = reads(replica, preference, error_us)
@@ -106,27 +106,27 @@ def test_a_clock_that_others_contradict_does_not_serve(preference: str) -> None:
     assert not replica.closing
 
 
-def test_who_has_everything_need_not_wait() -> None:
+def test_up_to_date_node_does_not_wait() -> None:
     assert not reads(FakeReads(**LEADER)).waits
-    assert reads(FakeReads(has_lease=True)).waits  # it has not applied all that is committed
+    assert reads(FakeReads(has_lease=True)).waits  # some committed entries are not applied yet
     assert reads(FakeReads()).waits
-    assert reads(FakeReads(closed_us=2 * NOW_US)).waits  # nothing is known of clocks
+    assert reads(FakeReads(closed_us=2 * NOW_US)).waits  # the clock error is unknown
     assert reads(FakeReads(closed_us=2 * NOW_US), "index", 100).waits
 
 
 def test_by_the_clock_both_errors_count() -> None:
-    """The leader's clock may be ahead by the bound, and this one behind by as much."""
+    """The leader's clock may be ahead by the error bound while this node's clock is behind by as much."""
     assert reads(FakeReads(closed_us=NOW_US + 199), error_us=100).waits
     assert not reads(FakeReads(closed_us=NOW_US + 200), error_us=100).waits
     measured = FakeReads(closed_us=NOW_US + 50 + ERROR_US_MAX, clock_error_us=50)
     assert not reads(measured).waits
     measured.closed_us -= 1
     assert reads(measured).waits
-    assert reads(FakeReads(**LEADER), "clock", 100).waits  # asked to decide by the clock alone
+    assert reads(FakeReads(**LEADER), "clock", 100).waits  # configured to use only the clock
 
 
 class Barrier:
-    """One call of `barrier`, and what was answered."""
+    """One call of `barrier` and the results passed to its callback."""
 
     def __init__(self, subject: ReplicaReads) -> None:
         self.answers: list[SqlError | None] = []
@@ -157,7 +157,7 @@ def test_barrier_by_index() -> None:
 
 
 @pytest.mark.parametrize("first", ["clock", "leader"])
-def test_barrier_by_the_clock_takes_the_first_permission(first: str) -> None:
+def test_clock_barrier_passes_on_the_first_success(first: str) -> None:
     async def test() -> None:
         replica = FakeReads()
         barrier = Barrier(reads(replica, error_us=100))
@@ -173,7 +173,7 @@ def test_barrier_by_the_clock_takes_the_first_permission(first: str) -> None:
     asyncio.run(test())
 
 
-def test_barrier_by_the_clock_is_refused_by_both_only() -> None:
+def test_clock_barrier_fails_only_if_both_paths_fail() -> None:
     async def test() -> None:
         replica = FakeReads()
         barrier = Barrier(reads(replica, error_us=100))

@@ -1,6 +1,9 @@
-"""Faults on purpose: a delay is a delay in both directions, a cut is silent and then fatal, the file may change at any time.
+"""Tests of network fault injection.
 
-Method: a real loopback server that echoes, dialled through `FaultyNetwork`, with and without faults in the file.
+Goal: a delay applies in both directions, a cut link first stalls silently and later fails its connections, and the
+faults file may change at any time.
+
+Method: connect through `FaultyNetwork` to a real loopback echo server, with and without faults in the file.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 @asynccontextmanager
 async def echo(file: Path) -> AsyncIterator[tuple[Callable[[], Awaitable[Streams]], Faults]]:
-    """(connect to a peer "b" that echoes, the faults)."""
+    """Start an echo server as peer "b". Yield (a function that connects to it, the `Faults` in use)."""
 
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while (data := await reader.read(1000)) and data != b"bye":
@@ -141,7 +144,7 @@ def test_a_long_cut_ends_connections(tmp_path: Path, monkeypatch: pytest.MonkeyP
     run(test())
 
 
-def test_the_peers_end_is_seen(tmp_path: Path) -> None:
+def test_close_by_the_peer_is_detected(tmp_path: Path) -> None:
     async def test() -> None:
         async with echo(tmp_path / "faults.json") as (connect, _):
             reader, writer = await connect()
@@ -160,7 +163,7 @@ def test_the_peers_end_is_seen(tmp_path: Path) -> None:
     run(test())
 
 
-def test_a_file_that_is_none_changes_nothing(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_invalid_faults_file_changes_nothing(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     file = tmp_path / "faults.json"
     assert read_faults(file) == FaultSettings()
     write_faults(file, FaultSettings(skew_us=250_000, cut=("b",)))

@@ -1,6 +1,6 @@
-"""Bad disks on purpose: slow ones are slow for whoever waits, full ones refuse what is new and nothing else.
+"""Tests of disk fault injection: a slow disk delays only fsync callers, and a full disk rejects only growth.
 
-Method: real files; the faults are written to their file and read again as a node does it.
+Method: use real files. Faults are written to the faults file and read back as a node reads them.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def test_a_full_disk_refuses_growth_only(tmp_path: Path) -> None:
     file.allocate(4096)
     in_force(control, faults, FaultSettings(disk_full=True))
     file.write(b"reserved", 100)
-    file.synchronize()
+    file.fsync()
     file.allocate(4096)
     with pytest.raises(OSError) as grown:
         file.allocate(8192)
@@ -66,7 +66,7 @@ def test_a_slow_disk_is_slow_while_it_lasts(tmp_path: Path) -> None:
         for _ in range(2):
             ticks = loop.create_task(asyncio.sleep(0.15))
             assert await seconds() >= 0.3
-            assert ticks.done()  # nobody else waited
+            assert ticks.done()  # the event loop was not blocked
         in_force(control, faults, FaultSettings())
         assert await seconds() < 0.2
         synchronizer.close()

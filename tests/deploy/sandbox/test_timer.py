@@ -1,6 +1,8 @@
-"""The exact timer: never early, hardly late, one moment at a time; the same by the loop's own timer where there is no other.
+"""`ExactTimer` never fires early, fires only slightly late, and has one deadline at a time.
 
-Method: the median of some waits, since any single one may meet a busy machine.
+The same holds for its fallback to the event loop's timer on other platforms.
+
+Method: take the median of several waits, because any single wait may be delayed by a busy machine.
 """
 
 from __future__ import annotations
@@ -16,15 +18,15 @@ from deploy.sandbox.timer import ExactTimer
 
 
 async def _lateness(seconds: float) -> float:
-    """How much later than asked for; raises if it was early."""
+    """Return how many seconds late the timer fired, and assert that it was not early."""
     loop = asyncio.get_running_loop()
     rang: asyncio.Future[float] = loop.create_future()
     timer = ExactTimer(loop, lambda: rang.set_result(time.monotonic()))
     try:
-        moment = time.monotonic() + seconds
-        timer.set(moment + 60)
-        timer.set(moment)
-        late = await asyncio.wait_for(rang, 5) - moment
+        deadline = time.monotonic() + seconds
+        timer.set(deadline + 60)
+        timer.set(deadline)
+        late = await asyncio.wait_for(rang, 5) - deadline
     finally:
         timer.close()
     assert late >= 0
@@ -43,7 +45,7 @@ def test_never_early_and_hardly_late(system: str, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("system", ["Linux", "another"])
-def test_cleared_and_past(system: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cleared_timer_and_elapsed_deadline(system: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module.platform, "system", lambda: system)
 
     async def test() -> None:
@@ -53,7 +55,7 @@ def test_cleared_and_past(system: str, monkeypatch: pytest.MonkeyPatch) -> None:
         timer.clear()
         await asyncio.sleep(0.05)
         assert not rang
-        timer.set(time.monotonic() - 1)  # at once
+        timer.set(time.monotonic() - 1)  # fires immediately
         await asyncio.sleep(0.05)
         assert len(rang) == 1
         timer.set(time.monotonic() + 0.01)

@@ -1,7 +1,10 @@
-"""Advisory locks of a cluster: the same queues at every node, and what becomes of a node that is gone.
+"""Tests of cluster-wide advisory locks: identical wait queues on every node, and the locks of a failed node.
 
-Goal: no two sessions have a lock, whatever is cut off, late or killed, and it is not lost with a node. Method: views of one journal, which decides at once
-with the real adjudicator; time is a number, and a node that is cut off neither hears nor is heard. The bounds are the module's own.
+Goal: two sessions never hold conflicting locks, whichever node is partitioned, delayed or killed, and a failed node
+does not keep a lock forever.
+
+Method: two storage views follow one journal, which decides proposals synchronously with the real adjudicator. Time is
+simulated, and a partitioned node neither sends nor receives. The timeouts are those of the module under test.
 """
 
 from __future__ import annotations
@@ -18,17 +21,17 @@ from frontend.gateway.advisory_locks import LockKey, Ticket
 from frontend.gateway.cluster_locks import CUT_OFF_SECONDS, GONE_SECONDS, JournalledLocks
 from journal.adjudication.adjudicator import Adjudicator
 from journal.event import Event, Outcome, Proposal, Verdict
-from storage.view import View
+from storage.view import StorageView
 
 KEY = LockKey(5, 0, 1, 1)
 
 
 class Cluster:
-    """Nodes 1 and 2.
+    """A simulated cluster of nodes 1 and 2.
 
     Attributes:
-        now: seconds.
-        cut_off: nodes that are.
+        now: Simulated time in seconds.
+        cut_off: The nodes that are partitioned from the journal.
     """
 
     def __init__(self, path: Path) -> None:
@@ -37,13 +40,15 @@ class Cluster:
         self.numbers = count(1)
         self._adjudicator = Adjudicator()
         self._events: list[Event] = []
-        self.views = {node: View(path / str(node)) for node in (1, 2)}
+        self.views = {node: StorageView(path / str(node)) for node in (1, 2)}
         self.locks = {node: self.start(node) for node in self.views}
 
     def start(self, node: int) -> JournalledLocks:
-        """What a process of this node begins with."""
+        """Return the lock manager of a newly started process on `node`."""
         self.views[node].observers = ()
-        return JournalledLocks(node, lambda: next(self.numbers), self.views[node], Way(self, node), lambda: self.now)
+        return JournalledLocks(
+            node, lambda: next(self.numbers), self.views[node], JournalLink(self, node), lambda: self.now
+        )
 
     def propose(self, node: int, proposal: Proposal) -> Verdict:
         if node in self.cut_off:
@@ -65,25 +70,25 @@ class Cluster:
                     proposal.writes,
                 )
             )
-            self.hear()
+            self.deliver_events()
         return verdict
 
-    def hear(self) -> None:
-        """Each node that is not cut off has everything."""
+    def deliver_events(self) -> None:
+        """Apply all pending events on every node that is not partitioned."""
         for node, view in self.views.items():
             if node not in self.cut_off:
                 view.apply(self._events[view.frontier.position :])
 
     def pass_seconds(self, seconds: float) -> None:
-        """As the nodes live through it."""
+        """Advance the clock in steps of half a second, running each node's periodic lock check at every step."""
         for _ in range(round(seconds * 2)):
             self.now += 0.5
             for locks in self.locks.values():
-                locks.settle()
+                locks.maintain()
 
 
-class Way:
-    """Of one node to the journal."""
+class JournalLink:
+    """The connection of one node to the journal."""
 
     def __init__(self, cluster: Cluster, node: int) -> None:
         self._cluster = cluster
@@ -102,7 +107,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 class Session:
-    """Of a node: it wants the lock from now on."""
+    """A session on one node that requests the lock when it is created."""
 
     def __init__(self, cluster: Cluster, node: int, *, is_shared: bool = False) -> None:
         self.locks = cluster.locks[node]
@@ -114,7 +119,7 @@ class Session:
 
     @property
     def has_lock(self) -> bool:
-        return not self.is_lost and not self.locks.queues().before(self.ticket)
+        return not self.is_lost and not self.locks.queues().blockers(self.ticket)
 
     def leave(self) -> None:
         self.locks.leave(self.ticket, self.results.append)
@@ -130,7 +135,7 @@ def test_the_order_is_the_same_everywhere(cluster: Cluster) -> None:
     assert not any(view.observers for view in cluster.views.values()), "nobody looks where nobody has a lock"
 
 
-def test_sharers(cluster: Cluster) -> None:
+def test_exclusive_lock_waits_for_all_shared_holders(cluster: Cluster) -> None:
     first, second = (Session(cluster, node, is_shared=True) for node in (1, 2))
     alone = Session(cluster, 2)
     assert first.has_lock
@@ -141,14 +146,14 @@ def test_sharers(cluster: Cluster) -> None:
     assert alone.has_lock
 
 
-def test_a_living_node_keeps_its_locks(cluster: Cluster) -> None:
+def test_a_healthy_node_keeps_its_locks(cluster: Cluster) -> None:
     holder, waiter = Session(cluster, 1), Session(cluster, 2)
     cluster.pass_seconds(10 * GONE_SECONDS)
     assert holder.has_lock
     assert not waiter.has_lock
 
 
-def test_a_node_that_is_cut_off_lets_go_before_others_take(cluster: Cluster) -> None:
+def test_a_partitioned_node_releases_its_locks_before_others_take_them(cluster: Cluster) -> None:
     holder, waiter = Session(cluster, 1), Session(cluster, 2)
     cluster.pass_seconds(GONE_SECONDS)
     cluster.cut_off.add(1)
@@ -164,20 +169,20 @@ def test_a_node_that_is_cut_off_lets_go_before_others_take(cluster: Cluster) -> 
     assert lost_at is not None
     assert given_at - lost_at >= (GONE_SECONDS - CUT_OFF_SECONDS) / 2
     cluster.cut_off.clear()
-    cluster.hear()
+    cluster.deliver_events()
     cluster.pass_seconds(1)
     assert waiter.has_lock
     assert [ticket.process_id for ticket in cluster.locks[1].queues()] == [waiter.ticket.process_id]
 
 
-def test_who_comes_too_late_commits_nothing(cluster: Cluster) -> None:
-    """The node stood still, and does not know yet that its lock was given to somebody else."""
+def test_a_holder_that_lost_its_lock_cannot_commit(cluster: Cluster) -> None:
+    """The holder's node was paused, and does not know yet that the lock was granted to another session."""
     holder, waiter = Session(cluster, 1), Session(cluster, 2)
     snapshot = cluster.views[1].snapshot
     cluster.cut_off.add(1)
     for _ in range(round(2 * GONE_SECONDS)):
         cluster.now += 1
-        cluster.locks[2].settle()
+        cluster.locks[2].maintain()
     assert waiter.has_lock
     assert holder.has_lock, "as far as it knows"
     cluster.cut_off.clear()
@@ -189,23 +194,23 @@ def test_who_comes_too_late_commits_nothing(cluster: Cluster) -> None:
     assert holder.is_lost
 
 
-def test_a_sign_that_was_not_seen_yet_counts(cluster: Cluster) -> None:
-    """The node that would take the locks has itself stood still."""
+def test_a_heartbeat_not_yet_applied_keeps_the_lock(cluster: Cluster) -> None:
+    """The node that would take over the locks was itself paused."""
     holder, waiter = Session(cluster, 1), Session(cluster, 2)
     cluster.pass_seconds(3)
     cluster.cut_off.add(2)
     for _ in range(round(2 * GONE_SECONDS)):
         cluster.now += 1
-        cluster.locks[1].settle()
+        cluster.locks[1].maintain()
     cluster.cut_off.clear()
-    cluster.locks[2].settle()
-    cluster.hear()
+    cluster.locks[2].maintain()
+    cluster.deliver_events()
     cluster.pass_seconds(1)
     assert holder.has_lock
     assert waiter.is_lost or not waiter.has_lock
 
 
-def test_a_node_that_begins_anew_has_no_locks(cluster: Cluster) -> None:
+def test_a_restarted_node_holds_no_locks(cluster: Cluster) -> None:
     Session(cluster, 1)
     waiter = Session(cluster, 2)
     cluster.locks[1] = cluster.start(1)
@@ -213,14 +218,14 @@ def test_a_node_that_begins_anew_has_no_locks(cluster: Cluster) -> None:
     assert waiter.has_lock
 
 
-def test_without_a_majority_there_is_an_error(cluster: Cluster) -> None:
+def test_lock_request_fails_without_a_quorum(cluster: Cluster) -> None:
     cluster.cut_off.add(1)
     session = Session(cluster, 1)
     assert isinstance(session.results[0], SqlError)
     assert not cluster.locks[1].queues()
 
 
-def test_what_cannot_be_given_back_now_is_given_back_later(cluster: Cluster) -> None:
+def test_a_failed_release_is_retried(cluster: Cluster) -> None:
     holder, waiter = Session(cluster, 1), Session(cluster, 2)
     cluster.cut_off.add(1)
     holder.leave()

@@ -1,7 +1,8 @@
-"""Indexes that are built beside writers: CREATE INDEX CONCURRENTLY and ASYNC, and what others do to the table meanwhile.
+"""Tests of CREATE INDEX CONCURRENTLY and CREATE INDEX ASYNC while other sessions write to or alter the table.
 
-Method: a node of its own, stopped in the end: then its files are read, and every index is compared with its table, entry by entry (tests/indexes.py). What a client
-is told is PostgreSQL's (tests/compat/sql/index_builds.sql); several nodes, and all that can happen to them, are in the simulation (tests/simulation/sql.py).
+Method: a dedicated node is stopped after the last test. Its files are then read, and every index is compared with its
+table entry by entry (tests/indexes.py). tests/compat/sql/index_builds.sql compares the client-visible behavior with
+PostgreSQL. The simulation (tests/simulation/sql.py) covers multiple nodes and their failures.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from storage.view import View
+from storage.view import StorageView
 from tests.indexes import index_differences
 from tests.server import Server
 
@@ -31,7 +32,7 @@ Connection = psycopg.Connection[tuple[object, ...]]
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Server]:
-    """In the end its indexes are right."""
+    """Yield a node with two filled tables, and verify all of its indexes at teardown."""
     with Server() as server:
         with server.connect() as connection:
             for name, rows in (("t", ROWS), ("big", BIG_ROWS)):
@@ -41,7 +42,7 @@ def node() -> Iterator[Server]:
                 )
         yield server
         assert server.stop() == 0
-        view = View(server.data / "view")
+        view = StorageView(server.data / "view")
         try:
             assert index_differences(view) == []
         finally:
@@ -59,7 +60,10 @@ def is_valid(connection: Connection, index: str) -> object:
 
 
 class Writer(threading.Thread):
-    """Changes rows at random, until told to end. It never fails: READ COMMITTED transactions of one node wait for each other."""
+    """A thread that changes random rows until `is_ending` is set.
+
+    Its statements never fail, because READ COMMITTED transactions on one node wait for each other's row locks.
+    """
 
     def __init__(self, server: Server, number: int) -> None:
         super().__init__(daemon=True)
@@ -87,7 +91,7 @@ class Writer(threading.Thread):
             f"insert into t values ({new}, {draw(500)}, 'y{new}', {new}) on conflict (id) do nothing",
             f"update t set a = {draw(500)} where id = {row}",
             f"update t set c = -c where id = {row}",
-            "update t set a = a + 1 where id = 7",  # everybody's row
+            "update t set a = a + 1 where id = 7",  # A row that all writers contend for.
             f"delete from t where id = {row}",
             f"update t set b = 'z' || {new}, id = {new} where id = {row} and not exists (select from t where id = {new})",
         )
@@ -100,7 +104,7 @@ class Writer(threading.Thread):
         connection.execute("rollback" if draw(2) else "commit")
 
 
-def test_beside_writers(node: Server) -> None:
+def test_build_with_concurrent_writers(node: Server) -> None:
     writers = [Writer(node, number) for number in range(4)]
     for writer in writers:
         writer.start()
@@ -119,18 +123,18 @@ def test_beside_writers(node: Server) -> None:
         assert [is_valid(connection, index) for index in ("t_a", "t_b", "t_c")] == [True, True, True]
 
 
-def begun(pool: ThreadPoolExecutor, client: Connection, other: Connection, index: str) -> Future[Any]:
-    """A statement that builds an index of `big`, and is in the middle of it."""
+def start_build(pool: ThreadPoolExecutor, client: Connection, other: Connection, index: str) -> Future[Any]:
+    """Start building an index on table `big`, and return the statement's future once the build is under way."""
     building: Future[Any] = pool.submit(client.execute, f"create index concurrently {index} on big (a)")
     while not any(rows for (rows,) in other.execute("select tuples_done from pg_stat_progress_create_index")):
         assert not building.done()
     return building
 
 
-def test_a_kill_in_the_middle(node: Server) -> None:
-    """The client is gone. The node goes on where it was."""
+def test_build_resumes_after_a_kill(node: Server) -> None:
+    """The client loses its connection. The restarted node resumes the build where it stopped."""
     with ThreadPoolExecutor(1) as pool:
-        building = begun(pool, node.connect(), node.connect(), "big_killed")
+        building = start_build(pool, node.connect(), node.connect(), "big_killed")
         node.kill()
         with pytest.raises(psycopg.OperationalError):
             building.result()
@@ -141,10 +145,10 @@ def test_a_kill_in_the_middle(node: Server) -> None:
         assert is_valid(connection, "big_killed") is True
 
 
-def test_a_cancel(node: Server) -> None:
-    """The index is there, not valid, and nobody keeps it any more."""
+def test_cancel_leaves_an_invalid_index(node: Server) -> None:
+    """The index still exists, but it is invalid and writes no longer maintain it."""
     with ThreadPoolExecutor(1) as pool, node.connect() as client, node.connect() as other:
-        building = begun(pool, client, other, "big_cancelled")
+        building = start_build(pool, client, other, "big_cancelled")
         client.cancel()
         with pytest.raises(errors.QueryCanceled):
             building.result()
@@ -155,8 +159,8 @@ def test_a_cancel(node: Server) -> None:
         assert kept.fetchall() == [(False, False)]
 
 
-def test_a_writer_that_does_not_end(node: Server) -> None:
-    """The definition has to wait for it; others write on meanwhile."""
+def test_build_waits_for_an_open_writer(node: Server) -> None:
+    """The DDL waits for the open transaction, while other sessions continue to write."""
     with ThreadPoolExecutor(1) as pool, node.connect() as idle, node.connect() as client, node.connect() as other:
         idle.execute("begin")
         idle.execute("update t set a = a where id = 8")
@@ -182,7 +186,7 @@ def test_a_writer_that_does_not_end(node: Server) -> None:
         ("gone", "drop table {}", None),
     ],
 )
-def test_definitions_that_change_meanwhile(node: Server, name: str, change: str, rows: int | None) -> None:
+def test_concurrent_ddl_during_a_build(node: Server, name: str, change: str, rows: int | None) -> None:
     with node.connect() as connection, node.connect() as other:
         connection.execute(f"create table {name} as select id, a from t where false")
         connection.execute(f"insert into {name} select i, i % 500 from generate_series(1, {ROWS}) i")
@@ -203,14 +207,14 @@ def test_definitions_that_change_meanwhile(node: Server, name: str, change: str,
     "meanwhile",
     ["select 1", "alter table {0} alter a type bigint", "reindex index {0}_a", "drop index {0}_a", "duplicate"],
 )
-def test_async_answers_while_a_writer_is_open(node: Server, meanwhile: str) -> None:
+def test_async_build_returns_while_a_writer_is_open(node: Server, meanwhile: str) -> None:
     name = f"open_{meanwhile.split()[0]}"
     with node.connect() as connection, node.connect() as writer:
         connection.execute(f"create table {name} (id int primary key, a int); insert into {name} values (1, 1), (2, 2)")
         connection.execute("set statement_timeout = '30s'")
         writer.execute(f"begin; insert into {name} values (3, 3)")
         job = value(connection, f"create unique index async {name}_a on {name} (a)")
-        connection.execute(f"update {name} set a = 10 where id = 1")  # new writers are not held up either
+        connection.execute(f"update {name} set a = 10 where id = 1")  # New writers are not blocked either.
         assert value(connection, f"select status from sys.jobs where job_id = '{job}'") == "submitted"
         writer.execute(f"update {name} set a = 11 where id = 1")
         writer.execute(f"insert into {name} values (4, 3)" if meanwhile == "duplicate" else meanwhile.format(name))
@@ -230,7 +234,7 @@ def test_async_answers_while_a_writer_is_open(node: Server, meanwhile: str) -> N
 
 
 def test_a_writer_that_is_not_waited_for_cannot_commit_without_its_entries(node: Server) -> None:
-    """Under REPEATABLE READ it takes no locks, like a writer on another node."""
+    """Under REPEATABLE READ the writer takes no locks, like a writer on another node."""
     with node.connect() as connection, node.connect() as writer, node.connect() as unseen:
         connection.execute("create table fenced (a int); set statement_timeout = '30s'")
         writer.execute("begin; insert into fenced values (1)")
@@ -242,8 +246,8 @@ def test_a_writer_that_is_not_waited_for_cannot_commit_without_its_entries(node:
             unseen.execute("commit")
 
 
-def test_a_job_is_its_role_s(node: Server) -> None:
-    """As pg_stat_activity shows sessions: others see that there is something."""
+def test_job_details_are_hidden_from_other_roles(node: Server) -> None:
+    """As with sessions in pg_stat_activity, other roles see only that the job exists and its status."""
     with node.connect() as connection:
         connection.execute("create role stranger login")
         job = value(connection, "create index async t_seen on t (c)")

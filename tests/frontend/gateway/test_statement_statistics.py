@@ -1,6 +1,7 @@
-"""pg_stat_statements: how often statements ran and how long they took, for who may know.
+"""Tests of pg_stat_statements: call counts, execution times and the privileges needed to see them.
 
-Method: the extension on a real node, as tools ask it, and the collector with more statements than it keeps.
+Method: query the extension on a real node as monitoring tools do, and feed the collector more statements than it
+retains.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def server() -> Iterator[Server]:
         yield server
 
 
-def test_statements_that_differ_in_literals_are_one(server: Server) -> None:
+def test_statements_that_differ_only_in_literals_share_an_entry(server: Server) -> None:
     with server.connect() as connection, server.connect() as observer:
         simple = psycopg.ClientCursor(connection)
         simple.execute("select 'not counted'")
@@ -54,7 +55,7 @@ def test_statements_that_differ_in_literals_are_one(server: Server) -> None:
 
 
 def test_prepared_statements_are_counted_exactly(server: Server) -> None:
-    """Also those that run after numbers were forgotten, and inside of a transaction, whose COMMIT is answered later."""
+    """This includes executions after a reset, and in a transaction whose COMMIT completes asynchronously."""
     with server.connect() as connection, server.connect() as observer:
         connection.execute("set pg_stat_statements.track = 'top'")
         for count in (3, 2):
@@ -74,7 +75,7 @@ def test_prepared_statements_are_counted_exactly(server: Server) -> None:
             }
 
 
-def test_who_may_know(server: Server) -> None:
+def test_unprivileged_roles_cannot_see_query_texts_reset_or_enable_tracking(server: Server) -> None:
     with server.connect() as connection, server.connect(user="app") as other:
         connection.execute("set pg_stat_statements.track = 'all'")
         connection.execute("select 'mine'")
@@ -95,7 +96,7 @@ def test_the_view_belongs_to_the_extension(server: Server) -> None:
         assert connection.execute("select count(*) from s.pg_stat_statements").fetchone()
         dumped = run("pg_dump", server, "--schema-only")
         assert "CREATE EXTENSION IF NOT EXISTS pg_stat_statements WITH SCHEMA s" in dumped
-        assert "s.pg_stat_statements" not in dumped  # neither the view nor its rights
+        assert "s.pg_stat_statements" not in dumped  # Neither the view nor its privileges are dumped.
         connection.execute("create database source")
         with server.connect(dbname="source") as source:
             source.execute("create extension pg_stat_statements")
@@ -108,9 +109,9 @@ def test_the_view_belongs_to_the_extension(server: Server) -> None:
         connection.execute("create extension pg_stat_statements")
 
 
-def test_the_least_used_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_least_used_entries_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(statement_statistics, "STATEMENTS_MAX", 100)
-    monkeypatch.setattr(statement_statistics, "_FORGOTTEN_COUNT", 5)
+    monkeypatch.setattr(statement_statistics, "_EVICTION_COUNT", 5)
     statistics = StatementStatistics()
     for seconds in (0.001, 0.002, 0.006):
         statistics.add(1, 2, "select a", seconds)
@@ -123,8 +124,8 @@ def test_the_least_used_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     assert kept.deviation_ms == pytest.approx(math.sqrt(14 / 3))
 
 
-def test_numbers_are_those_of_all_runs() -> None:
-    """However many are put into them at a time."""
+def test_statistics_cover_all_executions() -> None:
+    """The totals do not depend on how many timings are merged into them at a time."""
     draw = random.Random(7).expovariate
     runs = [draw(1000) for _ in range(2 * LATEST_MAX + 50)]
     statistics = StatementStatistics()

@@ -1,7 +1,9 @@
-"""Who may follow: the login over HTTP, and the rights of who has logged in.
+"""Tests of authentication and authorization for change streams over HTTP.
 
-Goal: a role gets over HTTP what SELECT would give it, and nothing when that is revoked. Method: a node that wants passwords, roles with various
-rights, and streams that run while rights change.
+Goal: a role receives over HTTP only what it could SELECT, and nothing after that privilege is revoked.
+
+Method: a node that requires passwords, roles with various privileges, and streams that stay open while privileges
+change.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ import pytest
 
 from frontend.http.stream_request import PARAMETERS
 from tests.compat.test_replication_streams import ending
-from tests.frontend.http.following import TRANSPORTS, Line, Refused, follow, run
+from tests.frontend.http.stream_client import TRANSPORTS, Line, Refused, follow, run
 from tests.frontend.wire.serving import make_certificate
 from tests.server import Server
 
@@ -52,7 +54,7 @@ def server(certificate: tuple[Path, Path]) -> Iterator[Server]:
 
 
 def administrator(server: Server) -> Database:
-    """As one comes in where everybody needs a password."""
+    """Connect as the superuser through the Unix socket, which needs no password."""
     return psycopg.connect(f"host={server.data} port={server.port} user=postgres dbname=postgres", autocommit=True)
 
 
@@ -82,19 +84,21 @@ def refused(server: Server, auth: tuple[str, str] | None = ("reader", "right"), 
         (("nobody", "right"), 401),
     ],
 )
-def test_nobody_comes_in_without_a_password(server: Server, auth: tuple[str, str] | None, status: int) -> None:
+def test_requests_without_valid_credentials_are_rejected(
+    server: Server, auth: tuple[str, str] | None, status: int
+) -> None:
     assert refused(server, auth).status == status
     for path in ("health", "ready"):
         assert urllib.request.urlopen(f"http://127.0.0.1:{server.http_port}/{path}").status == 200
 
 
 @pytest.mark.parametrize("table", ["closed", "partly", "secured", "hidden.t"])
-def test_what_select_refuses_is_refused(server: Server, table: str) -> None:
+def test_streaming_a_table_requires_select_on_all_of_it(server: Server, table: str) -> None:
     found = refused(server, tables=table)
     assert (found.status, found.error["code"]) == (403, "42501")
 
 
-def test_without_tables_comes_what_the_role_may_read(server: Server, database: Database) -> None:
+def test_stream_without_a_table_list_has_only_readable_tables(server: Server, database: Database) -> None:
     async def read() -> list[Line]:
         streams = [follow(server, transport, auth=("reader", "right")) for transport in TRANSPORTS]
         for stream in streams:
@@ -117,7 +121,7 @@ def test_without_tables_comes_what_the_role_may_read(server: Server, database: D
         ("revoke usage on schema public from public", "grant usage on schema public to public"),
     ],
 )
-def test_streams_end_with_the_right_to_them(server: Server, database: Database, change: str, back: str) -> None:
+def test_streams_end_when_access_is_revoked(server: Server, database: Database, change: str, back: str) -> None:
     async def read() -> list[Line]:
         streams = [follow(server, transport, auth=("reader", "right"), tables="open") for transport in TRANSPORTS]
         for stream in streams:
@@ -132,7 +136,7 @@ def test_streams_end_with_the_right_to_them(server: Server, database: Database, 
     assert [line["error"]["code"] in ("42501", "28000") for line in told] == [True] * 3
 
 
-def test_a_stream_ends_with_its_role(server: Server, database: Database) -> None:
+def test_a_stream_ends_when_its_role_is_dropped(server: Server, database: Database) -> None:
     async def read() -> list[Line]:
         stream = follow(server, auth=("leaver", "right"))
         await anext(stream)
@@ -143,7 +147,7 @@ def test_a_stream_ends_with_its_role(server: Server, database: Database) -> None
     assert [line["error"]["code"] for line in run(read())] == ["28000"]
 
 
-def test_the_same_port_has_tls(server: Server, database: Database, certificate: tuple[Path, Path]) -> None:
+def test_the_same_port_serves_tls(server: Server, database: Database, certificate: tuple[Path, Path]) -> None:
     context = ssl.create_default_context(cafile=certificate[0])
 
     async def read() -> list[Line]:
@@ -156,8 +160,8 @@ def test_the_same_port_has_tls(server: Server, database: Database, certificate: 
     assert [len(line["changes"]) for line in run(read())] == [101] * 3
 
 
-def test_pages_from_elsewhere_get_nothing(server: Server) -> None:
-    """A browser sends the password that it knows for this address, whoever has written the page."""
+def test_cross_origin_requests_are_rejected(server: Server) -> None:
+    """A browser sends its saved credentials for this address, whichever site the page came from."""
     request = urllib.request.Request(
         f"http://127.0.0.1:{server.http_port}/v1/stream", headers={"Origin": "http://elsewhere"}
     )
@@ -196,7 +200,7 @@ def test_streams_are_listed_and_can_be_ended(server: Server, database: Database,
         database.execute("delete from open where id = 3; drop role victim")
 
 
-def test_a_replication_stream_ends_with_its_password(server: Server, database: Database) -> None:
+def test_a_replication_stream_ends_when_its_password_changes(server: Server, database: Database) -> None:
     database.execute("create role sender login replication password 'right'; create publication p")
     connection = psycopg.pq.PGconn.connect(f"{server.dsn} replication=database user=sender password=right".encode())
     connection.exec_(b"CREATE_REPLICATION_SLOT s TEMPORARY LOGICAL pgoutput")

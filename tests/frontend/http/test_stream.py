@@ -1,7 +1,9 @@
-"""The change stream over HTTP: the same gapless sequence by every transport, whatever is killed.
+"""Tests that the HTTP change stream delivers the same gapless sequence on every transport, despite crashes.
 
-Goal: a consumer that keeps the cursor of the last line that it has dealt with gets everything once and nothing twice. Method: real nodes, writers that
-work meanwhile, and consumers that break off anywhere; what they got is compared with the tables.
+Goal: a consumer that stores the cursor of the last line that it processed receives every change exactly once.
+
+Method: real nodes, concurrent writers, and consumers that disconnect at arbitrary points. The changes received are
+compared with the tables.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from typing import Any
 
 import pytest
 
-from tests.frontend.http.following import TRANSPORTS, Line, changes_until, follow, run
+from tests.frontend.http.stream_client import TRANSPORTS, Line, changes_until, follow, run
 from tests.server import Server
 from tests.soak import soak
 
@@ -32,7 +34,7 @@ def server() -> Iterator[Server]:
 
 @contextmanager
 def writers(server: Server, table: str, number: int) -> Iterator[None]:
-    """Clients that insert, update and delete rows with an id of their own."""
+    """Run `number` clients in the background that insert, update and delete rows with disjoint IDs."""
     ended = threading.Event()
 
     def write(first: int) -> None:
@@ -57,14 +59,14 @@ def writers(server: Server, table: str, number: int) -> Iterator[None]:
 
 
 async def first_of(lines: AsyncIterator[Line]) -> Line:
-    """A stream's first line, which says where it begins."""
+    """Return a stream's first line, which gives its starting point, and close the stream."""
     line = await anext(lines)
     await lines.aclose()  # type: ignore[attr-defined]
     return line
 
 
-class Copy:
-    """A table that a consumer keeps. It refuses what does not fit."""
+class TableReplica:
+    """A consumer's replica of a table. Applying a change that does not match its rows fails an assertion."""
 
     def __init__(self) -> None:
         self.rows: dict[int, Any] = {}
@@ -106,15 +108,15 @@ def test_every_transport_has_the_same_sequence(server: Server) -> None:
     by_lines, by_events, by_socket = run(read())
     assert by_lines == by_events == by_socket
     assert len(by_lines) > 100
-    copy = Copy()
+    copy = TableReplica()
     for change in by_lines:
         copy.apply(change)
     assert copy.is_table(server, "same")
 
 
 @pytest.mark.parametrize("form", ["transaction", "debezium"])
-def test_who_breaks_off_anywhere_goes_on_there(server: Server, form: str) -> None:
-    """A transaction of 2,500 rows comes in several parts, in lines of up to a thousand changes or of one."""
+def test_a_consumer_resumes_from_any_cursor(server: Server, form: str) -> None:
+    """A transaction of 2,500 rows spans several lines, each with up to 1,000 changes or with one, by format."""
     with server.connect() as connection:
         connection.execute(f"create table large_{form} (id int primary key, n int)")
         cursor = run(first_of(follow(server)))["cursor"]
@@ -140,10 +142,10 @@ def test_who_breaks_off_anywhere_goes_on_there(server: Server, form: str) -> Non
 
 @soak
 def test_node_and_consumer_are_killed(server: Server) -> None:
-    """The consumer keeps its cursor with what it has done, and is forgotten again and again."""
+    """The consumer stores its cursor together with the applied changes, and is restarted repeatedly."""
     with server.connect() as connection:
         connection.execute("create table t (id int primary key, n int)")
-    copy, cursor, ended = Copy(), "beginning", False
+    copy, cursor, ended = TableReplica(), "beginning", False
 
     async def read(lines_max: int) -> bool:
         nonlocal cursor
@@ -173,12 +175,12 @@ def test_node_and_consumer_are_killed(server: Server) -> None:
     assert copy.is_table(server, "t")
 
 
-def test_snapshot_and_what_follows_are_the_table(server: Server) -> None:
-    """Interrupted in the snapshot, while others write."""
+def test_snapshot_and_subsequent_changes_reproduce_the_table(server: Server) -> None:
+    """The consumer disconnects during the snapshot, while other clients write."""
     with server.connect() as connection:
         connection.execute("create table s (id int primary key, n int)")
         connection.execute("insert into s select g, 0 from generate_series(10000, 13000) g")
-    copy, transports, reads = Copy(), random.Random(2), 0
+    copy, transports, reads = TableReplica(), random.Random(2), 0
 
     async def read() -> None:
         nonlocal reads
@@ -212,8 +214,11 @@ def test_snapshot_and_what_follows_are_the_table(server: Server) -> None:
     assert copy.is_table(server, "s")
 
 
-def test_who_does_not_read_costs_nothing(server: Server) -> None:
-    """Its connection takes a little; the node keeps no more for it, others go on, and it gets everything when it reads again."""
+def test_a_stalled_consumer_blocks_no_writers_and_misses_nothing(server: Server) -> None:
+    """The node holds no more for a stalled consumer than its connection's small buffer.
+
+    Other clients continue, and the consumer receives everything when it reads again.
+    """
     with server.connect() as connection:
         connection.execute("create table slow (id int primary key, filler text)")
         sleeper = socket.create_connection(("127.0.0.1", server.http_port))
@@ -231,7 +236,7 @@ def test_who_does_not_read_costs_nothing(server: Server) -> None:
     assert received.count(b'"op":"insert"') == 201
 
 
-def test_a_node_that_stops_says_farewell(server: Server) -> None:
+def test_streams_end_cleanly_when_the_node_stops(server: Server) -> None:
     async def read() -> None:
         streams = [follow(server, transport) for transport in TRANSPORTS]
         for stream in streams:
@@ -244,7 +249,7 @@ def test_a_node_that_stops_says_farewell(server: Server) -> None:
     server.start()
 
 
-def test_heartbeats_tell_how_far_everything_is_known(server: Server) -> None:
+def test_heartbeats_report_how_far_the_stream_is_complete(server: Server) -> None:
     async def read() -> tuple[Line, Line]:
         stream = follow(server, tables="quiet", heartbeat="0.1")
         first = await anext(stream)
@@ -291,10 +296,13 @@ VALUES = [
     ("date[]", "'{1970-01-02}'", ["1970-01-02"], [1], [1]),
     ("text", "null", None, None, None),
 ]
-"""Type, literal, and what it is in the formats transaction, debezium and dsql: by docs/stream.md and Debezium's documentation."""
+"""Type, literal, and the expected value in the formats transaction, debezium and dsql.
+
+The values follow docs/stream.md and Debezium's documentation.
+"""
 
 
-def test_values_are_what_the_page_says(server: Server) -> None:
+def test_values_are_encoded_as_documented(server: Server) -> None:
     columns = ", ".join([f"c{place} {each[0]}" for place, each in enumerate(VALUES)])
 
     async def read() -> list[Line]:
@@ -312,8 +320,8 @@ def test_values_are_what_the_page_says(server: Server) -> None:
         assert list(row.values()) == [each[2 + number] for each in VALUES]
 
 
-def test_messages_come_once_each(server: Server) -> None:
-    """With what the client had to say of the transaction."""
+def test_logical_messages_are_delivered_once_each(server: Server) -> None:
+    """The stream also carries the metadata that the client attached to the transaction."""
 
     async def read() -> tuple[Line, list[Line]]:
         begin = (await first_of(follow(server)))["cursor"]
@@ -325,7 +333,7 @@ def test_messages_come_once_each(server: Server) -> None:
         whole = follow(server, begin=begin)
         await anext(whole)
         single = []
-        for _ in range(3):  # each time from behind the line before
+        for _ in range(3):  # Each stream resumes after the previous line.
             lines = follow(server, begin=begin, format="debezium")
             while "op" not in (line := await anext(lines)):
                 pass

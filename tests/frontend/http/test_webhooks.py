@@ -1,7 +1,9 @@
-"""Webhooks: the node sends to whoever has said where.
+"""Tests of webhooks, by which the node pushes changes to a registered URL.
 
-Goal: a receiver gets every change in order, signed, through its own failures and those of nodes; what it never took can be sent again. Method: a receiver
-that answers as it is told, and real nodes that are killed.
+Goal: a receiver gets every change in order and signed, despite its own failures and those of nodes. Requests that it
+never accepted can be resent.
+
+Method: a receiver whose response status the test controls, and real nodes that are killed.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import pytest
 
 from deploy.certificates import CA_CERTIFICATE, make_authority, make_node
 from frontend.stream.slots import SLOTS_MAX
-from tests.frontend.http.receiving import Receiver
+from tests.frontend.http.webhook_receiver import Receiver
 from tests.oracle import Oracle
 from tests.server import Server
 
@@ -33,7 +35,7 @@ def receiver() -> Iterator[Receiver]:
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """One that the node's machine trusts, and the certificate of a receiver."""
+    """Return a directory with a certificate authority that the node trusts, and a receiver certificate signed by it."""
     directory = tmp_path_factory.mktemp("authority")
     make_authority(directory)
     make_node("receiver", ["127.0.0.1"], directory, directory)
@@ -58,12 +60,12 @@ def wait_for(condition: Callable[[], bool]) -> None:
 
 
 def shown_error(connection: psycopg.Connection) -> str | None:
-    """What the only webhook's last attempt failed with; None: nothing has failed that the node has heard of."""
+    """Return the error of the only webhook's last attempt, or None if the node has recorded no failed attempt."""
     row = connection.execute("select error from sys.webhooks where failed_attempts > 0").fetchone()
     return row and str(row[0])
 
 
-def test_everything_arrives_in_order_whatever_fails(server: Server, receiver: Receiver) -> None:
+def test_all_changes_arrive_in_order_despite_failures(server: Server, receiver: Receiver) -> None:
     with server.connect() as connection:
         row = connection.execute("select sys.create_webhook('hook', %s, 't')", (receiver.url,)).fetchone()
         assert row is not None
@@ -97,7 +99,7 @@ def test_everything_arrives_in_order_whatever_fails(server: Server, receiver: Re
         connection.execute("delete from t")
 
 
-def test_receivers_are_known_by_their_certificates(server: Server, receiver: Receiver, authority: Path) -> None:
+def test_receiver_certificates_are_verified(server: Server, receiver: Receiver, authority: Path) -> None:
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(authority / "receiver.pem", authority / "receiver.key")
     receiver.server.socket = context.wrap_socket(receiver.server.socket, server_side=True)
@@ -115,7 +117,7 @@ def test_receivers_are_known_by_their_certificates(server: Server, receiver: Rec
     assert len(receiver.bodies) == 1
 
 
-def test_what_never_arrived_can_be_sent_again(server: Server, receiver: Receiver) -> None:
+def test_failed_deliveries_can_be_resent(server: Server, receiver: Receiver) -> None:
     receiver.status = 500
     with server.connect() as connection:
         connection.execute("select sys.create_webhook('strict', %s, 't', attempts => 2)", (receiver.url,))
@@ -148,14 +150,14 @@ def test_what_never_arrived_can_be_sent_again(server: Server, receiver: Receiver
         ("resend_webhook_failures('x')", "42704"),
     ],
 )
-def test_what_cannot_be(server: Server, call: str, state: str) -> None:
+def test_invalid_calls_are_rejected(server: Server, call: str, state: str) -> None:
     with server.connect() as connection:
         with pytest.raises(psycopg.Error) as raised:
             connection.execute(f"select sys.{call}")
         assert raised.value.sqlstate == state
 
 
-def test_only_superusers_may(server: Server) -> None:
+def test_only_superusers_can_create_webhooks(server: Server) -> None:
     with server.connect() as connection:
         connection.execute("create role plain; set role plain")
         with pytest.raises(psycopg.errors.InsufficientPrivilege):
@@ -212,7 +214,7 @@ def test_changes_roll_back_with_their_transaction_and_savepoint(server: Server, 
         connection.execute("begin; select sys.drop_webhook('kept'); rollback")
         assert names(other) == ["kept"]
 
-        # The sender records its progress while a transaction replaces the webhook: that is no conflict.
+        # The sender records its progress while a transaction replaces the webhook. This must not cause a conflict.
         connection.execute("begin; select sys.drop_webhook('kept')")
         connection.execute("select sys.create_webhook('kept', 'https://x', 't')")
         progress = "select confirmed_flush_lsn from pg_replication_slots"

@@ -1,7 +1,7 @@
-"""What all sessions share is not left in the middle: the iterator by which a view reads rows.
+"""Tests that a statement is not preempted while it uses shared state, such as a storage view's row iterator.
 
-Method: a view whose shared iterator looks, at each of its moves, whether a statement with these frames on its stack could be halted. Others would read by the same
-iterator then, and move it.
+Method: the view's shared iterator is wrapped to check, on every call, whether a statement with the current stack frames
+could be preempted. If it could, other sessions would use the same iterator and move it.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ import pytest
 from frontend.offload import worker_pool
 from frontend.offload.interruptible import NOT_PREEMPTIBLE, PREEMPTIBLE, is_preemptible
 from frontend.offload.tasks import TaskRunner
-from storage.view import View
+from storage.view import StorageView
 from tests.server import Server
 from tests.storage.test_view import END, KEYS, PREFIX, events_of
 
 
 class WatchedIterator:
-    """RocksDB's, and a list of who moved or asked it: True where he cannot be halted."""
+    """A wrapper of a RocksDB iterator that records, for each call, whether the caller is safe from preemption."""
 
     def __init__(self, iterator: Any, undivided: list[bool]) -> None:
         self._iterator = iterator
@@ -40,7 +40,7 @@ class WatchedIterator:
 
 
 class WatchedDatabase:
-    """A database that gives such iterators."""
+    """A wrapper of a RocksDB database that returns `WatchedIterator` objects."""
 
     def __init__(self, database: Any) -> None:
         self._database = database
@@ -53,12 +53,12 @@ class WatchedDatabase:
         return WatchedIterator(self._database.iter(), self.undivided)
 
 
-def test_nobody_is_halted_while_he_reads_by_the_shared_iterator(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+def test_a_statement_is_not_preempted_while_it_uses_the_shared_iterator(tmp_path: Path) -> None:
+    view = StorageView(tmp_path / "view")
     for item in events_of([{number: b"x"} for number in range(len(KEYS))]):
         view.apply([item])
     view.close()
-    view = View(tmp_path / "view")  # which has nothing in memory
+    view = StorageView(tmp_path / "view")  # Reopen the view so that nothing is cached in memory.
     database = view.store.database = WatchedDatabase(view.store.database)
     snapshot = view.snapshot
     assert view.store.get(KEYS[2], snapshot) == b"x"
@@ -71,7 +71,7 @@ def test_nobody_is_halted_while_he_reads_by_the_shared_iterator(tmp_path: Path) 
 
 
 def test_every_listed_module_exists() -> None:
-    """A module that is renamed must not lose its place in either list unnoticed."""
+    """Renaming a module must not silently drop it from either list."""
     assert [name for name in PREEMPTIBLE | NOT_PREEMPTIBLE if find_spec(name) is None] == []
 
 
@@ -101,12 +101,12 @@ def test_preemption_does_not_depend_on_the_installation_directory(tmp_path: Path
 def test_a_statement_is_not_forked_while_its_wait_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
     """The watchdog may tick while the wait's signal passes through the plan. A worker would never get the verdict."""
     session = Mock(tasks=TaskRunner(Mock()))
-    monkeypatch.setattr(worker_pool, "at_work", lambda frame: session)
-    monkeypatch.setattr(worker_pool.Copies, "fork", fork := Mock(return_value=None))
+    monkeypatch.setattr(worker_pool, "offloadable_session", lambda frame: session)
+    monkeypatch.setattr(worker_pool.WorkerPool, "fork", fork := Mock(return_value=None))
     steps = session.tasks.in_node(seconds for seconds in (1.0,))
     next(steps)
-    worker_pool.Copies(1).leave(None)
+    worker_pool.WorkerPool(1).offload(None)
     fork.assert_not_called()
     assert list(steps) == []
-    worker_pool.Copies(1).leave(None)
+    worker_pool.WorkerPool(1).offload(None)
     fork.assert_called_once()

@@ -1,8 +1,8 @@
-"""Goal: the loop that serves all sessions makes no large value, and every other process does.
+"""Tests that the event loop that serves all sessions never builds a large value, while other processes may.
 
-Method: functions that can make a large value from small arguments are called with the guard on and off. The sizes follow from the
-arguments, and the bound is `VALUE_BYTES_MAX`. With BOREAL_SOAK=1 every function that there is gets arguments that would make it grow, so
-that a new one without a size rule is found.
+Method: call functions that can build a large value from small arguments, with the size guard on and off. The result
+sizes follow from the arguments, and the limit is `VALUE_BYTES_MAX`. With BOREAL_SOAK=1, every function is called with
+arguments that could make its result grow, to find new functions that lack a size check.
 """
 
 from __future__ import annotations
@@ -37,30 +37,30 @@ def serving_loop() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("serving_loop")
-def test_the_bound_itself_is_allowed_and_what_is_above_raises() -> None:
-    large_values.heavy(large_values.VALUE_BYTES_MAX)
-    with pytest.raises(large_values.Heavy) as raised:
-        large_values.heavy(large_values.VALUE_BYTES_MAX + 1)
+def test_the_limit_is_allowed_and_one_more_byte_raises() -> None:
+    large_values.check_value_size(large_values.VALUE_BYTES_MAX)
+    with pytest.raises(large_values.ValueTooLarge) as raised:
+        large_values.check_value_size(large_values.VALUE_BYTES_MAX + 1)
     assert raised.value.size_bytes == large_values.VALUE_BYTES_MAX + 1
 
 
 @pytest.mark.usefixtures("serving_loop")
-def test_numbers_above_a_thousand_digits_are_heavy() -> None:
-    large_values.heavy_digits(1000)
-    with pytest.raises(large_values.Heavy):
-        large_values.heavy_digits(1100)
+def test_numbers_above_a_thousand_digits_are_too_large() -> None:
+    large_values.check_numeric_size(1000)
+    with pytest.raises(large_values.ValueTooLarge):
+        large_values.check_numeric_size(1100)
 
 
 @pytest.mark.usefixtures("serving_loop")
-def test_a_handler_for_errors_does_not_take_it_for_one() -> None:
-    with pytest.raises(large_values.Heavy):
+def test_value_too_large_is_not_caught_by_except_exception() -> None:
+    with pytest.raises(large_values.ValueTooLarge):
         try:
             strings.repeat("x", 900_000_000)
         except Exception:
             pytest.fail("Heavy was taken for an error")
 
 
-def test_elsewhere_large_values_are_made() -> None:
+def test_large_values_are_built_without_the_guard() -> None:
     assert len(strings.repeat("ab", 1 << 20)) == 2 << 20
 
 
@@ -89,14 +89,14 @@ GROWING: list[tuple[str, tuple[Argument, ...]]] = [
 
 
 @pytest.mark.parametrize(("signature", "arguments"), GROWING, ids=[signature for signature, _ in GROWING])
-def test_what_grows_is_asked_before(signature: str, arguments: tuple[Argument, ...]) -> None:
-    """In the serving loop it is left; elsewhere it is made."""
+def test_result_size_is_checked_in_advance(signature: str, arguments: tuple[Argument, ...]) -> None:
+    """With the event loop guard on, the call raises ValueTooLarge. Without the guard, it builds the value."""
     returns = "_int4" if "array" in signature else None
     made = ours(signature, arguments, returns)
     assert isinstance(made, str)
     large_values.guard_loop()
     try:
-        with pytest.raises(large_values.Heavy):
+        with pytest.raises(large_values.ValueTooLarge):
             ours(signature, arguments, returns)
     finally:
         large_values.release_loop()
@@ -107,7 +107,7 @@ def test_what_grows_is_asked_before(signature: str, arguments: tuple[Argument, .
     "signature",
     ["string_agg(text,text)", "array_agg(anynonarray)", "json_agg(anyelement)", "jsonb_object_agg(any,any)"],
 )
-def test_aggregates_are_asked_when_they_join(signature: str) -> None:
+def test_aggregates_check_the_size_of_their_final_result(signature: str) -> None:
     implementation = AGGREGATES[signature]
     keywords: dict[str, Any] = {"argument_types": (oids.TEXT, oids.TEXT), "result_type": oids.TEXT}
     state = implementation.create(
@@ -116,13 +116,13 @@ def test_aggregates_are_asked_when_they_join(signature: str) -> None:
     row = ("x" * 10, ", ")[: signature.count(",") + 1]
     for _ in range(150_000):
         state.add(*row)
-    with pytest.raises(large_values.Heavy):
+    with pytest.raises(large_values.ValueTooLarge):
         state.result()
 
 
-def test_postgresqls_limit() -> None:
+def test_postgresql_size_limit_is_enforced() -> None:
     with pytest.raises(SqlError) as raised:
-        size_limits.limited(1 << 30)
+        size_limits.check_value_size(1 << 30)
     assert raised.value.sqlstate == "54000"
 
 
@@ -157,8 +157,8 @@ _TRIES_MAX = 12
 @pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
 @pytest.mark.timeout(1200)
 @pytest.mark.usefixtures("serving_loop")
-def test_no_function_makes_a_large_value_unasked() -> None:
-    """Every scalar function, with some of all combinations of arguments of which one or the other would make it grow."""
+def test_no_function_builds_a_large_value_without_a_size_check() -> None:
+    """Call every scalar function with a sample of argument combinations that could make its result grow."""
     called, unasked = 0, set()
     for signature in SCALARS:
         proc = procs.proc_by_signature(signature)
@@ -172,10 +172,10 @@ def test_no_function_makes_a_large_value_unasked() -> None:
             try:
                 made = ours(signature, arguments)
             except (
-                large_values.Heavy,
+                large_values.ValueTooLarge,
                 TypeError,
                 AssertionError,
-            ):  # asked; or a polymorphic function that these types do not fit
+            ):  # The size was checked, or the argument types do not fit a polymorphic function.
                 continue
             given = sum(len(argument if isinstance(argument, str) else str(argument)) for argument in arguments)
             if isinstance(made, str) and len(made) > large_values.VALUE_BYTES_MAX + 2 * given:

@@ -1,7 +1,8 @@
-"""A statement may be halted, or left for a copy, at any tick of the watchdog: its transaction and its scans stay whole.
+"""Tests that a statement's transaction and scans stay intact if it is preempted or offloaded at any watchdog tick.
 
-Method: a node whose watchdog stops whatever is at work at every tick, and some hundred rounds of statements whose results are known. Where the
-ticks fall is chance, so a fault shows in most runs and not in all. The soak has twenty times as many rounds.
+Method: a node whose watchdog interrupts the running statement at every tick executes a few hundred rounds of statements
+with known results. The ticks fall at random points, so a bug shows in most runs but not in all. The soak run has twenty
+times as many rounds.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def test_own_rows_are_read_once_each(node: Server) -> None:
             connection.execute("rollback")
 
 
-def test_nothing_survives_rollback_to_where_writes_are_on_disk(node: Server) -> None:
+def test_rollback_to_savepoint_undoes_all_spilled_writes(node: Server) -> None:
     with node.connect() as connection:
         connection.execute("create table undone (id int primary key); create table filler (pad text)")
         connection.execute("begin")
@@ -56,7 +57,7 @@ def test_nothing_survives_rollback_to_where_writes_are_on_disk(node: Server) -> 
         connection.execute("rollback")
 
 
-def test_scans_have_no_gaps_while_loaded_rows_move_to_their_place(node: Server) -> None:
+def test_scans_have_no_gaps_while_staged_writes_are_merged(node: Server) -> None:
     newest = "select max(id) - min(id) + 1, count(v) from (select id, v from moved order by id desc limit 4000) rows"
     is_loaded = Event()
 
@@ -80,8 +81,8 @@ def test_scans_have_no_gaps_while_loaded_rows_move_to_their_place(node: Server) 
             reader.result()
 
 
-def test_what_the_node_does_for_a_statement_is_not_left_halfway(node: Server) -> None:
-    """A copy would wait for ever for a verdict that comes to the node."""
+def test_a_statement_is_not_offloaded_while_the_node_acts_on_its_behalf(node: Server) -> None:
+    """A forked worker would wait forever for a verdict that is delivered to the node process."""
     with node.connect() as connection:
         connection.execute("set statement_timeout = '60s'")
         for _ in range(150 * SCALE):

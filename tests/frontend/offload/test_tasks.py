@@ -1,7 +1,7 @@
-"""Tasks: slices, cancels, time limits, sleeping and parking, without a session or a network.
+"""Tests of tasks without a session or a network: time slices, cancellation, deadlines, sleeping and parking.
 
-Method: generators that record what they do, driven by a `TaskRunner` on an event loop and a connection that only notes what it is
-told. The contract is the module header of frontend/offload/tasks.py.
+Method: a `TaskRunner` on an event loop drives generators that record their progress. A fake connection records the
+calls that it receives. The contract is the module docstring of frontend/offload/tasks.py.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Bench:
         self.runner = TaskRunner(self.connection)  # type: ignore[arg-type]
 
     def run(self, seconds: float = 0.02) -> None:
-        """Let the loop work until the task is done, or so long."""
+        """Run the event loop until the task is done, or for at most `seconds`."""
         end = time.monotonic() + seconds
         while self.runner.running and time.monotonic() < end:
             self.loop.run_until_complete(asyncio.sleep(0.001))
@@ -73,7 +73,7 @@ def work(done: list[Any], seconds: float) -> Steps:
     done.append("worked")
 
 
-def test_short_work_never_leaves_its_message(bench: Bench) -> None:
+def test_short_work_completes_without_suspending_the_connection(bench: Bench) -> None:
     done: list[Any] = []
     bench.runner.start(work(done, 0.0))
     assert done == ["worked"]
@@ -92,7 +92,7 @@ def test_an_error_of_the_first_slice_is_raised(bench: Bench) -> None:
     assert bench.connection.told == []
 
 
-def test_long_work_goes_on_in_slices(bench: Bench) -> None:
+def test_long_work_continues_in_time_slices(bench: Bench) -> None:
     done: list[Any] = []
     others = 0
 
@@ -108,10 +108,10 @@ def test_long_work_goes_on_in_slices(bench: Bench) -> None:
     bench.run(1.0)
     assert done == ["worked"]
     assert bench.connection.told == ["suspend", "resume"]
-    assert others >= 3  # of thirty slices, each of which may take longer where others use the processors
+    assert others >= 3  # Nominally 30 slices, but each may take longer on a busy machine.
 
 
-def test_a_later_error_resumes_with_it(bench: Bench) -> None:
+def test_a_later_error_is_passed_to_resume(bench: Bench) -> None:
     def fail() -> Steps:
         yield Sleep(0.002)
         raise SqlError("22012", "division by zero")
@@ -129,10 +129,10 @@ def test_other_exceptions_are_internal_errors(bench: Bench, caplog: pytest.LogCa
     with pytest.raises(SqlError) as raised:
         bench.runner.start(fail())
     assert raised.value.sqlstate == "XX000"
-    assert "not the client's" in caplog.text
+    assert "failed with an internal error" in caplog.text
 
 
-def test_what_stops_the_node_is_not_swallowed(bench: Bench) -> None:
+def test_node_fatal_errors_are_not_swallowed(bench: Bench) -> None:
     class Broken(NodeFatal):
         pass
 
@@ -169,14 +169,14 @@ def test_cancel_while_working(bench: Bench) -> None:
     assert bench.error.message == "canceling statement due to user request"
 
 
-def test_cancel_is_forgotten_with_its_task(bench: Bench) -> None:
+def test_cancel_does_not_outlive_its_task(bench: Bench) -> None:
     bench.runner.start(work([], 60))
     bench.runner.interrupt(cancelled())
     bench.runner.abandon()
     done: list[Any] = []
     bench.runner.start(work(done, 0.0))
     assert done == ["worked"]
-    bench.runner.interrupt(cancelled())  # nothing runs
+    bench.runner.interrupt(cancelled())  # No task is running.
     bench.runner.start(work(done, 0.0))
     assert done == ["worked", "worked"]
 
@@ -249,12 +249,12 @@ def test_wake_ends_a_sleep_once(bench: Bench) -> None:
     bench.runner.wake()
     assert done == ["first"]
     bench.run(0.01)
-    assert done == ["first"]  # the first sleep's timer is gone
+    assert done == ["first"]  # The first sleep's timer was canceled.
     bench.run(0.2)
     assert done == ["first", "second"]
 
 
-def test_writable_only_wakes_who_waits_for_it(bench: Bench) -> None:
+def test_writable_wakes_only_a_task_that_waits_for_it(bench: Bench) -> None:
     done: list[Any] = []
 
     def steps() -> Steps:
@@ -311,11 +311,11 @@ def test_abandoned_tasks_clean_up(bench: Bench) -> None:
 
 
 def deep(bench: Bench, done: list[Any], seconds: float = 60.0) -> Steps:
-    """Waits where no generator could: in a function that C code calls."""
+    """Suspend the task where a generator cannot yield: in a function called from C code."""
 
     def key(value: int) -> int:
         done.append(value)
-        bench.runner.stand_still(seconds)
+        bench.runner.wait_for_wake(seconds)
         return value
 
     try:
@@ -325,7 +325,7 @@ def deep(bench: Bench, done: list[Any], seconds: float = 60.0) -> Steps:
         done.append("cleaned")
 
 
-def test_standing_still(bench: Bench) -> None:
+def test_task_is_suspended_inside_a_nested_call(bench: Bench) -> None:
     done: list[Any] = []
     bench.runner.start(deep(bench, done))
     assert (done, bench.connection.told) == ([3], ["suspend"])
@@ -336,7 +336,7 @@ def test_standing_still(bench: Bench) -> None:
     assert bench.connection.told == ["suspend", "resume"]
 
 
-def test_standing_still_ends_by_itself(bench: Bench) -> None:
+def test_suspension_ends_at_its_timeout(bench: Bench) -> None:
     done: list[Any] = []
     bench.runner.start(deep(bench, done, 0.001))
     bench.run(5.0)
@@ -344,7 +344,7 @@ def test_standing_still_ends_by_itself(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("how", ["cancel", "deadline", "abandon"])
-def test_who_stands_still_can_be_ended(bench: Bench, how: str) -> None:
+def test_a_suspended_task_can_be_ended(bench: Bench, how: str) -> None:
     done: list[Any] = []
     if how == "deadline":
         bench.runner.deadline = time.perf_counter() + 0.3
@@ -357,25 +357,25 @@ def test_who_stands_still_can_be_ended(bench: Bench, how: str) -> None:
     assert done == [3, "cleaned"]
     if how != "abandon":
         assert bench.error.sqlstate == "57014"
-    bench.runner.wake()  # whoever was to call comes too late
+    bench.runner.wake()  # A late wake-up has no effect.
     bench.runner.start(work(done, 0.0))
     assert done[2:] == ["worked"]
 
 
-def test_tasks_stand_still_beside_and_inside_of_each_other(bench: Bench) -> None:
-    """A task may be begun, and woken, by what another one does; each goes on where it was."""
+def test_tasks_can_be_suspended_concurrently_and_nested(bench: Bench) -> None:
+    """One task may start or wake another, and each resumes where it was suspended."""
     others = [TaskRunner(bench.connection) for _ in range(20)]  # type: ignore[arg-type]
     done: list[Any] = []
 
     def inner(number: int) -> Steps:
-        others[number].stand_still(60.0)
+        others[number].wait_for_wake(60.0)
         done.append(number)
         yield TICK
 
     def outer() -> Steps:
         for number, runner in enumerate(others):
             runner.start(inner(number))
-        bench.runner.stand_still(60.0)
+        bench.runner.wait_for_wake(60.0)
         for runner in reversed(others[10:]):
             runner.wake()
         done.append("outer")
@@ -388,13 +388,15 @@ def test_tasks_stand_still_beside_and_inside_of_each_other(bench: Bench) -> None
     assert done == [*range(10), *range(19, 9, -1), "outer"]
 
 
-def test_only_a_task_stands_still(bench: Bench) -> None:
+def test_suspending_outside_a_task_raises(bench: Bench) -> None:
     with pytest.raises(RuntimeError):
-        bench.runner.stand_still(1.0)
+        bench.runner.wait_for_wake(1.0)
 
 
-def test_no_task_takes_the_place_of_the_event_loop(bench: Bench) -> None:
-    """Whoever has begun a stack, and whoever goes on with it: libuv's frames stay where its own pointers look for them."""
+def test_a_task_does_not_displace_the_event_loop_stack(bench: Bench) -> None:
+    """Wherever a task's greenlet is started or resumed, libuv's stack frames stay where libuv's pointers expect
+    them.
+    """
     saved: list[int] = []
 
     def steps() -> Steps:
@@ -406,13 +408,13 @@ def test_no_task_takes_the_place_of_the_event_loop(bench: Bench) -> None:
 
     class Wakes(asyncio.Protocol):
         def data_received(self, data: bytes) -> None:
-            runner.wake()  # libuv calls from the function that waits for events, which has the largest frame
+            runner.wake()  # libuv calls this from its polling function, which has the largest stack frame.
             woken.set()
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
         bench.connection.loop = loop
-        runner.start(steps())  # called from where there is next to nothing on the stack
+        runner.start(steps())  # Called with an almost empty stack.
         server = await loop.create_server(Wakes, "127.0.0.1", 0)
         _, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
         writer.write(b"x")
@@ -428,14 +430,14 @@ def test_no_task_takes_the_place_of_the_event_loop(bench: Bench) -> None:
     assert saved == [0, 0]
 
 
-def test_who_waits_in_the_middle_of_anything_can_be_ended_and_takes_nobodys_wake(bench: Bench) -> None:
-    """Also inside of functions that try things out, and take an SqlError for an answer."""
+def test_a_preempted_task_can_be_canceled_and_keeps_its_pending_wake_up(bench: Bench) -> None:
+    """The cancellation also passes through functions that catch SqlError and treat it as a result."""
     done: list[str] = []
 
     def steps(seconds: float) -> Steps:
-        bench.runner.wake()  # for the PARK that follows
+        bench.runner.wake()  # This wake-up is for the PARK that follows.
         try:
-            bench.runner.give_way(seconds)
+            bench.runner.preempt(seconds)
             done.append("went on")
         except SqlError:
             done.append("took it for an answer")

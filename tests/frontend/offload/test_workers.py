@@ -1,10 +1,13 @@
-"""Long and heavy statements run in copies of the node, and nobody can tell by their answers.
+"""Tests that long or expensive statements run in forked workers, with the same results as in the node process.
 
-Goal: while one session's statement takes its time, others are served; it ends at once when it is to end; and what it returns,
-writes, draws and sets is what it would be in the node. Method: a real process whose statements leave it (a) when they prove heavy,
-(b) always, in the soak only. Expected values are computed here, or follow from SQL.
+Goal: other sessions are served while one statement runs long. That statement ends immediately when it is canceled. Its
+results, writes, sequence values and setting changes are the same as without offloading.
 
-`HEAVY` is a regular expression that backtracks 1.6^n times for its back reference: one call into C, which nothing interrupts but `kill -9`.
+Method: a real process offloads statements (a) when they turn out to be expensive, or (b) always, in the soak run only.
+Expected values are computed here or follow from the SQL.
+
+`HEAVY` is a regular expression whose back reference makes it backtrack 1.6^n times. Matching it is a single call into
+C, which only `kill -9` can interrupt.
 """
 
 from __future__ import annotations
@@ -28,21 +31,24 @@ from psycopg import errors, pq
 from frontend.offload import offloadable
 from frontend.offload import worker_pool as offload_copies
 from frontend.offload.tasks import TICK
-from frontend.offload.worker_pool import Copies
+from frontend.offload.worker_pool import WorkerPool
 from frontend.sql.executor.state import Sleep
 from tests.server import Server
 from tests.soak import soak
 
-pytestmark = pytest.mark.xdist_group("offload")  # one node for all of them
+pytestmark = pytest.mark.xdist_group("offload")  # The tests share one node.
 
 HEAVY = r"(repeat('a', {}) || 'b') ~ '^(a|aa)+(x?)\2$'"
 SHORT = HEAVY.format(24)
 ENDLESS = HEAVY.format(100)
 ENDED_SECONDS_MAX = 60.0
-"""`ENDLESS` would take for ever; other tests may hold the cores."""
+"""A generous timeout, because other tests may occupy the CPUs. `ENDLESS` would never finish."""
 
 WAIT_SHARE_MAX = 0.8
-"""Of a statement's time another session may wait so much at once. Where the statement does not give way, it is nearly all."""
+"""The longest single wait allowed for another session, as a fraction of the statement's run time.
+
+A statement that never yields makes it nearly 1.
+"""
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
@@ -78,15 +84,17 @@ def wait_until(holds: Callable[[], bool]) -> None:
         time.sleep(0.01)
 
 
-def copies_of(node: Server) -> list[int]:
+def worker_pids(node: Server) -> list[int]:
     assert node.process is not None
     children = Path(f"/proc/{node.process.pid}/task/{node.process.pid}/children").read_text().split()
     return [int(child) for child in children]
 
 
 def longest_wait_share(node: Server, probe: Connection, run: Callable[[], object]) -> float:
-    """The longest that another session's point read took while something ran, as a part of the time that it ran. Only as long as the node
-    itself worked meanwhile: others may have the processors."""
+    """Return the highest latency of a point read on `probe` during `run`, as a fraction of the duration of `run`.
+
+    A latency counts only up to the time for which the node was busy, because other processes may occupy the CPUs.
+    """
     probe.execute("select b from t where a = 1")
     began = asked = time.monotonic()
     before = node.busy_seconds
@@ -98,15 +106,15 @@ def longest_wait_share(node: Server, probe: Connection, run: Callable[[], object
             answered, busy = time.monotonic(), node.busy_seconds
             longest = max(longest, min(answered - asked, busy - before))
             asked, before = answered, busy
-    running.result()  # raises what it has raised
+    running.result()  # Re-raise any exception from `run`.
     return longest / (asked - began)
 
 
-# ── others are served ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── Other sessions are served ────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.parametrize("prepared", [False, True], ids=["simple", "extended"])
-def test_others_are_served_while_a_statement_does_not_give_way(
+def test_others_are_served_while_a_statement_does_not_yield(
     node: Server, connection: Connection, prepared: bool
 ) -> None:
     with node.connect() as probe, node.connect(prepare_threshold=0 if prepared else None) as hostile:
@@ -127,7 +135,7 @@ def test_others_are_served_while_a_statement_does_not_give_way(
         hostile.cancel()
         thread.join(ENDED_SECONDS_MAX)
         assert not thread.is_alive()
-        wait_until(lambda: not copies_of(node))
+        wait_until(lambda: not worker_pids(node))
         assert hostile.execute("select 1").fetchone() == (1,)
 
 
@@ -143,7 +151,9 @@ def test_others_are_served_while_a_statement_does_not_give_way(
     ],
     ids=lambda text: text.split()[0],
 )
-def test_others_are_served_while_a_command_does_not_give_way(node: Server, connection: Connection, text: str) -> None:
+def test_others_are_served_while_a_utility_statement_does_not_yield(
+    node: Server, connection: Connection, text: str
+) -> None:
     with node.connect() as probe:
         connection.execute(f"prepare endless as select {ENDLESS}")
         connection.execute("set statement_timeout = 500")
@@ -159,44 +169,44 @@ def test_others_are_served_while_a_command_does_not_give_way(node: Server, conne
         assert longest_wait_share(node, probe, run) < WAIT_SHARE_MAX
 
 
-def test_a_prepared_statement_that_waits_and_proves_heavy_is_answered_whole(
+def test_a_prepared_statement_that_waits_and_is_then_offloaded_returns_its_full_result(
     node: Server, connection: Connection
 ) -> None:
-    """The node has no value of the new sequence yet, so the statement waits for one before it turns out heavy."""
+    """The node has no values of the new sequence yet, so the statement waits for one before it is offloaded."""
     connection.execute("drop table if exists drawing")
     connection.execute("create table drawing (n serial, found boolean)")
     insert = f"insert into drawing (found) values ({HEAVY.format('%s::int')}) returning n, found"
     assert connection.execute(insert, (24,), prepare=True).fetchall() == [(1, False)]
 
 
-# ── the end ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Termination ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_statement_timeout_ends_it(node: Server, connection: Connection) -> None:
+def test_statement_timeout_ends_the_worker(node: Server, connection: Connection) -> None:
     connection.execute("set statement_timeout = 200")
     with pytest.raises(errors.QueryCanceled, match="statement timeout"):
         connection.execute(f"select {ENDLESS}")
     with pytest.raises(errors.QueryCanceled, match="statement timeout"):
         connection.execute(f"select {ENDLESS} from t where a = %s", (1,))
-    wait_until(lambda: not copies_of(node))
+    wait_until(lambda: not worker_pids(node))
 
 
-def test_it_ends_when_its_client_is_gone(node: Server) -> None:
+def test_worker_ends_when_its_client_disconnects(node: Server) -> None:
     client = node.connect()
     client.pgconn.send_query(f"select {ENDLESS}".encode())
-    wait_until(lambda: bool(copies_of(node)))
+    wait_until(lambda: bool(worker_pids(node)))
     with socket.socket(fileno=os.dup(client.fileno())) as connected:
         connected.shutdown(socket.SHUT_RDWR)
-    wait_until(lambda: not copies_of(node))
+    wait_until(lambda: not worker_pids(node))
     client.close()
 
 
-def test_what_the_kernel_ends_is_an_error_for_one_client(node: Server, connection: Connection) -> None:
+def test_a_killed_worker_fails_only_its_own_statement(node: Server, connection: Connection) -> None:
     connection.pgconn.send_query(f"select {ENDLESS}".encode())
 
     def is_answered() -> bool:
-        for copy in copies_of(node):
-            with suppress(ProcessLookupError):  # it was killed a moment ago
+        for copy in worker_pids(node):
+            with suppress(ProcessLookupError):  # The worker may have exited already.
                 os.kill(copy, signal.SIGKILL)
         connection.pgconn.consume_input()
         return not connection.pgconn.is_busy()
@@ -210,13 +220,13 @@ def test_what_the_kernel_ends_is_an_error_for_one_client(node: Server, connectio
     assert connection.execute("select count(*) from t").fetchone() == (10,)
 
 
-def test_its_memory_is_bounded(connection: Connection) -> None:
+def test_worker_memory_is_bounded(connection: Connection) -> None:
     assert connection.execute("select length(repeat('x', 10000000))").fetchone() == (10_000_000,)
     with pytest.raises(errors.OutOfMemory):
         connection.execute("select length(repeat('x', 500000000))")
 
 
-# ── its answers ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Results ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def test_a_large_result_is_complete(connection: Connection) -> None:
@@ -246,8 +256,8 @@ def test_writes_and_savepoints(node: Server, connection: Connection) -> None:
         ]
 
 
-def test_what_a_serializable_transaction_has_read_there_is_checked(node: Server, connection: Connection) -> None:
-    """What it reads in so many places is remembered by fewer."""
+def test_serializable_reads_made_in_a_worker_are_checked_at_commit(node: Server, connection: Connection) -> None:
+    """The many ranges that the worker reads are merged into fewer in the read set."""
     connection.execute("create table if not exists read_there (a int primary key)")
     connection.execute("truncate read_there")
     connection.execute("insert into read_there select generate_series(1, 200)")
@@ -264,7 +274,7 @@ def test_what_a_serializable_transaction_has_read_there_is_checked(node: Server,
         connection.execute("commit")
 
 
-def test_what_only_one_may_do_is_done_by_the_node(connection: Connection) -> None:
+def test_sequences_settings_and_row_ids_are_managed_by_the_node(connection: Connection) -> None:
     drawn = connection.execute(
         f"insert into t (a, b) select i, 'new' from generate_series(100, 199) i where not {SHORT} returning n"
     ).fetchall()
@@ -284,8 +294,8 @@ def test_what_only_one_may_do_is_done_by_the_node(connection: Connection) -> Non
     connection.execute("drop table keyless")
 
 
-def test_what_all_read_is_made_once(node: Server, connection: Connection) -> None:
-    """The system catalogue of a large schema: a copy that makes its rows would leave nothing to the next statement."""
+def test_system_catalog_rows_are_built_once(node: Server, connection: Connection) -> None:
+    """If a forked worker built the catalog rows of a large schema, the next statement could not reuse them."""
     columns = ", ".join([f"c{number} int" for number in range(1600)])
     connection.execute("".join([f"create table if not exists wide_{number} ({columns});" for number in range(3)]))
     query = "select count(*) from pg_attribute where attrelid = 'wide_1'::regclass and attnum > 0"
@@ -297,8 +307,8 @@ def test_what_all_read_is_made_once(node: Server, connection: Connection) -> Non
     connection.execute("".join([f"drop table wide_{number};" for number in range(3)]))
 
 
-def test_sequences_go_on_behind_what_was_used(connection: Connection) -> None:
-    """Copies take many values at once, and return what is left, whether they succeed or fail."""
+def test_sequences_continue_after_the_last_value_used(connection: Connection) -> None:
+    """Workers reserve sequence values in batches and return the unused ones, whether they succeed or fail."""
     connection.execute("drop sequence if exists s")
     connection.execute("create sequence s increment -2 maxvalue 0 start 0")
     drawn = connection.execute(
@@ -314,7 +324,7 @@ def test_sequences_go_on_behind_what_was_used(connection: Connection) -> None:
     assert connection.execute("select nextval('s')").fetchone() == (-302,)
 
 
-def test_identity_columns_need_no_right_to_their_sequence(node: Server, connection: Connection) -> None:
+def test_identity_columns_need_no_privilege_on_their_sequence(node: Server, connection: Connection) -> None:
     connection.execute("create table if not exists numbered (id int generated always as identity, v int)")
     with suppress(errors.DuplicateObject):
         connection.execute("create role writer login")
@@ -323,7 +333,7 @@ def test_identity_columns_need_no_right_to_their_sequence(node: Server, connecti
         assert writer.execute("insert into numbered (v) select 1 from generate_series(1, 30000)").rowcount == 30_000
 
 
-def test_sessions_are_ended_by_the_node(node: Server, connection: Connection) -> None:
+def test_a_worker_can_terminate_and_cancel_sessions(node: Server, connection: Connection) -> None:
     other = node.connect()
     ended = f"select pg_terminate_backend(%s, 5000) where not {SHORT}"
     assert connection.execute(ended, (other.info.backend_pid,)).fetchone() == (True,)
@@ -334,10 +344,10 @@ def test_sessions_are_ended_by_the_node(node: Server, connection: Connection) ->
         itself.execute(f"select pg_terminate_backend(pg_backend_pid()) where not {SHORT}")
     with pytest.raises(errors.QueryCanceled):
         connection.execute(f"select pg_cancel_backend(pg_backend_pid()) where not {SHORT}")
-    wait_until(lambda: not copies_of(node))
+    wait_until(lambda: not worker_pids(node))
 
 
-def test_time_chance_and_notices_are_the_sessions(connection: Connection) -> None:
+def test_a_worker_shares_the_session_timestamp_and_random_state(connection: Connection) -> None:
     connection.execute("begin")
     (first,) = connection.execute(f"select now() where not {SHORT}").fetchall()
     assert connection.execute("select now()").fetchall() == [first]
@@ -359,12 +369,13 @@ def test_errors_come_with_all_their_fields(connection: Connection) -> None:
     assert connection.execute("select count(*) from t").fetchone() == (10,)
 
 
-# ── texts that take long to read ────────────────────────────────────────────────────────────────────────────────────
+# ── SQL texts that take long to parse ────────────────────────────────────────────────────────────────────────────────
 
 
 def test_large_texts(node: Server, connection: Connection) -> None:
     made = metric(node, "boreal_copies_made_total")
-    values = ", ".join([f"({number} {'+-'[number % 2]} 0, 'x')" for number in range(1000, 2000)])  # rows of two forms
+    # The rows have two different forms.
+    values = ", ".join([f"({number} {'+-'[number % 2]} 0, 'x')" for number in range(1000, 2000)])
     assert connection.execute(f"insert into t (a, b) values {values}").rowcount == 1000
     assert metric(node, "boreal_copies_made_total") > made
     filler = "/* " + "x" * 20_000 + " */"
@@ -402,7 +413,7 @@ def test_preparing_a_statement_can_be_cancelled(connection: Connection) -> None:
     assert connection.execute("select count(*) from t where a <> %s", (1,)).fetchone() == (9,)
 
 
-def test_others_are_served_while_parameters_are_read(node: Server, connection: Connection) -> None:
+def test_others_are_served_while_parameters_are_decoded(node: Server, connection: Connection) -> None:
     numbers = "{" + ",".join(["1"] * 200_000) + "}"
     with node.connect(prepare_threshold=0) as client, node.connect() as probe:
         cursor = client.cursor()
@@ -414,13 +425,13 @@ def test_others_are_served_while_parameters_are_read(node: Server, connection: C
 
 
 @soak
-def test_texts_too_long_to_keep_their_plans(node: Server, connection: Connection) -> None:
+def test_texts_too_long_for_the_plan_cache(node: Server, connection: Connection) -> None:
     filler = "/* " + "x" * (1 << 20) + " */"
     made = metric(node, "boreal_copies_made_total")
     sql = f"select {filler} a, b from t where a = %s"
     assert connection.execute(sql, (1,), prepare=True).fetchall() == [(1, "row")]
     assert connection.execute(sql, (2,), prepare=True).fetchall() == [(2, "row")]
-    assert metric(node, "boreal_copies_made_total") >= made + 3  # to prepare it, and for each execution
+    assert metric(node, "boreal_copies_made_total") >= made + 3  # One to prepare, and one per execution.
     changed = connection.execute(f"update t set b = %s {filler} where a < 3 returning a", ("new",), binary=True)
     assert changed.fetchall() == [(1,), (2,)]
     with node.connect() as other:
@@ -439,18 +450,18 @@ def test_texts_too_long_to_keep_their_plans(node: Server, connection: Connection
     assert connection.execute("execute long").fetchall() == [(number,) for number in range(1, 11)]
 
 
-def test_a_copy_that_cannot_read_is_made_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As when another thread held RocksDB's lock in the middle of the fork."""
+def test_a_worker_that_cannot_read_is_forked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This happens when another thread holds a RocksDB lock at the time of the fork."""
     monkeypatch.setattr(
         offload_copies, "ALIVE_SECONDS", 1.0
-    )  # a copy that has not run yet by then is believed to be well
+    )  # A worker that has not been scheduled by then is assumed to be healthy.
     lock = threading.Lock()
     lock.acquire()
 
     class HeldView:
         forks = 0
 
-        def prepare_copy(self) -> None:
+        def prepare_fork(self) -> None:
             self.forks += 1
 
         def try_read(self) -> None:
@@ -458,7 +469,7 @@ def test_a_copy_that_cannot_read_is_made_again(monkeypatch: pytest.MonkeyPatch) 
                 lock.acquire()
 
     view = HeldView()
-    copies = Copies(1)
+    copies = WorkerPool(1)
     process, way, _ = copies._fork(view)  # type: ignore[arg-type]
     if not process:
         os._exit(0)
@@ -469,8 +480,8 @@ def test_a_copy_that_cannot_read_is_made_again(monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.long
 @pytest.mark.parametrize("begin", ["begin", "begin isolation level repeatable read"])
-def test_a_statement_writes_more_than_a_copy_may_keep(begin: str) -> None:
-    """It begins again in the node: once, and without what the copy has written."""
+def test_a_statement_that_writes_more_than_a_worker_may_hold(begin: str) -> None:
+    """The statement restarts once in the node process, and the worker's writes are discarded."""
     settings = {"copy_bytes_max": str(32 << 20), "transaction_memory_bytes": str(1 << 20)}
     with Server(slice_ms_max="0", **settings) as node, node.connect() as connection:
         connection.execute("create table t (a int primary key, b text)")
@@ -482,26 +493,26 @@ def test_a_statement_writes_more_than_a_copy_may_keep(begin: str) -> None:
         returned = connection.execute("update t set b = 'y' where a < 2000 returning a").fetchall()
         assert sorted(returned) == [(number,) for number in range(2000)]
         assert metric(node, "boreal_copies_made_total") == made + 2
-        # Where rows are sent as they come, the statement has to stay in its copy: none may come twice.
+        # A statement that has started streaming rows must stay in its worker, so that no row is sent twice.
         returned = connection.execute("update t set b = repeat('z', 4000) where a > 18000 returning a").fetchall()
         assert sorted(returned) == [(number,) for number in range(18001, 20001)]
         connection.execute("commit")
         assert connection.execute("select count(*), sum(length(b)) from t").fetchall() == [(20001, 2000 + 18001 * 4000)]
 
 
-def test_work_is_not_left_to_a_copy_while_it_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The verdict, or the turn at a lock, comes to the node."""
+def test_work_is_not_offloaded_while_it_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The verdict or the lock grant is delivered to the node process."""
     monkeypatch.setattr(offloadable, "WORK_SECONDS_MAX", -1.0)
     session = Mock()
-    session.copies.always = session.block.transaction.stays_in_node = False
+    session.workers.always = session.block.transaction.stays_in_node = False
     session.block.transaction.writes = {}
-    session.copies.fork.return_value.follow.return_value = iter(["from the copy"])
+    session.workers.fork.return_value.follow.return_value = iter(["from the copy"])
     signals = [Sleep(1.0), Sleep(1.0), TICK, TICK]
-    assert list(offloadable.carried(session, (signal for signal in signals))) == [*signals[:3], "from the copy"]
+    assert list(offloadable.run_offloadable(session, (signal for signal in signals))) == [*signals[:3], "from the copy"]
 
 
 def test_work_is_measured_in_cpu_time() -> None:
-    """Waiting for a core looks like this to the wall clock."""
+    """To the wall clock, sleeping looks the same as waiting for a CPU."""
 
     def work() -> Generator[object, None, None]:
         for _ in range(3):
@@ -509,10 +520,10 @@ def test_work_is_measured_in_cpu_time() -> None:
             yield TICK
 
     session = Mock()
-    session.copies.always = session.block.transaction.stays_in_node = False
+    session.workers.always = session.block.transaction.stays_in_node = False
     session.block.transaction.writes = {}
-    assert list(offloadable.carried(session, work())) == [TICK] * 3
-    session.copies.fork.assert_not_called()
+    assert list(offloadable.run_offloadable(session, work())) == [TICK] * 3
+    session.workers.fork.assert_not_called()
 
 
 def test_no_role_occupies_all_workers() -> None:
@@ -524,8 +535,8 @@ def test_no_role_occupies_all_workers() -> None:
         greedy = [server.connect(user="greedy") for _ in range(3)]
         for each in greedy[:2]:
             each.pgconn.send_query(sleeping)
-        wait_until(lambda: len(copies_of(server)) == 2)
-        greedy[2].pgconn.send_query(long_text.encode())  # it is first in the queue
+        wait_until(lambda: len(worker_pids(server)) == 2)
+        greedy[2].pgconn.send_query(long_text.encode())  # This statement is first in the queue.
         assert connection.execute(long_text).fetchall() == [(7,)]
         wait_until(lambda: connection.execute(waits).fetchone() == (2,))
         for each in greedy[:2]:
@@ -536,14 +547,14 @@ def test_no_role_occupies_all_workers() -> None:
         greedy[2].close()
 
 
-def test_a_worker_that_waits_for_a_lock_leaves_its_place_to_the_holder() -> None:
+def test_a_worker_that_waits_for_a_lock_frees_its_slot_for_the_holder() -> None:
     long_text = f"select 7 where 7 in ({', '.join(map(str, range(3500)))})"
     waiters = "select count(*) from pg_locks where locktype = 'advisory' and not granted"
     with Server(copies_max="2") as server, server.connect() as holder, server.connect() as waiter:
         holder.execute("set statement_timeout = '30s'; select pg_advisory_lock(1)")
         waiter.pgconn.send_query(long_text.replace("select 7", "select pg_advisory_lock(1)").encode())
         wait_until(lambda: holder.execute(waiters).fetchone() == (1,))
-        assert copies_of(server)
+        assert worker_pids(server)
         assert holder.execute(long_text).fetchall() == [(7,)]
         holder.execute("select pg_advisory_unlock(1)")
         result = waiter.pgconn.get_result()

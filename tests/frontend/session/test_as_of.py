@@ -1,10 +1,11 @@
-"""Reads in the past, against running nodes.
+"""Tests of historical reads (AS OF) against running nodes.
 
-Goal: AS OF, in every statement and protocol that may have it, gives exactly the rows and the schema of its moment, now and after a
-restart; what it cannot give it refuses with the right SQLSTATE. Method: real processes and psycopg (and raw messages where their
-order counts). A node of its own has a single writer, so that every committed transaction is the next position; what each position
-must give is what the writer knows it wrote. Moments in time are taken from this machine's clock between two commits, which is the
-node's own clock.
+Goal: in every statement and protocol that allows it, AS OF returns exactly the rows and the schema of the requested
+timestamp or position, also after a restart. A request that cannot be served fails with the right SQLSTATE.
+
+Method: real processes and psycopg, or raw protocol messages where their order matters. A dedicated node has a single
+writer, so each committed transaction takes the next position and the test knows the expected state at every position.
+Timestamps are read between two commits from this machine's clock, which the node also uses.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, ki
 from tests.server import Server
 from tests.soak import soak
 
-pytestmark = pytest.mark.xdist_group("as_of")  # one node for all of them
+pytestmark = pytest.mark.xdist_group("as_of")  # The tests share one node.
 
 if TYPE_CHECKING:
     from frontend.session.state.context import SessionContext
@@ -75,8 +76,8 @@ def position(server: Server) -> int:
     return found
 
 
-def moment() -> datetime:
-    """A time with no commit in the same microsecond, before or after it."""
+def timestamp_between_commits() -> datetime:
+    """Return the current time, with a pause before and after so that no commit has the same timestamp."""
     time.sleep(0.002)
     now = datetime.now(UTC)
     time.sleep(0.002)
@@ -95,20 +96,20 @@ def refusal(action: Callable[[], object]) -> tuple[str | None, str]:
 
 @pytest.fixture
 def written(node: Server, connection: Connection) -> tuple[int, datetime, int, datetime]:
-    """t with one row in two versions: position and a time of the first, position and a time of the second."""
+    """Create table t with one row in two versions; return (old position, old time, new position, new time)."""
     connection.execute("create table t (a int primary key, b text)")
     connection.execute("insert into t values (1, 'old')")
-    first, then = position(node), moment()
+    first, then = position(node), timestamp_between_commits()
     connection.execute("update t set b = 'new'")
-    return first, then, position(node), moment()
+    return first, then, position(node), timestamp_between_commits()
 
 
-# ── forms ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Syntax forms ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 OLD, NEW = [("old",)], [("new",)]
 
 
-def test_times(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
+def test_timestamp_expressions(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
     _, then, _, later = written
     microseconds = int(then.timestamp()) * 1_000_000 + then.microsecond
     for argument in (
@@ -134,10 +135,13 @@ def test_times(connection: Connection, written: tuple[int, datetime, int, dateti
 
 
 def test_an_interval_counts_back_from_now(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
-    """The node reads its clock later than the test. A round counts only if that delay was shorter than the version lived."""
+    """The node reads its clock later than the test does.
+
+    A round is valid only if that delay is shorter than the lifetime of the old row version.
+    """
     for lived_seconds in (0.1, 1, 10, 60):
         connection.execute("update t set b = 'old'")
-        then = moment()
+        then = timestamp_between_commits()
         time.sleep(lived_seconds)
         connection.execute("update t set b = 'new'")
         asked = datetime.now(UTC)
@@ -148,7 +152,9 @@ def test_an_interval_counts_back_from_now(connection: Connection, written: tuple
     assert rows(connection, "select b from t as of system time now()") == NEW
 
 
-def test_time_zone_of_the_session_counts(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
+def test_timestamp_literal_uses_the_session_time_zone(
+    connection: Connection, written: tuple[int, datetime, int, datetime]
+) -> None:
     connection.execute("set timezone = 'Asia/Tokyo'")
     local = (written[1] + timedelta(hours=9)).replace(tzinfo=None)
     assert rows(connection, f"select b from t as of system time '{local.isoformat()}'") == OLD
@@ -177,7 +183,7 @@ def test_queries_of_every_form(connection: Connection, written: tuple[int, datet
     assert viewed == [("new!",)]
 
 
-def test_the_same_text_again_reads_at_its_own_moment(
+def test_repeated_query_text_reads_at_its_own_position(
     connection: Connection, written: tuple[int, datetime, int, datetime]
 ) -> None:
     first, _, second, _ = written
@@ -192,9 +198,15 @@ def test_parameters(connection: Connection, written: tuple[int, datetime, int, d
     first, then, second, later = written
     microseconds = int(then.timestamp()) * 1_000_000 + then.microsecond
     for prepare in (False, True):
-        for moment_, expected in ((then, OLD), (later, NEW), (then, OLD), (then.isoformat(), OLD), (microseconds, OLD)):
+        for timestamp, expected in (
+            (then, OLD),
+            (later, NEW),
+            (then, OLD),
+            (then.isoformat(), OLD),
+            (microseconds, OLD),
+        ):
             sql = "select b from t where a = %s as of system time %s"
-            assert connection.execute(sql, (1, moment_), prepare=prepare).fetchall() == expected
+            assert connection.execute(sql, (1, timestamp), prepare=prepare).fetchall() == expected
         for place, expected in ((first, OLD), (second, NEW), (first, OLD)):
             sql = "select b from t where a = %s as of position %s"
             assert connection.execute(sql, (1, place), prepare=prepare).fetchall() == expected
@@ -233,7 +245,7 @@ def test_copy(connection: Connection, written: tuple[int, datetime, int, datetim
             assert b"".join(copy) == b"1\told\n"
 
 
-# ── the extended protocol, message by message ──────────────────────────────────────────────────────────────────────
+# ── Extended query protocol, message by message ──────────────────────────────────────────────────────────────────────
 
 
 def answer(raw: RawClient, *messages: bytes) -> list[tuple[bytes, bytes]]:
@@ -245,7 +257,7 @@ def data(received: list[tuple[bytes, bytes]]) -> list[bytes]:
     return [body[6:] for kind, body in received if kind == b"D"]
 
 
-def test_describe_gives_the_types(raw: RawClient, written: tuple[int, datetime, int, datetime]) -> None:
+def test_describe_returns_parameter_types(raw: RawClient, written: tuple[int, datetime, int, datetime]) -> None:
     for clause, oid in (
         ("system time $2", TIMESTAMPTZ),
         ("position $2", INT8),
@@ -258,10 +270,10 @@ def test_describe_gives_the_types(raw: RawClient, written: tuple[int, datetime, 
     assert received[1][1] == (1).to_bytes(2, "big") + INT8.to_bytes(4, "big")
 
 
-def test_prepared_statement_reads_each_time_at_its_own_moment(
+def test_each_execution_of_a_prepared_statement_reads_at_its_own_position(
     raw: RawClient, written: tuple[int, datetime, int, datetime]
 ) -> None:
-    """The same Bind, Describe, Execute, Sync again and again, which other statements run in one step."""
+    """Repeats the same Bind, Describe, Execute, Sync sequence, which takes a fast path for other statements."""
     first, _, second, _ = written
     answer(raw, parse("select b from t where a = 1 as of position $1", "p"), describe("S", "p"))
     for place, expected in ((second, b"new"), (second, b"new"), (second, b"new"), (first, b"old"), (second, b"new")):
@@ -272,7 +284,9 @@ def test_prepared_statement_reads_each_time_at_its_own_moment(
     assert data(answer(raw, parse("select b from t"), bind(), execute())) == [b"new"]
 
 
-def test_portal_in_pieces(raw: RawClient, connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
+def test_portal_with_a_row_limit(
+    raw: RawClient, connection: Connection, written: tuple[int, datetime, int, datetime]
+) -> None:
     connection.execute("insert into t select i, 'more' from generate_series(2, 5) i")
     sql = f"select b from t order by a as of position {written[0] + 2}"
     received = answer(raw, parse(sql), bind(), execute(2), execute(2), execute(2))
@@ -303,7 +317,9 @@ def test_wrong_parameters(raw: RawClient, written: tuple[int, datetime, int, dat
     assert data(answer(raw, parse(sql), bind("1", str(first)), execute())) == [b"old"]
 
 
-def test_one_moment_a_segment(raw: RawClient, written: tuple[int, datetime, int, datetime]) -> None:
+def test_an_extended_query_batch_reads_at_one_snapshot(
+    raw: RawClient, written: tuple[int, datetime, int, datetime]
+) -> None:
     first, _, second, _ = written
 
     def piece(sql: str) -> bytes:
@@ -321,10 +337,10 @@ def test_one_moment_a_segment(raw: RawClient, written: tuple[int, datetime, int,
     assert error_fields(received[-2][1])["C"] == "25001"
 
 
-# ── blocks and cursors ─────────────────────────────────────────────────────────────────────────────────────────────
+# ── Transaction blocks and cursors ───────────────────────────────────────────────────────────────────────────────────
 
 
-def test_blocks(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
+def test_transaction_blocks(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
     first, then, second, _ = written
     for begin in (
         f"begin as of position {first}",
@@ -353,11 +369,13 @@ def test_blocks(connection: Connection, written: tuple[int, datetime, int, datet
         assert rows(connection, "show transaction_read_only") == [("off",)]
     connection.execute(f"begin as of position {first}")
     connection.execute("commit and chain")
-    assert rows(connection, "select b from t") == NEW  # the moment ends with its transaction
+    assert rows(connection, "select b from t") == NEW  # AS OF ends with its transaction.
     connection.execute("rollback")
 
 
-def test_blocks_refused(connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
+def test_invalid_as_of_in_transaction_blocks_is_rejected(
+    connection: Connection, written: tuple[int, datetime, int, datetime]
+) -> None:
     first = written[0]
     for begin, sqlstate in (
         (f"begin read write as of position {first}", "0A000"),
@@ -403,10 +421,12 @@ def test_cursors(node: Server, connection: Connection, written: tuple[int, datet
     assert refusal(lambda: connection.execute(declare_))[0] == "25P01"
 
 
-# ── what is refused ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Rejected statements ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_refusals(node: Server, connection: Connection, written: tuple[int, datetime, int, datetime]) -> None:
+def test_invalid_as_of_statements_are_rejected(
+    node: Server, connection: Connection, written: tuple[int, datetime, int, datetime]
+) -> None:
     first = written[0]
     connection.execute("create sequence q")
     future = (datetime.now(UTC) + timedelta(minutes=5)).isoformat()
@@ -448,7 +468,7 @@ def test_refusals(node: Server, connection: Connection, written: tuple[int, date
     assert rows(connection, "select count(*) from pg_class where relname = 't' as of system time '-infinity'") == [(0,)]
 
 
-# ── schemas of the past, and restarts ──────────────────────────────────────────────────────────────────────────────
+# ── Historical schemas and restarts ──────────────────────────────────────────────────────────────────────────────────
 
 
 @soak
@@ -513,8 +533,10 @@ def test_schema_changes_and_restart() -> None:
         check()
 
 
-def test_a_table_that_is_gone_is_for_its_owner(connection: Connection, node: Server) -> None:
-    """Who could read it then may have lost the right before it was dropped, or met a policy."""
+def test_only_the_owner_can_read_a_dropped_table(connection: Connection, node: Server) -> None:
+    """A role that could read the table at that position may have lost the privilege before the DROP, or been subject to
+    a row security policy.
+    """
     for sql in (
         "drop role if exists as_of_reader",
         "create role as_of_reader",
@@ -538,8 +560,8 @@ def test_a_table_that_is_gone_is_for_its_owner(connection: Connection, node: Ser
         connection.execute("drop role as_of_reader")
 
 
-def test_table_that_is_gone_with_a_parameter(raw: RawClient, connection: Connection, node: Server) -> None:
-    """Only Bind tells at which moment the name has a meaning."""
+def test_dropped_table_with_a_position_parameter(raw: RawClient, connection: Connection, node: Server) -> None:
+    """The table name cannot be resolved until Bind supplies the position."""
     connection.execute("create table gone (a int, b text)")
     connection.execute("insert into gone values (1, 'x')")
     place = position(node)
@@ -556,7 +578,7 @@ def test_table_that_is_gone_with_a_parameter(raw: RawClient, connection: Connect
     assert rows(connection, "select b from gone where a = %s as of position %s", 1, place) == [("x",)]
 
 
-def test_columns_other_than_described(raw: RawClient, connection: Connection, node: Server) -> None:
+def test_result_columns_must_match_the_described_ones(raw: RawClient, connection: Connection, node: Server) -> None:
     connection.execute("create table t (a int)")
     connection.execute("insert into t values (1)")
     place = position(node)
@@ -569,7 +591,7 @@ def test_columns_other_than_described(raw: RawClient, connection: Connection, no
     assert kinds(answer(raw, bind(str(place + 1), name="p"), execute())) == "2DCZ"
 
 
-# ── every position, again and again ────────────────────────────────────────────────────────────────────────────────
+# ── Random histories, read at every position ─────────────────────────────────────────────────────────────────────────
 
 STEPS = st.lists(
     st.one_of(
@@ -608,7 +630,7 @@ def test_every_position_reads_its_own_state(
         else:
             state = {k: v + value for k, v in state.items()}
             connection.execute("update h set v = v + %s", (value,))
-        recorded.append((position(node), moment(), dict(state)))
+        recorded.append((position(node), timestamp_between_commits(), dict(state)))
     order.shuffle(recorded)  # type: ignore[attr-defined]
     for place, then, expected in recorded:
         found = sorted(expected.items())
@@ -621,8 +643,8 @@ def test_every_position_reads_its_own_state(
         assert total == [(sum(v >= 50 for v in expected.values()),)]
 
 
-def test_a_moment_read_while_others_commit_stays_as_it_was(node: Server, connection: Connection) -> None:
-    """The youngest moment there is, read again later: no event may have come before it meanwhile."""
+def test_read_at_the_current_time_is_repeatable_under_concurrent_commits(node: Server, connection: Connection) -> None:
+    """After a read at the current time, no event may commit with an earlier timestamp."""
     connection.execute("create table c (w int primary key, n int)")
     connection.execute("insert into c select w, 0 from generate_series(1, 4) w")
     ended = threading.Event()
@@ -641,15 +663,18 @@ def test_a_moment_read_while_others_commit_stays_as_it_was(node: Server, connect
         ended.set()
         for writer in writers:
             writer.result(30)
-    assert len({count for _, [(count,)] in seen}) > 10  # commits there were
+    assert len({count for _, [(count,)] in seen}) > 10  # The writers did commit during the reads.
     assert [(now, total(now)) for now, _ in seen] == seen
 
 
-# ── what only parts of a node can show ─────────────────────────────────────────────────────────────────────────────
+# ── Cases that need a fake node ──────────────────────────────────────────────────────────────────────────────────────
 
 
-class Past(FakeContext):
-    """A session's context as far as `as_of` looks at one: its view ends at position 7 and commit timestamp 1000 µs."""
+class FakeAsOfContext(FakeContext):
+    """The part of a session context that `as_of` uses.
+
+    Its storage view has applied events up to position 7 and commit timestamp 1000 µs.
+    """
 
     def __init__(self, commit_ts: int | None = None, closed_us: list[int | None] | None = None) -> None:
         self.entered: list[int] = []
@@ -673,28 +698,31 @@ class Past(FakeContext):
         return list(as_of.begin(cast("SessionContext", self), clause, {1: value}, {1: INT8}))
 
 
-def test_position_that_the_journal_no_longer_has() -> None:
+def test_position_no_longer_retained_is_snapshot_too_old() -> None:
     with pytest.raises(SqlError, match="snapshot too old") as caught:
-        Past(commit_ts=None).read("position", 3)
+        FakeAsOfContext(commit_ts=None).read("position", 3)
     assert caught.value.sqlstate == "72000"
     with pytest.raises(SqlError, match="snapshot too old") as caught:
-        Past(commit_ts=299).read("position", 3)
+        FakeAsOfContext(commit_ts=299).read("position", 3)
     assert caught.value.sqlstate == "72000"
-    past = Past(commit_ts=300)
+    past = FakeAsOfContext(commit_ts=300)
     past.read("position", 3)
     assert past.entered == [300]
 
 
-class Others:
-    """Strong reads of a node that lags: they answer when somebody has waited twice, and by then it has applied up to `reached`."""
+class LaggingReads:
+    """The strong-read path of a lagging node.
+
+    The read barrier completes after the caller has waited twice. The node has then applied events up to `reached`.
+    """
 
     path = "index"
     clock_trusted = False
 
-    def __init__(self, past: Past, reached: int, error: SqlError | None = None) -> None:
+    def __init__(self, past: FakeAsOfContext, reached: int, error: SqlError | None = None) -> None:
         self.waits = True
         self.asked = 0
-        self._past = past
+        self._old_rows = past
         self._reached = reached
         self._error = error
         past.gateway.reads = self
@@ -706,51 +734,54 @@ class Others:
     def read(self, position: int) -> None:
         clause = syntax.AsOf("position", syntax.Parameter(1))
         for waited, _ in enumerate(
-            as_of.begin(cast("SessionContext", self._past), clause, {1: position}, {1: INT8}), 1
+            as_of.begin(cast("SessionContext", self._old_rows), clause, {1: position}, {1: INT8}), 1
         ):
             if waited == 2:
-                self._past.gateway.view.frontier.position = self._reached
+                self._old_rows.gateway.view.frontier.position = self._reached
                 self._done(self._error)
 
 
-def test_a_position_that_others_have_is_waited_for() -> None:
-    past = Past(commit_ts=900)
-    others = Others(past, reached=9)
+def test_read_waits_for_a_position_that_other_nodes_have() -> None:
+    past = FakeAsOfContext(commit_ts=900)
+    others = LaggingReads(past, reached=9)
     others.read(7)
-    assert (past.entered, others.asked) == ([900], 0)  # it is here
+    assert (past.entered, others.asked) == ([900], 0)  # Position 7 is already applied locally.
     others.read(9)
     assert (past.entered, others.asked) == ([900, 900], 1)
 
 
 @pytest.mark.parametrize("error", [None, SqlError("57P03", "no majority")])
-def test_a_position_that_nobody_has_or_nobody_can_be_asked_for_does_not_exist_yet(error: SqlError | None) -> None:
-    past = Past(commit_ts=900)
-    others = Others(past, reached=8, error=error)
+def test_position_does_not_exist_yet_if_the_barrier_fails_or_does_not_reach_it(error: SqlError | None) -> None:
+    past = FakeAsOfContext(commit_ts=900)
+    others = LaggingReads(past, reached=8, error=error)
     with pytest.raises(SqlError, match="position 9 does not exist yet") as caught:
         others.read(9)
     assert (caught.value.sqlstate, past.entered, others.asked) == ("22023", [], 1)
 
 
-def test_waits_until_a_moment_is_closed_but_not_for_ever() -> None:
-    past = Past(closed_us=[1000, 1999, 2000])
+def test_wait_for_a_timestamp_to_be_closed_is_bounded() -> None:
+    past = FakeAsOfContext(closed_us=[1000, 1999, 2000])
     assert len(past.read("time", 2000)) == 2
     assert past.entered == [1000]
-    past = Past(closed_us=[None])  # a node that cannot tell: what it has
+    past = FakeAsOfContext(closed_us=[None])  # Without a closed time, the node reads its newest snapshot.
     assert past.read("time", 2000) == []
     assert past.entered == [1000]
-    past = Past(closed_us=[])
+    past = FakeAsOfContext(closed_us=[])
     with pytest.raises(SqlError) as caught:
         past.read("time", 2000)
     assert caught.value.sqlstate == "55000"
     assert past.entered == []
 
 
-# ── garbage collection ─────────────────────────────────────────────────────────────────────────────────────────────
+# ── Garbage collection ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="waits for the collector; BOREAL_SOAK=1 runs it")
 def test_snapshot_too_old_and_running_readers() -> None:
-    """A retention of a third of a second: what nobody reads is removed at the collector's next round, and refused from then on."""
+    """With a retention of 0.36 s, the next garbage collection removes the versions that no reader uses.
+
+    Reads of those versions fail from then on.
+    """
     with Server(retention_hours="0.0001") as server, closing(server.connect()) as connection:
         connection.execute("create table t (a int primary key, b text)")
         connection.execute("insert into t select i, 'old' from generate_series(1, 200) i")
@@ -759,20 +790,20 @@ def test_snapshot_too_old_and_running_readers() -> None:
         connection.execute("create table ticks (at timestamptz)")
 
         def pass_time(seconds: float) -> None:
-            """The collector goes by the journal's time, which stands still where nothing is committed."""
+            """Commit for `seconds`: garbage collection uses journal time, which only commits advance."""
             end = time.monotonic() + seconds
             while time.monotonic() < end:
                 connection.execute("insert into ticks values (now())")
                 time.sleep(0.2)
 
-        place, then = position(server), moment()
+        place, then = position(server), timestamp_between_commits()
         seconds = int(2.5 * COLLECT_SECONDS)
         sleepy = (
             f"select (select b from t where a = g), pg_sleep(1) is null from generate_series(1, {seconds}) g "
             f"as of position {place}"
         )
         with closing(server.connect()) as reader, closing(server.connect(autocommit=False)) as holder:
-            # One statement that runs in slices, outside of a block; and a block that is idle.
+            # Two readers: a time-sliced statement outside a transaction block, and an idle transaction.
             reader.pgconn.send_query(sleepy.encode())
             reader.pgconn.flush()
             held = "select count(*) from t where b = 'old'"
@@ -794,7 +825,7 @@ def test_snapshot_too_old_and_running_readers() -> None:
 
         def refused() -> bool:
             try:
-                assert rows(connection, too_old) == [(200,)]  # retained as yet: then it is right
+                assert rows(connection, too_old) == [(200,)]  # While still retained, the result must be correct.
             except psycopg.Error as error:
                 assert error.sqlstate == "72000"
                 return True
@@ -817,7 +848,8 @@ def test_snapshot_too_old_and_running_readers() -> None:
             assert rows(connection, f"select count(*) from t as of position {position(server)}") == [(100,)]
 
         check()
-        # Killed, the view may come back from before the removal, and replays: then the past is there again, and right.
+        # After a kill, the storage view may recover to a state from before garbage collection and replay the journal.
+        # The old versions are then readable again, and must be correct.
         server.kill()
         server.start()
         connection.close()
@@ -836,7 +868,7 @@ def test_snapshot_too_old_and_running_readers() -> None:
 
 
 def test_the_snapshot_of_a_transaction_can_be_named(connection: Connection) -> None:
-    """What SHOW boreal.snapshot says, AS OF SYSTEM TIME gives again."""
+    """AS OF SYSTEM TIME with the value of SHOW boreal.snapshot reproduces that snapshot."""
     connection.execute("create table t (id int primary key)")
     assert connection.execute("show boreal.snapshot").fetchone() == ("",)
     connection.execute("insert into t values (1)")

@@ -1,8 +1,11 @@
-"""What sessions do that PostgreSQL's do otherwise, or not at all, against a running node.
+"""Tests of session behavior that differs from PostgreSQL's or has no equivalent there, against a running node.
 
-Goal: conflicts are told at the right moment and in the right form; whatever may take long can be stopped; whoever reads slowly
-or goes away harms nobody; snapshots move or stand still as documented; contended rows are shared fairly. Method: a real
-process, real clients, raw messages where the order of replies matters. Expected values follow from docs/compatibility.md.
+Goal: conflicts are reported at the right time and in the right form; any long operation can be canceled; slow or
+disconnected clients do not affect other sessions; snapshots advance or stay fixed as documented; contended rows are
+shared fairly.
+
+Method: a real process and real clients, with raw protocol messages where the order of replies matters. Expected values
+follow from docs/compatibility.md.
 """
 
 from __future__ import annotations
@@ -24,13 +27,16 @@ from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, ki
 from tests.server import Server
 from tests.soak import soak
 
-pytestmark = pytest.mark.xdist_group("session_behaviour")  # one node for all of them
+pytestmark = pytest.mark.xdist_group("session_behaviour")  # The tests share one node.
 
 SCHEMA = "session_behaviour"
 ROWS = 200_000
 STOPPED_SECONDS_MAX = 2.0
-"""A statement that was cancelled or timed out has ended so long after: it would run for minutes, and on an idle machine it ends
-within some 20 ms, but other tests may hold the cores."""
+"""How long a statement may keep running after a cancel request or a timeout.
+
+Uninterrupted, it would run for minutes. On an idle machine it stops within about 20 ms, but other tests may occupy the
+CPUs.
+"""
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
@@ -51,7 +57,7 @@ def node(boreal: Server) -> Iterator[Server]:
 
 @pytest.fixture
 def open_connection(node: Server) -> Iterator[Callable[..., Connection]]:
-    """Makes connections that are closed at the end, over fresh small tables."""
+    """Recreate the small tables, and yield a factory of connections that are closed at teardown."""
     opened: list[Connection] = []
 
     def connect(**options: object) -> Connection:
@@ -89,11 +95,11 @@ def wait_until(condition: Callable[[], bool], seconds: float = 60.0) -> None:
         time.sleep(0.005)
 
 
-# ── conflicts ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Conflicts ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def begin_and_lose(client: RawClient, other: Connection) -> None:
-    """The client's open transaction updates a row that another one then updates first."""
+def begin_conflicting_update(client: RawClient, other: Connection) -> None:
+    """Update a row in an open transaction of `client`, then commit an update of the same row on `other`."""
     client.query("begin isolation level repeatable read")
     client.query("update t set b = b + 1 where a = 1")
     other.execute("update t set b = b + 10 where a = 1")
@@ -105,7 +111,7 @@ def conflict(received: list[tuple[bytes, bytes]]) -> dict[str, str]:
 
 def test_conflict_of_a_simple_commit(raw: RawClient, open_connection: Callable[..., Connection]) -> None:
     other = open_connection()
-    begin_and_lose(raw, other)
+    begin_conflicting_update(raw, other)
     received = raw.query("commit")
     assert kinds(received) == "EZ"
     assert received[1][1] == b"I"
@@ -118,7 +124,7 @@ def test_conflict_of_a_simple_commit(raw: RawClient, open_connection: Callable[.
 
 
 def test_conflict_over_a_deferrable_unique_key(raw: RawClient, open_connection: Callable[..., Connection]) -> None:
-    """Its entries do not collide by themselves: the key is locked by all who give it to a row."""
+    """The index entries do not conflict by themselves, so each transaction that writes the key locks it."""
     other = open_connection()
     other.execute("create table song (id int primary key, place int, unique (place) deferrable initially deferred)")
     raw.query("begin isolation level repeatable read")
@@ -136,17 +142,19 @@ def test_conflict_over_a_deferrable_unique_key(raw: RawClient, open_connection: 
 
 
 def test_conflict_of_an_extended_commit(raw: RawClient, open_connection: Callable[..., Connection]) -> None:
-    begin_and_lose(raw, open_connection())
+    begin_conflicting_update(raw, open_connection())
     raw.send(parse("commit"), bind(), execute(), SYNC)
     received = raw.read_until_ready()
     assert kinds(received) == "12EZ"
     assert conflict(received)["C"] == "40001"
 
 
-def test_conflict_of_a_whole_segment_commit(raw: RawClient, open_connection: Callable[..., Connection]) -> None:
+def test_conflict_of_a_commit_on_the_prepared_fast_path(
+    raw: RawClient, open_connection: Callable[..., Connection]
+) -> None:
     raw.send(parse("commit", "c"), SYNC)
     raw.read_until_ready()
-    begin_and_lose(raw, open_connection())
+    begin_conflicting_update(raw, open_connection())
     raw.send(bind(name="c") + execute() + SYNC)
     received = raw.read_until_ready()
     assert kinds(received) == "2EZ"
@@ -154,7 +162,7 @@ def test_conflict_of_a_whole_segment_commit(raw: RawClient, open_connection: Cal
 
 
 def test_conflict_in_a_pipeline_skips_the_rest(raw: RawClient, open_connection: Callable[..., Connection]) -> None:
-    begin_and_lose(raw, open_connection())
+    begin_conflicting_update(raw, open_connection())
     raw.send(run("commit"), run("insert into u values (1)"), SYNC, run("select count(*) from u"), SYNC)
     received = raw.read_until_ready(2)
     assert kinds(received) == "12nEZ" + "12TDCZ"
@@ -162,14 +170,16 @@ def test_conflict_in_a_pipeline_skips_the_rest(raw: RawClient, open_connection: 
 
 
 def test_conflict_of_several_statements(raw: RawClient, open_connection: Callable[..., Connection]) -> None:
-    begin_and_lose(raw, open_connection())
+    begin_conflicting_update(raw, open_connection())
     received = raw.query("select 1; commit; insert into u values (1)")
     assert kinds(received) == "TDCEZ"
     assert kinds(raw.query("select a from u")) == "TCZ"
 
 
-def test_success_is_told_after_the_commit(raw: RawClient, open_connection: Callable[..., Connection]) -> None:
-    """A single statement that loses its implicit commit gets no CommandComplete before the error: deferred checks fail there."""
+def test_command_complete_is_sent_only_after_the_commit(
+    raw: RawClient, open_connection: Callable[..., Connection]
+) -> None:
+    """If the implicit commit fails, here in a deferred check, no CommandComplete precedes the error."""
     raw.query("drop table if exists child")
     raw.query("create table child (a int references u deferrable initially deferred)")
     for data in (
@@ -229,7 +239,7 @@ def test_serializable_prevents_write_skew_also_outside_of_blocks(open_connection
 
 @soak
 def test_serializable_sees_write_skew_after_reading_very_many_rows(open_connection: Callable[..., Connection]) -> None:
-    """More than fit into a proposal one by one: COMMIT once waited for ever."""
+    """The read set has too many keys to list them in a proposal. COMMIT must not hang."""
     one, two, three = open_connection(), open_connection(), open_connection()
     for place, connection in enumerate((one, two, three)):
         connection.execute("begin isolation level serializable")
@@ -244,7 +254,7 @@ def test_serializable_sees_write_skew_after_reading_very_many_rows(open_connecti
         three.execute("commit")
 
 
-def test_snapshot_of_read_committed_moves(open_connection: Callable[..., Connection]) -> None:
+def test_read_committed_snapshot_advances(open_connection: Callable[..., Connection]) -> None:
     reader, writer = open_connection(), open_connection()
     reader.execute("begin")
     assert value(reader, "select b from t where a = 1") == 0
@@ -256,7 +266,7 @@ def test_snapshot_of_read_committed_moves(open_connection: Callable[..., Connect
 
 
 @pytest.mark.parametrize("level", ["repeatable read", "serializable"])
-def test_snapshot_of_repeatable_read_stands_still(open_connection: Callable[..., Connection], level: str) -> None:
+def test_repeatable_read_snapshot_is_fixed(open_connection: Callable[..., Connection], level: str) -> None:
     reader, writer = open_connection(), open_connection()
     reader.execute(f"begin isolation level {level}")
     assert value(reader, "select b from t where a = 1") == 0
@@ -266,7 +276,9 @@ def test_snapshot_of_repeatable_read_stands_still(open_connection: Callable[...,
     reader.execute("commit")
 
 
-def test_cursor_keeps_its_snapshot_while_the_transaction_moves(open_connection: Callable[..., Connection]) -> None:
+def test_cursor_keeps_its_snapshot_while_the_transaction_snapshot_advances(
+    open_connection: Callable[..., Connection],
+) -> None:
     reader, writer = open_connection(), open_connection()
     reader.execute("begin")
     reader.execute("declare c cursor for select b from t order by a")
@@ -276,7 +288,7 @@ def test_cursor_keeps_its_snapshot_while_the_transaction_moves(open_connection: 
     reader.execute("commit")
 
 
-# ── limits and interruption ────────────────────────────────────────────────────────────────────────────────────────────
+# ── Limits and cancellation ──────────────────────────────────────────────────────────────────────────────────────────
 
 LONG_STATEMENTS = {
     "scan": "select count(*) from big where b like '%x%y%z%' or length(repeat(b, 20)) < 0",
@@ -351,8 +363,8 @@ def test_cancel_while_copying_in(node: Server, open_connection: Callable[..., Co
         assert kinds(client.query("select * from u")) == "TCZ"
 
 
-def test_cancel_of_nothing_hits_nothing(node: Server, open_connection: Callable[..., Connection]) -> None:
-    """A request that comes between statements must not end the next one."""
+def test_cancel_of_an_idle_session_has_no_effect(node: Server, open_connection: Callable[..., Connection]) -> None:
+    """A cancel request that arrives between statements must not cancel the next one."""
     address = ("127.0.0.1", node.port)
     with closing_raw(RawClient.to(address)) as client:
         key = next(body for kind, body in client.start(search_path=SCHEMA) if kind == b"K")
@@ -361,7 +373,7 @@ def test_cancel_of_nothing_hits_nothing(node: Server, open_connection: Callable[
 
 
 def test_cancel_during_commit_leaves_a_known_outcome(open_connection: Callable[..., Connection]) -> None:
-    """Whatever the moment: a commit that was acknowledged is there, one that was refused is not."""
+    """Whenever the cancel arrives, an acknowledged commit is visible and a failed one is not."""
     connection = open_connection()
     stop = threading.Event()
 
@@ -438,8 +450,8 @@ def test_idle_timer_stops_with_the_transaction(raw: RawClient) -> None:
         "select sum(a) over (order by b) from big where a < 3000",
     ],
 )
-def test_more_than_work_mem_goes_to_disk(raw: RawClient, sql: str) -> None:
-    """With the same answer; its limit and its traces are PostgreSQL's."""
+def test_more_than_work_mem_spills_to_disk(raw: RawClient, sql: str) -> None:
+    """The result is the same. temp_file_limit and the temporary file statistics work as in PostgreSQL."""
     expected = raw.query(sql)
     raw.query("set work_mem = '64kB'")
     before = _temporary_files(raw)
@@ -459,10 +471,10 @@ def _temporary_files(raw: RawClient) -> int:
     return int(next(body[6:] for kind, body in rows if kind == b"D"))
 
 
-# ── slow and vanishing clients ─────────────────────────────────────────────────────────────────────────────────────────
+# ── Slow and disconnecting clients ───────────────────────────────────────────────────────────────────────────────────
 
 
-def test_slow_reader_holds_nobody_up(node: Server, open_connection: Callable[..., Connection]) -> None:
+def test_slow_reader_does_not_block_other_sessions(node: Server, open_connection: Callable[..., Connection]) -> None:
     other = open_connection()
     value(other, "select count(*) from big")
     before = node.resident_bytes
@@ -520,7 +532,7 @@ def test_disconnect_rolls_back(node: Server, open_connection: Callable[..., Conn
 
 
 def test_disconnect_with_commit_in_flight(node: Server, open_connection: Callable[..., Connection]) -> None:
-    """The transaction is decided without its client, and the node goes on."""
+    """The transaction commits although its client is gone, and the node keeps running."""
     for number in range(20):
         client = RawClient.to(("127.0.0.1", node.port))
         client.start(search_path=SCHEMA)
@@ -531,7 +543,7 @@ def test_disconnect_with_commit_in_flight(node: Server, open_connection: Callabl
     wait_until(lambda: value(other, "select count(*) from u") == 20)
 
 
-# ── turns and sequences ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Lock waits and sequences ─────────────────────────────────────────────────────────────────────────────────────────
 
 CLIENTS = 16
 TURNS = 15
@@ -555,7 +567,7 @@ def test_a_hot_row_is_shared_without_retries(open_connection: Callable[..., Conn
 
 
 @pytest.mark.parametrize("ending", ["commit", "rollback", "error", "disconnect", "terminate"])
-def test_who_waits_goes_on_when_the_other_ends(open_connection: Callable[..., Connection], ending: str) -> None:
+def test_waiter_continues_when_the_lock_holder_ends(open_connection: Callable[..., Connection], ending: str) -> None:
     waiting, holder, observer = open_connection(), open_connection(), open_connection()
     holder.execute("begin")
     holder.execute("update t set b = b + 1 where a = 1")
@@ -582,7 +594,7 @@ def test_who_waits_goes_on_when_the_other_ends(open_connection: Callable[..., Co
     assert value(observer, "select b from t where a = 1") == (11 if ending == "commit" else 10)
 
 
-def test_who_waits_can_be_cancelled(open_connection: Callable[..., Connection]) -> None:
+def test_lock_wait_can_be_canceled(open_connection: Callable[..., Connection]) -> None:
     waiting, holder, observer = open_connection(), open_connection(), open_connection()
     holder.execute("begin")
     holder.execute("update t set b = b + 1 where a = 1")
@@ -627,14 +639,16 @@ def test_sequences_never_repeat(open_connection: Callable[..., Connection]) -> N
     assert value(administrator, "select count(*) from serial_rows") == 80
 
 
-# ── time ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Timestamps ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.parametrize("prepared", [False, True])
-def test_a_block_begins_with_its_begin(open_connection: Callable[..., Connection], *, prepared: bool) -> None:
-    """Not with the statement before it, whose time somebody had asked for."""
+def test_transaction_timestamp_is_the_time_of_begin(
+    open_connection: Callable[..., Connection], *, prepared: bool
+) -> None:
+    """The transaction must not reuse the timestamp that the preceding statement asked for."""
     connection = open_connection(autocommit=True)
-    for _ in range(3):  # the third time everything is known by its text, or prepared
+    for _ in range(3):  # By the third round, every statement is cached by its text or prepared.
         before = connection.execute("select statement_timestamp()", prepare=prepared).fetchone()
         time.sleep(0.02)
         connection.execute("begin", prepare=prepared)
@@ -648,15 +662,15 @@ def test_a_block_begins_with_its_begin(open_connection: Callable[..., Connection
 
 
 @pytest.mark.parametrize("terms", [3_900, 20_000])
-def test_what_nests_too_deep_is_refused(node: Server, terms: int) -> None:
-    """Read by the node itself, or by a copy of it."""
+def test_too_deeply_nested_expression_is_rejected(node: Server, terms: int) -> None:
+    """The shorter text is parsed in the node process, the longer one in a forked worker."""
     with node.connect() as connection:
         with pytest.raises(errors.StatementTooComplex):
             connection.execute(f"select {' + '.join(['a'] * terms)} from {SCHEMA}.big limit 1".encode())
         assert connection.execute("select 1").fetchone() == (1,)
 
 
-def test_set_constraints_counts_for_statements_that_are_prepared_already(node: Server) -> None:
+def test_set_constraints_applies_to_already_prepared_statements(node: Server) -> None:
     with node.connect() as connection:
         connection.execute(f"set search_path = {SCHEMA}")
         connection.execute("create table parent (a int primary key)")
@@ -672,8 +686,8 @@ def test_set_constraints_counts_for_statements_that_are_prepared_already(node: S
         assert connection.execute("select count(*) from child").fetchone() == (4,)
 
 
-def test_now_is_the_time_of_the_message_that_says_it(node: Server) -> None:
-    """Neither that of the session's last statement, nor that at which somebody else has sent the same text."""
+def test_now_literal_is_the_time_of_its_own_message(node: Server) -> None:
+    """It is not the time of the session's previous statement, nor of another session that sent the same text."""
 
     def moment(connection: Connection, expression: str, *values: str, prepare: bool = False) -> datetime:
         found = connection.execute(f"select {expression}", values or None, prepare=prepare, binary=True).fetchone()

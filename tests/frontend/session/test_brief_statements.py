@@ -1,6 +1,7 @@
-"""Prepared statements that read ranges are run as short ones, and go the long way where they are not.
+"""Tests that prepared range statements try the inline fast path, and fall back to the general path if they run long.
 
-Method: the same statements with few and with many rows, by a driver that prepares, against a node; what they say and leave behind follows from the tables.
+Method: a driver that prepares statements runs the same ones over few and over many rows against a node. The expected
+results and effects follow from the table contents.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ import psycopg
 import pytest
 
 from frontend.gateway.plan_cache import SKIPS_MAX, TRIES, PlannedStatement
-from frontend.session.protocol.fast_path import PreparedSegment
-from frontend.session.state.runner import Overlong, Runner
+from frontend.session.protocol.fast_path import PreparedBatch
+from frontend.session.state.runner import Runner, TimeSliceExceeded
 from tests.server import Server
 
-pytestmark = pytest.mark.xdist_group("brief_statements")  # one table for all of them
+pytestmark = pytest.mark.xdist_group("brief_statements")  # The tests share one table.
 
 ROWS = 30_000
 Connection = psycopg.Connection[tuple[object, ...]]
@@ -36,7 +37,7 @@ def node(boreal: Server) -> Iterator[Server]:
 
 @pytest.fixture
 def connection(node: Server) -> Iterator[Connection]:
-    """In a block that is rolled back; every statement is prepared."""
+    """Yield a connection that prepares every statement, in a transaction that is rolled back afterward."""
     with node.connect(autocommit=False, prepare_threshold=0) as found:
         yield found
         found.rollback()
@@ -48,7 +49,7 @@ def test_few_and_many_rows(connection: Connection) -> None:
         assert [b for (b,) in connection.execute(query, (1, limit))] == list(range(1, limit, 3))
 
 
-def test_a_long_change_is_made_once(connection: Connection) -> None:
+def test_a_long_update_is_applied_only_once(connection: Connection) -> None:
     change = "UPDATE brief SET c = c + 1 WHERE a = %s AND b < %s"
     for _ in range(TRIES + 1):
         assert connection.execute(change, (2, 30)).rowcount == 10
@@ -66,8 +67,8 @@ def test_a_long_change_is_made_once(connection: Connection) -> None:
     ["UPDATE brief SET c = c + 1 WHERE a = %s AND b < 9", "SELECT c FROM brief WHERE a = %s AND b < 9 FOR UPDATE"],
     ids=["update", "select"],
 )
-def test_waits_for_its_rows(node: Server, connection: Connection, statement: str) -> None:
-    """What another transaction has changed is waited for, and then seen."""
+def test_waits_for_row_locks(node: Server, connection: Connection, statement: str) -> None:
+    """The statement waits for the transaction that changed one of its rows, and then sees the change."""
     connection.execute(statement, (0,))
     connection.rollback()
     with node.connect(autocommit=False) as other:
@@ -91,8 +92,8 @@ def test_waits_for_its_rows(node: Server, connection: Connection, statement: str
     connection.commit()
 
 
-def test_waits_for_the_table(node: Server, connection: Connection) -> None:
-    """Somebody changes its definition, or has locked it."""
+def test_waits_for_table_locks(node: Server, connection: Connection) -> None:
+    """The statement waits while another transaction alters the table or holds a lock on it."""
     statement = "UPDATE brief SET c = c + 1 WHERE a = %s AND b < 9"
     connection.execute(statement, (0,))
     connection.rollback()
@@ -107,7 +108,7 @@ def test_waits_for_the_table(node: Server, connection: Connection) -> None:
     assert connection.execute("SELECT sum(c) FROM brief WHERE a = 0 AND b < 9").fetchone() == (3,)
 
 
-def test_errors_come_as_ever(connection: Connection) -> None:
+def test_errors_are_reported_as_on_the_general_path(connection: Connection) -> None:
     query = "SELECT 1 / (b - %s) FROM brief WHERE a = 0 AND b < 9"
     assert len(connection.execute(query, (1,)).fetchall()) == 3
     with pytest.raises(psycopg.errors.DivisionByZero):
@@ -127,31 +128,31 @@ def test_only_cpu_time_makes_a_statement_long(uses_cpu: bool) -> None:
             yield [number]
 
     runner, planned = Mock(), Mock(tries=TRIES)
-    runner.session.replies.away, planned.compiled.run = None, batches
+    runner.session.replies.worker_side, planned.compiled.run = None, batches
     if uses_cpu:
-        with pytest.raises(Overlong):
-            Runner.briefly(runner, planned, Mock())
+        with pytest.raises(TimeSliceExceeded):
+            Runner.run_short(runner, planned, Mock())
     else:
-        assert Runner.briefly(runner, planned, Mock()) == [0, 1, 2]
+        assert Runner.run_short(runner, planned, Mock()) == [0, 1, 2]
     assert planned.tries == TRIES - uses_cpu
 
 
-def test_a_statement_that_is_forked_while_it_reads_the_clock_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_statement_forked_while_reading_the_clock_continues(monkeypatch: pytest.MonkeyPatch) -> None:
     """A worker that started the statement again would return to the event loop, and run other sessions' tasks."""
     runner, planned, readings = Mock(), Mock(), iter([(0.0, None), (1.0, Mock())])
 
     def clock() -> float:
-        seconds, runner.session.replies.away = next(readings)
+        seconds, runner.session.replies.worker_side = next(readings)
         return seconds
 
     monkeypatch.setattr("frontend.session.state.runner.UNMEASURED_SECONDS", -1.0)
     monkeypatch.setattr("frontend.session.state.runner.thread_time", clock)
-    runner.session.replies.away, planned.compiled.run.return_value = None, [[1], [2]]
-    assert Runner.briefly(runner, planned, Mock()) == [1, 2]
+    runner.session.replies.worker_side, planned.compiled.run.return_value = None, [[1], [2]]
+    assert Runner.run_short(runner, planned, Mock()) == [1, 2]
 
 
 def test_a_plan_that_was_long_is_tried_again() -> None:
-    segment = PreparedSegment(Mock(), 0)
+    segment = PreparedBatch(Mock(), 0)
     segment.planned = PlannedStatement.__new__(PlannedStatement)
     segment.planned.tries, segment.planned.skips = 0, SKIPS_MAX
     assert [segment.may_run(False) for _ in range(SKIPS_MAX + 2)] == [False] * SKIPS_MAX + [True, True]

@@ -1,7 +1,7 @@
-"""pg_stat_database counts what PostgreSQL counts.
+"""Tests that the counters of pg_stat_database match PostgreSQL's.
 
-Method: the same transactions here and there, of clients of both protocols, and what has changed by them. PostgreSQL counts its catalogue's rows, too,
-and those of transactions that are rolled back; so there are none.
+Method: run the same transactions on Boreal and PostgreSQL, over both query protocols, and compare the counter deltas.
+PostgreSQL also counts catalog rows and rows written by rolled-back transactions, so the workload writes neither.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ BY_FUNCTIONS = """SELECT pg_stat_get_db_xact_commit(oid) - xact_commit, pg_stat_
     FROM pg_database d JOIN pg_stat_database s ON d.oid = s.datid WHERE s.datname = 'postgres'"""
 
 
-def ways(work: Connection) -> None:
-    """What ends a transaction."""
+def run_workload(work: Connection) -> None:
+    """Run transactions that end in each of the possible ways."""
 
     def failing(*statements: str) -> None:
         for statement in statements[:-1]:
@@ -38,7 +38,7 @@ def ways(work: Connection) -> None:
     work.execute("INSERT INTO t SELECT n, n FROM generate_series(1, 10) n")
     work.execute("SELECT * FROM t")
     work.execute("SELECT v FROM t WHERE id = %s", (3,))
-    for number in range(8):  # prepared, and then by the shortest way
+    for number in range(8):  # Prepared first, then run on the fast path.
         work.execute("SELECT v FROM t WHERE id = %s", (number,), prepare=True)
         work.execute("UPDATE t SET v = v + 1 WHERE id = %s", (number,), prepare=True)
     work.execute("UPDATE t SET v = 0 WHERE id > 7")
@@ -59,8 +59,12 @@ def ways(work: Connection) -> None:
         work.execute("SELECT 2")
 
 
-def changed(connect: Callable[[str], Connection]) -> tuple[int, ...]:
-    """By `ways`, without what a login does. PostgreSQL counts at the latest when a session has ended; who looks is in another database, so that he does not count."""
+def counter_deltas(connect: Callable[[str], Connection]) -> tuple[int, ...]:
+    """Return the counter deltas caused by `run_workload`, minus those of a login alone.
+
+    PostgreSQL flushes a session's statistics at the latest when the session ends. The observer connects to another
+    database so that its own queries are not counted.
+    """
     with connect("postgres") as work:
         work.execute("CREATE DATABASE observer")
         work.execute("CREATE TABLE t (id int PRIMARY KEY, v int)")
@@ -76,7 +80,7 @@ def changed(connect: Callable[[str], Connection]) -> tuple[int, ...]:
         connect("postgres").close()
         between = counted()
         with connect("postgres") as work:
-            ways(work)
+            run_workload(work)
         after = counted()
         return tuple(new - 2 * middle + old for new, middle, old in zip(after, between, before, strict=True))
 
@@ -87,10 +91,10 @@ def server() -> Iterator[Server]:
         yield server
 
 
-def test_it_counts_as_postgresql(server: Server) -> None:
+def test_counters_match_postgresql(server: Server) -> None:
     with Oracle() as oracle:
-        there = changed(lambda database: psycopg.connect(oracle.dsn, dbname=database, autocommit=True))
-    assert changed(lambda database: server.connect(dbname=database)) == there
+        there = counter_deltas(lambda database: psycopg.connect(oracle.dsn, dbname=database, autocommit=True))
+    assert counter_deltas(lambda database: server.connect(dbname=database)) == there
 
 
 def test_rows_of_dropped_tables_still_count(server: Server) -> None:

@@ -1,8 +1,11 @@
-"""Clients that leave, and clients that do not read: neither goes on costing anything.
+"""Tests that clients that disconnect or stop reading do not keep consuming resources.
 
-Goal: what a client has left behind ends soon, whichever protocol it spoke and whether or not its bytes were still being read; memory stays
-bounded while results wait to be read, and is free afterwards; a statement's time limit holds while it waits for its reader. Method: raw
-connections to a node, with statements that would take hours or return gigabytes; pg_stat_activity tells what still runs.
+Goal: the statement of a disconnected client ends soon, with either query protocol and whether or not the node was still
+reading from the socket. Memory stays bounded while results wait to be read, and is freed afterward. statement_timeout
+also applies while a statement waits for its client to read.
+
+Method: raw connections to a node send statements that would take hours or return gigabytes. pg_stat_activity shows
+which ones are still running.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from tests.soak import SOAK
 ENDLESS = "select count(*) from generate_series(1, 2000000000)"
 GIGABYTES = "select repeat('x', 5000000) from generate_series(1, 1000)"
 SECONDS_MAX = 30.0
-"""For a slow machine; the statements would take hours."""
+"""Timeout that allows for a slow machine. The statements would take hours to complete."""
 
 
 def simple(sql: str) -> bytes:
@@ -39,7 +42,7 @@ def extended(sql: str) -> bytes:
 
 
 def running(boreal: Server, mark: str) -> int:
-    """How many sessions run a statement that contains the mark."""
+    """Return the number of other sessions that are running a statement whose text contains `mark`."""
     with boreal.connect() as connection:
         sql = (
             "select count(*) from pg_stat_activity where state = 'active' and pid <> pg_backend_pid() and query like %s"
@@ -66,7 +69,7 @@ def wait_for(condition: Callable[[], bool]) -> None:
     ],
     ids=["simple", "extended", "more_than_is_read_ahead", "not_reading"],
 )
-def test_what_a_client_has_left_behind_ends(boreal: Server, sent: bytes) -> None:
+def test_statement_ends_when_its_client_disconnects(boreal: Server, sent: bytes) -> None:
     with closing_raw(RawClient.to(("127.0.0.1", boreal.port))) as client:
         client.start()
         client.send(sent)
@@ -74,20 +77,20 @@ def test_what_a_client_has_left_behind_ends(boreal: Server, sent: bytes) -> None
     wait_for(lambda: running(boreal, "generate_series") == 0)
 
 
-def test_what_was_sent_before_leaving_is_done(boreal: Server) -> None:
-    """A program may send its COMMIT and end; without the limit, however long that takes."""
+def test_statements_sent_before_disconnecting_are_executed(boreal: Server) -> None:
+    """A program may send COMMIT and exit. With the connection check off, its statements run however long they take."""
     with boreal.connect() as connection:
         connection.execute("drop table if exists farewell; create table farewell (a int)")
         with closing_raw(RawClient.to(("127.0.0.1", boreal.port))) as client:
             client.start(options="-c client_connection_check_interval=0")
             client.send(*[extended(f"insert into farewell select {each} from pg_sleep(0.2)") for each in range(5)])
             client.socket.shutdown(socket.SHUT_WR)
-            assert len(client.read_until_ready(6)) == 5 * 4  # up to the end of the stream
+            assert len(client.read_until_ready(6)) == 5 * 4  # Reads to the end of the stream.
         assert connection.execute("select count(*) from farewell").fetchone() == (5,)
 
 
 @pytest.mark.parametrize("speak", [extended, simple][: 1 + SOAK])
-def test_results_that_nobody_reads_take_little_memory(boreal: Server, speak: Callable[[str], bytes]) -> None:
+def test_unread_results_use_little_memory(boreal: Server, speak: Callable[[str], bytes]) -> None:
     with boreal.connect() as connection:
         connection.execute("drop table if exists long_texts; create table long_texts (a int primary key, b text)")
         for each in range(30):
@@ -112,7 +115,7 @@ def test_results_that_nobody_reads_take_little_memory(boreal: Server, speak: Cal
     wait_for(lambda: running(boreal, "select") == 0)
 
 
-def test_a_fetch_has_no_more_than_work_mem_in_memory(boreal: Server) -> None:
+def test_fetch_keeps_at_most_work_mem_in_memory(boreal: Server) -> None:
     gigabytes = "select repeat('x', 5000000 + n) from generate_series(1, 1000) n"
     shared = "select b from (select repeat('x', 900000) b offset 0) s, generate_series(1, 40)"
     with boreal.connect(autocommit=False) as connection:
@@ -121,7 +124,7 @@ def test_a_fetch_has_no_more_than_work_mem_in_memory(boreal: Server) -> None:
             connection.execute(f"declare gigabytes {options} cursor for {gigabytes}")
             assert len(connection.execute("fetch 2 from gigabytes").fetchall()) == 2
             connection.execute(f"declare shared {options} cursor for {shared}")
-            assert len(connection.execute("fetch all from shared").fetchall()) == 40  # one value
+            assert len(connection.execute("fetch all from shared").fetchall()) == 40  # All rows share one value.
             connection.execute("set local temp_file_limit = '30MB'")
             with pytest.raises(psycopg.errors.ConfigurationLimitExceeded):
                 connection.execute("fetch all from gigabytes")
@@ -129,7 +132,7 @@ def test_a_fetch_has_no_more_than_work_mem_in_memory(boreal: Server) -> None:
 
 
 def test_long_rows_arrive_whole(boreal: Server) -> None:
-    """Sent in pieces, in both protocols and by COPY."""
+    """Long rows are sent in chunks, in both query protocols and by COPY."""
     sql = "select n, repeat(chr(96 + n), n * 40000) from generate_series(1, 20) n"
     expected = [(n, chr(96 + n) * n * 40000) for n in range(1, 21)]
     with boreal.connect() as connection:
@@ -140,7 +143,7 @@ def test_long_rows_arrive_whole(boreal: Server) -> None:
             assert list(copy.rows()) == [(str(n), text) for n, text in expected]
 
 
-def test_statement_timeout_holds_while_nobody_reads(boreal: Server) -> None:
+def test_statement_timeout_applies_while_the_client_does_not_read(boreal: Server) -> None:
     with closing_raw(RawClient.to(("127.0.0.1", boreal.port))) as client:
         client.start()
         client.query("set statement_timeout = '300ms'")
@@ -152,8 +155,8 @@ def test_statement_timeout_holds_while_nobody_reads(boreal: Server) -> None:
         assert [error_fields(body)["C"] for body in last] == ["57014"]
 
 
-def test_idle_in_transaction_holds_while_nobody_reads(boreal: Server) -> None:
-    """The answer is made, and most of it waits in the node; the transaction idles."""
+def test_idle_in_transaction_timeout_applies_while_the_client_does_not_read(boreal: Server) -> None:
+    """The result is complete and mostly still buffered in the node, so the transaction counts as idle."""
     long_row = "select " + ", ".join(["repeat('y', 900000)"] * 10)
     with closing_raw(RawClient.to(("127.0.0.1", boreal.port))) as client:
         client.start()

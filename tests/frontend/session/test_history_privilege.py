@@ -1,7 +1,9 @@
-"""The HISTORY privilege.
+"""Tests of the HISTORY privilege.
 
-Goal: without it, no way of reading the past shows a role what it could not read then or may not read now; with it, the
-current privileges decide. Method: hide a secret, change the privileges, and try every way to read the earlier state.
+Goal: without the privilege, no kind of historical read shows a role data that it could not read then or may not read
+now. With it, the current privileges decide.
+
+Method: hide a secret, change the privileges, and try every way to read the earlier state.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ import pytest
 from psycopg.errors import InsufficientPrivilege
 
 from frontend.stream.slots import snapshot_name
-from tests.frontend.http.following import changes_until, follow, run
+from tests.frontend.http.stream_client import changes_until, follow, run
 from tests.oracle import client
 from tests.server import Server
 
@@ -38,7 +40,7 @@ def server() -> Iterator[Server]:
 
 @pytest.fixture
 def admin(server: Server) -> Iterator[Connection]:
-    """A superuser's connection to a new database, with the new roles eve and staff."""
+    """Yield a superuser's connection to a new database, after creating the roles eve and staff."""
     name = f"d{next(_numbers)}"
     with server.connect() as first:
         first.execute(f"CREATE DATABASE {name}")
@@ -97,7 +99,7 @@ POLICY = "ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING"
 BY_MEMBER = f"{MEMBER}; {GRANT}; {POLICY} (current_user IN (SELECT who FROM member))"
 VIEW = "CREATE VIEW v AS SELECT * FROM t"
 
-# name: (before the moment, after it, the query)
+# name: (SQL run before the position that is read, SQL run after it, query)
 ATTACKS = {
     "masked view": (VIEW, f"{MASK}; GRANT SELECT ON v TO eve", "SELECT * FROM v"),
     "masked view, granted before": (f"{VIEW}; GRANT SELECT ON v TO eve", MASK, "SELECT * FROM v"),
@@ -144,7 +146,7 @@ ATTACKS = {
 
 
 @pytest.mark.parametrize("name", ATTACKS)
-def test_the_past_is_refused(admin: Connection, eve: Connection, name: str) -> None:
+def test_historical_read_is_denied(admin: Connection, eve: Connection, name: str) -> None:
     before, after, query = ATTACKS[name]
     admin.execute(f"{TABLE}; {before}")
     place = position(admin)
@@ -165,7 +167,7 @@ def test_the_past_is_refused(admin: Connection, eve: Connection, name: str) -> N
         (f"{GRANT}; {POLICY} (id = 1)", "GRANT HISTORY ON t TO PUBLIC"),
     ],
 )
-def test_the_past_is_readable(admin: Connection, eve: Connection, before: str, after: str) -> None:
+def test_historical_read_is_allowed(admin: Connection, eve: Connection, before: str, after: str) -> None:
     admin.execute(f"{TABLE}; {before}")
     place = position(admin)
     admin.execute(f"{BLANK}; {after}")
@@ -194,8 +196,8 @@ def test_statistics_of_a_dropped_column_are_not_shown(admin: Connection, eve: Co
     )
 
 
-def test_plans_of_the_present_are_not_used_in_the_past(admin: Connection, eve: Connection) -> None:
-    """No DDL lies between the two moments, so the catalog's version is the same."""
+def test_plans_cached_for_current_reads_are_not_used_for_historical_reads(admin: Connection, eve: Connection) -> None:
+    """No DDL runs between the two positions, so the catalog version is the same."""
     admin.execute(f"{TABLE}; {BY_MEMBER}; CREATE VIEW v AS SELECT * FROM t; GRANT SELECT ON v TO eve")
     place = position(admin)
     admin.execute("DELETE FROM member; DELETE FROM t")
@@ -208,10 +210,10 @@ def test_plans_of_the_present_are_not_used_in_the_past(admin: Connection, eve: C
                 eve.execute(f"BEGIN AS OF POSITION {place}")
                 with pytest.raises(InsufficientPrivilege):
                     eve.execute(f"SELECT * FROM {table} WHERE id = 1", prepare=prepare)
-                eve.pgconn.exec_(b"ROLLBACK")  # psycopg would forget its prepared statements
+                eve.pgconn.exec_(b"ROLLBACK")  # With execute(), psycopg would discard its prepared statements.
 
 
-def test_a_portal_of_the_present_is_not_run_in_the_past(server: Server, admin: Connection, eve: Connection) -> None:
+def test_a_portal_bound_before_as_of_does_not_read_history(server: Server, admin: Connection, eve: Connection) -> None:
     admin.execute(f"{TABLE}; {BY_MEMBER}")
     place = position(admin)
     admin.execute("DELETE FROM member")
@@ -243,7 +245,7 @@ def test_a_portal_of_the_present_is_not_run_in_the_past(server: Server, admin: C
     ("change", "query"),
     [(f"{MASK}; GRANT SELECT ON v TO eve", "TABLE v"), (f"DROP VIEW v; ALTER TABLE t DROP ssn; {GRANT}", "TABLE t")],
 )
-def test_an_open_transaction_gains_no_replaced_definition(
+def test_an_open_transaction_cannot_use_a_new_grant_on_a_replaced_definition(
     admin: Connection, eve: Connection, change: str, query: str
 ) -> None:
     admin.execute(f"{TABLE}; {VIEW}")
@@ -254,7 +256,9 @@ def test_an_open_transaction_gains_no_replaced_definition(
     eve.execute("ROLLBACK")
 
 
-def test_the_snapshot_of_an_open_transaction_is_not_the_past(admin: Connection, eve: Connection) -> None:
+def test_importing_the_snapshot_of_an_open_transaction_is_not_a_historical_read(
+    admin: Connection, eve: Connection
+) -> None:
     admin.execute(f"{TABLE}; {BY_MEMBER}")
     admin.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
     begin = f"BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '{value(admin, 'SELECT pg_export_snapshot()')}'"
@@ -268,7 +272,7 @@ def test_the_snapshot_of_an_open_transaction_is_not_the_past(admin: Connection, 
     eve.execute("ROLLBACK")
 
 
-def test_a_snapshot_that_is_open_in_another_database_is_the_past(
+def test_importing_a_snapshot_from_another_database_is_a_historical_read(
     server: Server, admin: Connection, eve: Connection
 ) -> None:
     admin.execute(TABLE)
@@ -282,7 +286,7 @@ def test_a_snapshot_that_is_open_in_another_database_is_the_past(
 
 
 @pytest.mark.parametrize("end", ["ROLLBACK TO a", "RELEASE a"])
-def test_the_end_of_a_savepoint_does_not_make_the_past_writable(admin: Connection, end: str) -> None:
+def test_ending_a_savepoint_does_not_make_a_historical_snapshot_writable(admin: Connection, end: str) -> None:
     admin.execute(TABLE)
     place = position(admin)
     for enter in (
@@ -313,11 +317,11 @@ def test_grants_are_shown_without_breaking_tools(server: Server, admin: Connecti
     assert admin.execute(asked).fetchall() == [(False, True)]
 
 
-# ── change streams ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Change streams ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def streamed(server: Server, admin: Connection, user: str = "eve", **parameters: str) -> str:
-    """Return what an HTTP stream has up to a new last row, as JSON."""
+    """Insert a marker row, and return the HTTP change stream up to that row as JSON text."""
     last = f"last{next(_numbers)}"
     admin.execute(
         f"ALTER TABLE t ADD IF NOT EXISTS note text; INSERT INTO t (id, note) VALUES ({last[4:]} + 9, '{last}')"
@@ -327,7 +331,7 @@ def streamed(server: Server, admin: Connection, user: str = "eve", **parameters:
 
 
 @pytest.mark.parametrize("change", [f"{BLANK}; {GRANT}", f"ALTER TABLE t DROP ssn; {GRANT}"])
-def test_a_new_grant_does_not_open_earlier_changes(
+def test_a_new_grant_does_not_expose_earlier_changes(
     server: Server, admin: Connection, eve: Connection, change: str
 ) -> None:
     admin.execute("CREATE PUBLICATION p FOR ALL TABLES")
@@ -335,7 +339,7 @@ def test_a_new_grant_does_not_open_earlier_changes(
     admin.execute(f"SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")
     admin.execute(f"{TABLE}; ALTER TABLE t REPLICA IDENTITY FULL")
     place = position(admin)
-    admin.execute(change)  # one transaction: the row before its UPDATE is as secret as the INSERT
+    admin.execute(change)  # One transaction: the UPDATE's before-image is as secret as the INSERT.
     assert SECRET not in streamed(server, admin, begin="beginning")
     assert SECRET not in streamed(server, admin, begin=str(place), snapshot="true")
 
@@ -402,7 +406,7 @@ def test_a_new_replication_role_gets_no_earlier_messages(admin: Connection, eve:
     assert SECRET in str(admin.execute(peek).fetchall())
 
 
-def test_messages_take_a_write_privilege(admin: Connection) -> None:
+def test_emitting_a_message_requires_a_write_privilege(admin: Connection) -> None:
     emit = "SELECT pg_logical_emit_message(false, 'p', 'm')"
     admin.execute(f"{TABLE}; GRANT SELECT ON t TO staff; SET ROLE staff; CREATE TEMP TABLE own (a int)")
     with pytest.raises(InsufficientPrivilege):

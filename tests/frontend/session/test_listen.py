@@ -1,7 +1,10 @@
-"""What waits for a session that listens.
+"""Tests of the queue of notifications for a session that has run LISTEN.
 
-Goal: a client that reads is told at once, one that does not is told later, in order, and one for which too much waits is sent away. Method: an inbox with a
-connection and a transaction made of attributes; how sessions really behave, tests/compat/test_notifications.py compares with PostgreSQL.
+Goal: a client that is reading receives notifications immediately, a client that is not receives them later and in
+order, and a client whose queue grows too large is disconnected.
+
+Method: an inbox with a fake connection and a fake transaction. tests/compat/test_notifications.py compares real
+sessions with PostgreSQL.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from storage.catalog.objects import DATABASE_OID
 
 
 class Connection:
-    """Of a client that waits for nothing."""
+    """A fake client connection, initially idle."""
 
     def __init__(self) -> None:
         self.idle = True
@@ -38,7 +41,7 @@ class Connection:
         self.sent.append(data)
 
     def flush(self) -> None:
-        """Nothing waits here."""
+        """Do nothing: the fake has no write buffer."""
 
     def report(self) -> None:
         self.is_reporting = True
@@ -62,32 +65,34 @@ def listening(connection: Connection) -> SessionInbox:
     return made
 
 
-def test_who_waits_for_nothing_hears_at_once(listening: SessionInbox, connection: Connection) -> None:
+def test_idle_session_is_notified_immediately(listening: SessionInbox, connection: Connection) -> None:
     listening.take(Notification("x", b"1"))
     assert connection.sent == [b"1"]
 
 
-def test_who_is_busy_hears_at_the_end(listening: SessionInbox, connection: Connection) -> None:
+def test_busy_session_is_notified_when_it_finishes(listening: SessionInbox, connection: Connection) -> None:
     connection.idle = False
     listening.take(Notification("x", b"1"))
     listening.take(Notification("y", b"of no channel"))
     listening.take(Notification("x", b"2"))
     assert connection.is_reporting
     assert not connection.sent
-    listening.tell()
+    listening.deliver()
     assert connection.sent == [b"12"]
 
 
-def test_who_does_not_read_hears_when_it_reads_again(listening: SessionInbox, connection: Connection) -> None:
+def test_client_that_stopped_reading_is_notified_when_it_resumes(
+    listening: SessionInbox, connection: Connection
+) -> None:
     connection.write_paused = True
     listening.take(Notification("x", b"1"))
     assert not connection.sent
     connection.write_paused = False
-    listening.tell()
+    listening.deliver()
     assert connection.sent == [b"1"]
 
 
-def test_what_waits_is_bounded(
+def test_queued_notifications_are_bounded(
     listening: SessionInbox, connection: Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listen, "WAITING_BYTES_MAX", 1000)

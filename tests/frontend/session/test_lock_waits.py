@@ -1,7 +1,8 @@
-"""Who looks after a node sees who waits for whom: in the catalogue, in the metrics and in the log.
+"""Tests that an operator can see lock waits in the system catalogs, the metrics and the log.
 
-Goal: each kind of wait (row, definition, advisory lock) shows while it lasts, and is counted and logged. Method: one session has something that another one wants,
-on a node with log_lock_waits.
+Goal: each kind of wait (row lock, DDL, advisory lock) is visible while it lasts, and is counted and logged.
+
+Method: on a node with log_lock_waits, one session holds a lock that another one requests.
 """
 
 from __future__ import annotations
@@ -42,7 +43,9 @@ def metric(server: Server, name: str) -> float:
         ("advisory", "select pg_advisory_xact_lock(7)", "select pg_advisory_lock(7)", r"ExclusiveLock on advisory .*"),
     ],
 )
-def test_a_wait_is_seen(server: Server, kind: str, taken: str, wanted: str, named: str) -> None:
+def test_a_lock_wait_is_visible_counted_and_logged(
+    server: Server, kind: str, taken: str, wanted: str, named: str
+) -> None:
     waits_before = metric(server, "boreal_lock_waits_total")
     with (
         server.connect() as holder,
@@ -77,7 +80,7 @@ def test_a_wait_is_seen(server: Server, kind: str, taken: str, wanted: str, name
 
 @pytest.mark.parametrize("last", ["update t set v = 2 where id = 1", "select pg_advisory_xact_lock(1)"])
 def test_deadlocks_are_counted(server: Server, last: str) -> None:
-    """Found at once among rows, and by who looks each second where an advisory lock is in the circle."""
+    """A cycle of row locks is detected immediately. One with an advisory lock is found by a check every second."""
     before = metric(server, "boreal_deadlocks_total")
     with server.connect() as one, server.connect() as other, ThreadPoolExecutor() as pool:
         one.execute("begin")

@@ -1,9 +1,11 @@
-"""Sessions against PostgreSQL, message by message.
+"""Tests that compare Boreal's sessions with PostgreSQL's, message by message.
 
-Goal: the same sequence of messages gets the same answer from Boreal and from PostgreSQL: results, tags, notices, errors with
-their positions, parameter changes, transaction status. Method: each scenario is sent in one go to both, on a fresh
-connection and over freshly made tables; the transcripts must be equal. Table OIDs are only compared for being there, and
-texts that name the server's own workings (error context, source positions) are left out.
+Goal: the same sequence of messages gets the same responses from both servers: results, command tags, notices, errors
+with their positions, parameter changes and transaction status.
+
+Method: each scenario is sent to both servers without waiting for replies, on a new connection and with newly created
+tables. The transcripts must be equal. Table OIDs are compared only for presence, and fields that describe server
+internals (error context, source locations) are ignored.
 """
 
 from __future__ import annotations
@@ -33,16 +35,16 @@ create table {SCHEMA}.e (a int primary key, b text);
 """
 
 
-# ── the client's messages ──────────────────────────────────────────────────────────────────────────────────────────────
+# ── Client messages ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def query(sql: str) -> bytes:
-    """Query."""
+    """Build a Query message."""
     return message(b"Q", sql.encode() + b"\0")
 
 
 def parse(sql: str, name: str = "", types: Sequence[int] = ()) -> bytes:
-    """Parse."""
+    """Build a Parse message."""
     return message(b"P", f"{name}\0{sql}\0".encode() + struct.pack(f"!H{len(types)}I", len(types), *types))
 
 
@@ -53,7 +55,7 @@ def bind(
     formats: Sequence[int] = (),
     results: Sequence[int] = (),
 ) -> bytes:
-    """Bind; texts in text form, bytes as they are."""
+    """Build a Bind message. Strings are encoded as UTF-8, bytes are sent unchanged, and None is NULL."""
     body = f"{portal}\0{name}\0".encode() + struct.pack(f"!H{len(formats)}H", len(formats), *formats)
     body += struct.pack("!H", len(values))
     for value in values:
@@ -63,32 +65,32 @@ def bind(
 
 
 def execute(rows: int = 0, portal: str = "") -> bytes:
-    """Execute."""
+    """Build an Execute message. A `rows` of 0 means no row limit."""
     return message(b"E", f"{portal}\0".encode() + struct.pack("!I", rows))
 
 
 def describe(target: str = "P", name: str = "") -> bytes:
-    """Describe a portal (P) or statement (S)."""
+    """Build a Describe message for a portal (P) or a statement (S)."""
     return message(b"D", f"{target}{name}\0".encode())
 
 
 def close(target: str = "P", name: str = "") -> bytes:
-    """Close a portal (P) or statement (S)."""
+    """Build a Close message for a portal (P) or a statement (S)."""
     return message(b"C", f"{target}{name}\0".encode())
 
 
 def run(sql: str, *values: str | None, rows: int = 0) -> bytes:
-    """Parse, Bind, Describe, Execute of unnamed things, without Sync."""
+    """Build Parse, Bind, Describe and Execute for the unnamed statement and portal, without Sync."""
     return parse(sql) + bind(*values) + describe() + execute(rows)
 
 
 def copy_data(data: str | bytes) -> bytes:
-    """CopyData."""
+    """Build a CopyData message."""
     return message(b"d", data.encode() if isinstance(data, str) else data)
 
 
 def copy_fail(reason: str) -> bytes:
-    """CopyFail."""
+    """Build a CopyFail message."""
     return message(b"f", reason.encode() + b"\0")
 
 
@@ -97,11 +99,11 @@ FLUSH = message(b"H", b"")
 COPY_DONE = message(b"c", b"")
 
 
-# ── transcripts ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Transcripts ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def readable(kind: bytes, body: bytes) -> object:
-    """One message of the server in comparable form."""
+    """Return one server message in a form that can be compared between the two servers."""
     if kind in (b"E", b"N"):
         fields = error_fields(body)
         return (kind.decode(), {code: fields[code] for code in "SVCMDHPstcdn" if code in fields})
@@ -118,11 +120,11 @@ def readable(kind: bytes, body: bytes) -> object:
 
 
 def transcript(client: RawClient) -> list[object]:
-    """Everything up to the end of the stream.
+    """Read all messages to the end of the stream, and return them in comparable form.
 
-    Two things are no part of the comparison: the order of ParameterStatus messages that come together, and whether a
-    RowDescription, BindComplete or ParameterDescription comes before the error in which its statement ends, since PostgreSQL
-    plans (and computes constants) at other moments.
+    Two differences are normalized away. One is the order of consecutive ParameterStatus messages. The other is whether
+    RowDescription, BindComplete or ParameterDescription precedes the error that ends a statement, because PostgreSQL
+    plans and folds constants at different points.
     """
     result: list[object] = []
     while (received := client.read()) is not None:
@@ -137,7 +139,7 @@ def transcript(client: RawClient) -> list[object]:
 
 
 class Pair:
-    """PostgreSQL and Boreal, asked the same."""
+    """A PostgreSQL server and a Boreal node that are sent the same messages."""
 
     def __init__(self, oracle: Oracle, boreal: Server) -> None:
         self.addresses: list[tuple[str, int] | str] = [
@@ -147,12 +149,15 @@ class Pair:
         self.administrators = [psycopg.connect(oracle.dsn, autocommit=True), boreal.connect()]
 
     def answers(self, *parts: bytes, paced: bool = False) -> list[list[object]]:
-        """The two transcripts. `paced`: Boreal gets the parts one by one, so that each arrives on its own."""
+        """Send `parts` to both servers, and return the transcripts of PostgreSQL and Boreal, in that order.
+
+        With `paced`, Boreal is sent the parts one by one, so that each arrives separately.
+        """
         result = []
         for administrator, address in zip(self.administrators, self.addresses, strict=True):
             administrator.execute(FIXTURE)
             with closing_raw(RawClient.to(address)) as client:
-                # The client leaves as soon as it has sent all: the answers may take as long as they do on this machine.
+                # The client half-closes right after sending. A long check interval gives slow machines time to reply.
                 client.start(
                     search_path=SCHEMA, TimeZone="UTC", application_name="test", client_connection_check_interval="30s"
                 )
@@ -180,7 +185,7 @@ def pair(oracle: Oracle, boreal: Server) -> Iterator[Pair]:
         administrator.close()
 
 
-# ── scenarios in SQL: each text is one Query message ─────────────────────────────────────────────────────────────────
+# ── Simple query scenarios: each string is one Query message ─────────────────────────────────────────────────────────
 
 SIMPLE: dict[str, list[str]] = {
     "several_statements": ["select 1; select a from t where a = 2; select 'x'"],
@@ -775,7 +780,7 @@ SIMPLE: dict[str, list[str]] = {
 }  # fmt: skip
 
 
-_MANY = ", ".join(map(str, range(4, 3500)))  # more than is lifted to parameters
+_MANY = ", ".join(map(str, range(4, 3500)))  # Too many literals to be turned into parameters.
 SIMPLE |= {
     "huge: a list": [
         f"select a, b from t where a in ({_MANY}) order by a",
@@ -801,7 +806,7 @@ def test_simple_queries(pair: Pair, name: str) -> None:
     assert ours == expected
 
 
-# ── scenarios in the extended protocol, COPY FROM, and mixtures ────────────────────────────────────────────────────────
+# ── Scenarios with the extended query protocol, COPY FROM, and mixed protocols ───────────────────────────────────────
 
 SELECT_T = "select a, b from t order by a"
 BEGIN, COMMIT, ROLLBACK = query("begin"), query("commit"), query("rollback")

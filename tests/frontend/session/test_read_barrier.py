@@ -1,6 +1,7 @@
-"""Which whole segments ask for a strong read: those that would fix a snapshot, and no others.
+"""Tests that an extended-query batch requests a strong read only if it would take a snapshot.
 
-Method: a real node and a real session on one connection, with a transport that collects, and barriers that the test answers.
+Method: a real node and a real session on one connection, with a transport that collects the output, and read barriers
+that the test completes.
 """
 
 from __future__ import annotations
@@ -55,7 +56,10 @@ class Client:
         session.reads = self.connection._reads = self.barriers
 
     async def send(self, data: bytes, awaited: int = 0) -> str:
-        """The types of the messages that come back: at once, or, with `awaited`, until there are so many ReadyForQuery."""
+        """Send `data`, and return the type codes of the reply messages.
+
+        By default only the immediate replies are returned. With `awaited`, wait for that many ReadyForQuery messages.
+        """
         self.transport.written = b""
         self.connection.data_received(data)
         for _ in range(500 if awaited else 2):
@@ -77,7 +81,7 @@ def run(directory: Path, work: Callable[[Client], Awaitable[None]]) -> None:
         node = Node(Config(data_directory=str(directory / "data"), pg_port=0, http_port=0))
         await node.start()
         client = Client(node)
-        # With the ReadyForQuery that ends the start.
+        # The count includes the ReadyForQuery that ends connection startup.
         await client.send(message(b"Q", b"create table t (a int primary key, b int)\0"), 2)
         await client.send(message(b"Q", b"insert into t values (1, 0)\0"), 1)
         for name, sql in (
@@ -93,17 +97,17 @@ def run(directory: Path, work: Callable[[Client], Awaitable[None]]) -> None:
     uvloop.run(main())
 
 
-def test_a_segment_asks_where_it_would_fix_the_snapshot(tmp_path: Path) -> None:
+def test_a_batch_requests_a_strong_read_only_when_it_takes_the_snapshot(tmp_path: Path) -> None:
     async def work(client: Client) -> None:
         barriers = client.barriers
-        for _ in range(3):  # the first time a segment is gathered, then it is known
+        for _ in range(3):  # The first round collects the batch message by message; later rounds recognize it.
             assert await client.send(segment("read"), 1) == "2TDCZ"
             barriers.waits = True
             assert await client.send(segment("read")) == ""
             barriers.answer()
             await asyncio.sleep(0.01)
             assert client.kinds() == "2TDCZ"
-            # BEGIN fixes nothing; the block's first statement does, and what follows stays there.
+            # BEGIN takes no snapshot. The first statement does, and later ones need no new read barrier.
             assert (await client.send(segment("begin")), barriers.asked) == ("2nCZ", [])
             assert await client.send(segment("write")) == ""
             barriers.answer()

@@ -1,7 +1,9 @@
-"""Slow statements are in the node's log, with how long they took, for whom and where; what holds a secret is not.
+"""Tests that slow statements are logged with their duration, role and database, and without secrets.
 
-Goal: PostgreSQL's meaning of log_min_duration_statement, over both protocols, and no password in any log. Method: one session is timed from 0 ms on, and
-says something that is found again.
+Goal: log_min_duration_statement means what it does in PostgreSQL, in both query protocols, and no password reaches any
+log.
+
+Method: one session sets the threshold to 0 ms and runs statements, which the test then looks up in the log.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ def server() -> Iterator[Server]:
 
 
 def logged(server: Server) -> list[tuple[str, str, float, str]]:
-    """Role, database, milliseconds and text of each."""
+    """Return (role, database, duration in ms, text) for each statement in the server's log."""
     line = re.compile(r"process \d+, role (\S+), database (\S+): duration: ([\d.]+) ms  statement: (.*)")
     return [(role, name, float(ms), text) for role, name, ms, text in line.findall(server.log.read_text())]
 
@@ -66,7 +68,7 @@ def test_each_statement_is_logged_once(server: Server, run: Run, sql: str) -> No
             assert [(role, name, text) for role, name, _, text in ours] == [("postgres", "postgres", sql)]
 
 
-def test_only_slow_ones_with_their_whole_duration(server: Server) -> None:
+def test_only_slow_statements_are_logged_with_their_full_duration(server: Server) -> None:
     with server.connect() as connection:
         connection.execute("set log_min_duration_statement = '30ms'")
         before = len(logged(server))
@@ -119,7 +121,7 @@ def test_a_long_statement_is_one_line_of_bounded_length(server: Server) -> None:
     assert len(text) < 4100
 
 
-def test_it_is_for_superusers_to_set(server: Server) -> None:
+def test_only_superusers_can_set_the_threshold(server: Server) -> None:
     with server.connect(user="app") as connection, pytest.raises(psycopg.errors.InsufficientPrivilege):
         connection.execute("set log_min_duration_statement = 0")
     with pytest.raises(psycopg.OperationalError, match="permission denied to set parameter"):

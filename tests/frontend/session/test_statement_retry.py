@@ -1,8 +1,11 @@
-"""Statements that wait for another session, message by message, and what is left when sessions end at any moment.
+"""Tests of statements that wait for another session's locks, and of cleanup when sessions end at arbitrary times.
 
-Goal: a statement that had to wait is answered as PostgreSQL answers it, once and whole, whatever messages it came in; and nobody waits for a session that has
-ended. Method: one session holds something while the messages are sent, and lets go when the other waits; the transcripts of both servers must be equal.
-Then many sessions that never retry are cancelled, terminated and left at random: after that no lock is there, and what was committed is right.
+Goal: a statement that had to wait gets PostgreSQL's response, complete and exactly once, whichever protocol messages
+carried it. No session waits for a session that has ended.
+
+Method: one session holds a lock while the messages are sent, and releases it when the other session waits. The
+transcripts of both servers must be equal. A stress test then cancels, terminates and disconnects, at random, many
+sessions that never retry. Afterward no lock may remain, and the committed data must be correct.
 """
 
 from __future__ import annotations
@@ -116,7 +119,7 @@ CASES: dict[str, tuple[str, int, tuple[bytes, ...]]] = {
         (query("copy (update t set c = c + 1 returning a, c) to stdout"), query("select * from t order by a")),
     ),
 }
-"""What the other session does and holds; how many ReadyForQuery come; the messages."""
+"""For each case: the lock holder's SQL, the number of ReadyForQuery messages to expect, and the messages to send."""
 
 _WAITS = "update t set c = 1"
 _SESSION_CHANGES = {
@@ -263,7 +266,7 @@ _RANDOM_AFTER = query(
 
 @pytest.mark.parametrize("seed", range(1000 if SOAK else 15))
 def test_random_blocks_that_wait(boreal: Server, oracle: Oracle, seed: int) -> None:
-    """Each statement of a DO finds session and tables as those before it have left them."""
+    """Each statement of a DO block sees the session state and the tables as the preceding statements left them."""
     choose = random.Random(seed)
     groups = []
     for at in range(6):
@@ -280,7 +283,7 @@ def test_random_blocks_that_wait(boreal: Server, oracle: Oracle, seed: int) -> N
 
 
 def test_a_handler_catches_a_lock_timeout(boreal: Server, oracle: Oracle) -> None:
-    """As migrations do that must not wait for long."""
+    """Migrations that must not wait long use this pattern."""
     body = "do $$ begin insert into e values (1, 'tried'); {}; exception when lock_not_available then insert into e values (2, 'caught'); end $$"
     for dsn in (oracle.dsn, boreal.dsn):
         with psycopg.connect(dsn, autocommit=True) as waiter, psycopg.connect(dsn) as holder:
@@ -293,8 +296,8 @@ def test_a_handler_catches_a_lock_timeout(boreal: Server, oracle: Oracle) -> Non
             waiter.execute(f"reset lock_timeout; drop schema {SCHEMA} cascade")
 
 
-def test_what_a_statement_has_locked_while_it_waits(boreal: Server, oracle: Oracle) -> None:
-    """Its advisory lock stays with it, and what a handler has undone is free again."""
+def test_locks_held_by_a_waiting_statement(boreal: Server, oracle: Oracle) -> None:
+    """The statement keeps its advisory lock, and row locks rolled back by an exception handler are released."""
     statements = {
         "with x as materialized (select pg_advisory_xact_lock(9)) update t set c = 1 from x": "select pg_try_advisory_xact_lock(9)",
         f"do $$ begin {_WAITS}; raise 'undone'; exception when others then null; end $$": "select 1",
@@ -318,7 +321,7 @@ def test_what_a_statement_has_locked_while_it_waits(boreal: Server, oracle: Orac
 
 
 @pytest.mark.parametrize("undone", ["create index on t (c)", "alter table t alter c type float8"])
-def test_a_definition_that_was_rolled_back_is_in_nobodys_way(boreal: Server, undone: str) -> None:
+def test_rolled_back_ddl_causes_no_blocking_or_conflict(boreal: Server, undone: str) -> None:
     with boreal.connect() as first, boreal.connect() as second:
         first.execute(f"{FIXTURE}; set search_path = {SCHEMA}", prepare=False)
         first.execute(f"begin; savepoint s; {undone}; rollback to s; insert into e values (1)".encode())
@@ -328,7 +331,7 @@ def test_a_definition_that_was_rolled_back_is_in_nobodys_way(boreal: Server, und
         first.execute(f"drop schema {SCHEMA} cascade")
 
 
-def test_a_table_lock_that_was_not_waited_for_is_nobodys(boreal: Server) -> None:
+def test_a_canceled_wait_leaves_no_table_lock(boreal: Server) -> None:
     with boreal.connect() as holder, boreal.connect() as waiter:
         holder.execute(FIXTURE, prepare=False)
         holder.execute(f"begin; lock {SCHEMA}.t in share update exclusive mode")
@@ -338,17 +341,17 @@ def test_a_table_lock_that_was_not_waited_for_is_nobodys(boreal: Server) -> None
         holder.execute(f"begin; lock {SCHEMA}.t nowait; drop schema {SCHEMA} cascade; commit")
 
 
-# ── ends at any moment ─────────────────────────────────────────────────────────────────────────────────────────────
+# ── Sessions that end at arbitrary times ─────────────────────────────────────────────────────────────────────────────
 
 SESSIONS = 6
 STRESS_SECONDS = 120.0 if SOAK else 2.0
 ACCOUNTS = 4
 EXPECTED = {"40P01", "55P03", "57014", "57P01", "23503", "23505", "25P02"}
-"""What PostgreSQL may say to such sessions."""
+"""The SQLSTATEs that PostgreSQL may return to such sessions."""
 
 
 class _Worker:
-    """Moves money between accounts, with all that takes claims."""
+    """A client that transfers money between accounts, using every kind of statement that takes row locks."""
 
     def __init__(self, server: Server, seed: int, end: float) -> None:
         self._server = server
@@ -368,13 +371,13 @@ class _Worker:
                     except psycopg.Error as error:
                         if error.sqlstate is not None and error.sqlstate not in EXPECTED:
                             self.unexpected.append(f"{error.sqlstate} {error}")
-                        connection.rollback()  # raises where the session is gone
+                        connection.rollback()  # Raises if the session has been terminated.
                     if self._random.random() < 0.05:
                         break
             except psycopg.Error:
                 pass
             with suppress(psycopg.Error):
-                if self._random.random() < 0.5:  # leaves while the statement is under way
+                if self._random.random() < 0.5:  # Disconnect while a statement is running.
                     connection.pgconn.send_query(b"begin; update account set v = v + 1000; update account set v = 0")
             connection.close()
 
@@ -394,7 +397,7 @@ class _Worker:
 
 
 @pytest.mark.parametrize("slice_ms", ["12", "0"] if SOAK else ["12"])
-def test_nobody_waits_for_a_session_that_has_ended(slice_ms: str) -> None:
+def test_no_session_waits_for_a_session_that_has_ended(slice_ms: str) -> None:
     with Server(slice_ms_max=slice_ms) as server, server.connect() as observer:
         observer.execute("create table account (id int primary key, v int)")
         observer.execute("create table entry (id int primary key, account int references account)")
@@ -413,7 +416,7 @@ def test_nobody_waits_for_a_session_that_has_ended(slice_ms: str) -> None:
             thread.join(60)
             assert not thread.is_alive(), observer.execute("select * from pg_locks").fetchall()
         assert not [each for worker in workers for each in worker.unexpected]
-        # Who has left is still being let go of; whoever waited for a claim that nobody has would wait for ever.
+        # Disconnected sessions may still be releasing their locks. A leaked row lock would block forever.
         observer.execute("set lock_timeout = '30s'")
         observer.execute("select * from account for update")
         assert observer.execute("select sum(v), count(*) from account").fetchone() == (100 * ACCOUNTS, ACCOUNTS)

@@ -1,6 +1,8 @@
-"""pg_stat_user_tables says how many rows there are and were written, and when somebody has looked at them.
+"""Tests of pg_stat_user_tables: live rows, rows written, and when a table was last analyzed.
 
-Goal: the numbers are those that PostgreSQL's documentation promises. Method: a workload whose numbers are known; the functions behind the view agree with it.
+Goal: the numbers are those that PostgreSQL's documentation specifies.
+
+Method: run a workload with known numbers, and check that the functions behind the view agree with the view.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ def test_rows_are_counted_as_they_are_written(server: Server) -> None:
     with server.connect() as connection:
         connection.execute("create table t (id int primary key, v int)")
         assert activity(connection, "t") == (0, 0, 0, 0, 0, 0)
-        connection.execute("create index on t (v)")  # entries of indexes are no rows
+        connection.execute("create index on t (v)")  # Index entries do not count as rows.
         connection.execute("insert into t select i, 0 from generate_series(1, 10) i")
         connection.execute("update t set v = 1 where id <= 4")
         connection.execute("delete from t where id > 7")
@@ -52,7 +54,7 @@ def test_rows_are_counted_as_they_are_written(server: Server) -> None:
         assert activity(connection, "t") == (7, 10, 4, 3, 17, 0)
 
 
-def test_who_has_looked_at_a_table(server: Server) -> None:
+def test_analyze_is_recorded(server: Server) -> None:
     with server.connect() as connection:
         connection.execute("create table a (id int primary key)")
         connection.execute("insert into a values (1), (2)")
@@ -69,7 +71,7 @@ def test_who_has_looked_at_a_table(server: Server) -> None:
         assert when.fetchone() == (True, None, True)
 
 
-def test_a_temporary_table_has_rows(server: Server) -> None:
+def test_rows_of_a_temporary_table_are_counted(server: Server) -> None:
     with server.connect() as connection:
         connection.execute("create temporary table mine (id int)")
         connection.execute("insert into mine values (1), (2)")
@@ -91,7 +93,10 @@ STATISTICS = (
 
 
 def test_values_are_shown_as_in_postgresql(server: Server, oracle: Oracle) -> None:
-    """pg_stats of a table that is small enough to be read whole, for its owner and for a role that may select two columns."""
+    """Compare pg_stats for a table small enough to be sampled completely.
+
+    The view is read as the table's owner, and as a role that may select two columns.
+    """
     answers = []
     with server.connect() as here, psycopg.connect(oracle.dsn, autocommit=True) as there:
         for connection in (here, there):

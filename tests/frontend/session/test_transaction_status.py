@@ -1,7 +1,9 @@
-"""sys.transaction_status: what a client is told whose connection ended in the middle of a COMMIT.
+"""Tests of sys.transaction_status, which gives a client the outcome of a COMMIT during which its connection was lost.
 
-Goal: the id is known beforehand (txid_current) or from 40003; the answer is the truth, and stays it. Method: a running node; its
-journal's own tests (tests/journal/proposals/test_transaction_status.py) prove the answers among several members.
+Goal: the client knows the transaction ID in advance (txid_current) or from error 40003. The reported outcome is correct
+and never changes.
+
+Method: a running node. tests/journal/proposals/test_transaction_status.py tests the outcomes with several journal members.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ def test_committed_in_progress_and_aborted(boreal: Server) -> None:
         assert value(asker, "select pg_xact_status(%s::text::xid8)", lost) == "aborted"
 
 
-def test_what_nobody_can_know(boreal: Server) -> None:
+def test_status_of_invalid_and_future_ids_is_unknown(boreal: Server) -> None:
     with boreal.connect() as connection:
         assert value(connection, "select sys.transaction_status(0)") == "unknown"
         assert value(connection, "select txid_status(0)") is None
@@ -55,7 +57,7 @@ def test_what_nobody_can_know(boreal: Server) -> None:
         assert value(connection, "select sys.transaction_status(%s)", far) == "unknown"
 
 
-def test_several_at_once_and_in_expressions(boreal: Server) -> None:
+def test_several_ids_in_one_query_and_in_expressions(boreal: Server) -> None:
     with boreal.connect() as connection:
         ids = [value(connection, "select txid_current()") for _ in range(3)]
         rows = connection.execute(
@@ -64,7 +66,7 @@ def test_several_at_once_and_in_expressions(boreal: Server) -> None:
         assert rows == [("aborted!",)] * 3
 
 
-def test_it_has_a_place_in_the_catalogue(boreal: Server) -> None:
+def test_function_is_listed_in_the_catalog(boreal: Server) -> None:
     with boreal.connect() as connection:
         row = connection.execute(
             "select n.nspname, p.proname, pg_get_function_arguments(p.oid), pg_get_function_result(p.oid) "
@@ -80,7 +82,7 @@ def test_it_has_a_place_in_the_catalogue(boreal: Server) -> None:
                 connection.execute(sql)
 
 
-def test_an_id_is_assigned_by_whoever_asks_or_writes(boreal: Server) -> None:
+def test_an_id_is_assigned_on_request_or_on_the_first_write(boreal: Server) -> None:
     with boreal.connect() as connection:
         connection.execute("begin")
         assert value(connection, "select txid_current_if_assigned()") is None

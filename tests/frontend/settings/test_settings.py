@@ -1,8 +1,11 @@
-"""Settings against PostgreSQL: which value counts after SET, SET LOCAL, RESET, savepoints, COMMIT and ROLLBACK in any order;
-how values are read and shown.
+"""Tests that compare Boreal's settings with PostgreSQL's.
 
-Method: the same random steps run on `Settings` and on PostgreSQL, whose SHOW must say the same after each; and every parameter
-that Boreal accepts is compared with PostgreSQL's own for a range of values. Differences by design are listed where they are.
+Goal: the same value is in effect after SET, SET LOCAL, RESET, savepoints, COMMIT and ROLLBACK in any order, and values
+are parsed and displayed the same way.
+
+Method: the same random steps run on `Settings` and on PostgreSQL, and SHOW must agree after each step. Every parameter
+that Boreal accepts is also compared with PostgreSQL's over a range of values. Intended differences are listed next to
+the tests that they affect.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ def connection(oracle: Oracle) -> Iterator[Connection]:
 
 
 class Both:
-    """`Settings` and PostgreSQL, in step."""
+    """A `Settings` object and a PostgreSQL session that execute the same steps."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -45,7 +48,7 @@ class Both:
         self.savepoints: list[tuple[str, int]] = []
 
     def step(self, dice: random.Random) -> str:
-        """One random statement inside a block, on both."""
+        """Run one random statement on both inside the open transaction; return its SQL, or "" if none ran."""
         name = dice.choice(NAMES)
         value = dice.choice(VALUES[name])
         kind = dice.choice(["set", "set", "local", "local", "reset", "savepoint", "rollback to", "release", "fail"])
@@ -118,7 +121,7 @@ TEXTS = (
     "a, b", '"A b", c', "a,,b", '"a', "public;",
 )  # fmt: skip
 ODD_ZONES = (
-    *("default", "local"),  # words of SET TIME ZONE; set_config refuses them in PostgreSQL
+    *("default", "local"),  # Keywords of SET TIME ZONE, which PostgreSQL's set_config rejects.
     *("0x10", "1us", "10ms", "10 ms", "1s", "1.5s", "90min", "2h", "1d", "64kB", "100MB", "1GB", "1TB", "5 MB", "5mb", "1x"),
 )  # fmt: skip
 DIFFERENT = {
@@ -145,7 +148,7 @@ DIFFERENT = {
 
 
 def answer(connection: Connection, name: str, text: str) -> tuple[str, str]:
-    """("", value) or (SQLSTATE, message) of PostgreSQL."""
+    """Set the parameter on PostgreSQL; return ("", value) on success and (SQLSTATE, message) on error."""
     try:
         row = connection.execute("select set_config(%s, %s, true)", (name, text)).fetchone()
         assert row is not None
@@ -180,13 +183,13 @@ def test_values(connection: Connection, name: str) -> None:
             continue
         expected, ours = answer(connection, name, text), our_answer(name, text)
         if fixed and ours[0] and not expected[0]:
-            continue  # a value that PostgreSQL has and Boreal refuses
+            continue  # PostgreSQL supports this value and Boreal rejects it.
         if expected != ours:
             wrong.append((text, expected, ours))
     assert wrong == []
 
 
-def test_the_differences_exist() -> None:
+def test_listed_differences_name_existing_settings() -> None:
     assert set(DIFFERENT) <= {definition.name for definition in (*EFFECTIVE, *HARMLESS)}
 
 
@@ -194,7 +197,7 @@ def test_the_differences_exist() -> None:
     "text", ["", " ", "a", "A", '"A"', "a, b", "a,b", ' "a""b" , c ', '""', "$user", '"$user", public']
 )
 def test_search_path(connection: Connection, text: str) -> None:
-    """Lists that PostgreSQL takes are taken, and mean the same names."""
+    """Lists that PostgreSQL accepts are accepted, and split into the same number of names."""
     assert answer(connection, "search_path", text)[0] == ""
     row = connection.execute("select string_to_array(%s, ',')", (text,)).fetchone()
     assert row is not None
@@ -208,7 +211,7 @@ def test_malformed_search_path(connection: Connection, text: str) -> None:
     assert our_answer("search_path", text) == answer(connection, "search_path", text)
 
 
-def test_changes_are_told() -> None:
+def test_changes_invoke_the_callback() -> None:
     changes: list[tuple[str, bool]] = []
     settings = Settings(lambda name, reported: changes.append((name, reported)))
     settings.set("TimeZone", "Asia/Tokyo", in_transaction=True)

@@ -1,4 +1,4 @@
-"""The statements that the binder and PostgreSQL are compared on, by chapter; each is bound as it stands, none is run."""
+"""Statements on which the binder is compared with PostgreSQL, grouped by topic. They are bound but never executed."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The statements of statements.sql: hand-written, one a line, over all of PostgreSQL's grammar that Boreal reads.
+"""A corpus of hand-written statements, read from statements.sql, that covers all the grammar that Boreal parses.
 
-A line that begins with two blanks continues the one before. `mutated()` makes variants of them, most of which are wrong in
-one place, by deleting, inserting, replacing and swapping tokens.
+The file has one statement per line; a line that begins with two spaces continues the previous one. `mutated()`
+generates variants by deleting, inserting, replacing and swapping tokens. Most variants contain one syntax error.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def statements() -> list[str]:
 
 
 def mutated(count: int, seed: int) -> Iterator[str]:
-    """`count` statements with one or two tokens changed; none has a semicolon."""
+    """Yield `count` statements with one or two random token mutations each. None contains a semicolon."""
     chance = random.Random(seed)
     originals = statements()
     while count:

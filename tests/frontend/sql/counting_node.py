@@ -1,6 +1,7 @@
-"""A node that counts the rows and index entries that statements read: `python -m tests.frontend.sql.counting_node`.
+"""A node that counts the rows and index entries that statements read.
 
-The count is a 64-bit integer in the file that TEST_ROWS_READ names, mapped into memory.
+Run it with `python -m tests.frontend.sql.counting_node`. The counter is a 64-bit integer in a memory-mapped file, whose
+path is in the environment variable TEST_ROWS_READ.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from frontend.transaction.transaction import Transaction
 
 
 def counter(path: Path) -> memoryview:
-    """Map the count; it is element 0."""
+    """Map the counter file into memory and return a memoryview whose element 0 is the counter."""
     with path.open("r+b") as file:
         return memoryview(mmap.mmap(file.fileno(), 8)).cast("q")
 
@@ -35,7 +36,7 @@ class _CountedScan:
         return bool(self._scan.done)
 
     def _counted(self, fetch: Callable[..., Iterable[Any]], arguments: tuple[Any, ...]) -> list[Any]:
-        before = self._count[0]  # a scan of columns may fetch from a scan of rows
+        before = self._count[0]  # a column scan may fetch from a row scan: do not count rows twice
         rows = list(fetch(*arguments))
         self._count[0] = before + len(rows)
         return rows
@@ -48,7 +49,7 @@ class _CountedScan:
 
 
 def main() -> None:
-    """Run the command line with counting in place."""
+    """Patch the read methods of `Transaction` to count rows, then run the CLI."""
     count = counter(Path(os.environ["TEST_ROWS_READ"]))
 
     def one(read: Callable[..., Any]) -> Callable[..., Any]:
@@ -72,7 +73,8 @@ def main() -> None:
     patch = pytest.MonkeyPatch()
     for name, wrap in {"get": one, "get_joined": one, "get_each": each, "scan": scan, "scan_columns": scan}.items():
         patch.setattr(Transaction, name, wrap(getattr(Transaction, name)))
-    patch.setattr(runner, "BRIEF_SECONDS", math.inf)  # on a slow machine a statement would start over and count twice
+    # on a slow machine, a statement would restart and be counted twice
+    patch.setattr(runner, "BRIEF_SECONDS", math.inf)
     cli.main()
 
 

@@ -1,7 +1,7 @@
-"""A node without a network: a view, a journal that commits at once, and sessions that run SQL text to its end.
+"""An in-process test node: a storage view, a journal that commits synchronously, and sessions that execute SQL text.
 
-Enough of a session for DDL and the catalogue: statements are parsed, bound, planned and run as the real one does, in a
-transaction each or between `begin` and `commit`. Proposals go through the real adjudicator.
+The session implements enough for DDL and catalog tests. Statements are parsed, bound, planned and executed as in the
+real session, either in autocommit mode or between `begin` and `commit`. Proposals go through the real adjudicator.
 """
 
 from __future__ import annotations
@@ -52,32 +52,32 @@ from journal.event import NO_PROVENANCE, Event, Outcome, Proposal, Verdict
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import Catalog, Sequence, Table
 from storage.local.temporary_tables import TemporaryStore
-from storage.view import View
+from storage.view import StorageView
 from tests.frontend.fake_context import FakeContext
 
 load()
 
 
-def _remove(view: View, directory: tempfile.TemporaryDirectory[str]) -> None:
+def _remove(view: StorageView, directory: tempfile.TemporaryDirectory[str]) -> None:
     view.close()
     directory.cleanup()
 
 
 class Node:
-    """View, journal and identifiers of one process.
+    """The storage view, journal and identifier allocator of one process.
 
     Attributes:
-        held: when a list, proposals wait in it until `release`.
+        held: If not None, proposals are queued in this list until `release` is called.
     """
 
     def __init__(self, path: Path | None = None) -> None:
         if path is None:
             directory = tempfile.TemporaryDirectory()
-            self.view = View(Path(directory.name) / "view")
-            # In this order: without its files, RocksDB tries to write them again a second later.
+            self.view = StorageView(Path(directory.name) / "view")
+            # Close the view before removing its files; otherwise RocksDB tries to write them again a second later.
             weakref.finalize(self, _remove, self.view, directory)
         else:
-            self.view = View(path)
+            self.view = StorageView(path)
         self.adjudicator = Adjudicator()
         self.foresee = self.adjudicator.foresee
         self.identifiers = IdentifierAllocator(0)
@@ -100,7 +100,7 @@ class Node:
         callback(self.decide(proposal))
 
     def release(self) -> None:
-        """Decide everything that waits."""
+        """Adjudicate all held proposals and stop holding new ones."""
         held, self.held = self.held or [], None
         for proposal, callback in held:
             callback(self.decide(proposal))
@@ -121,7 +121,7 @@ class Node:
 
 
 class TestSession:
-    """Runs SQL text; implements DdlEnvironment and SystemInformation."""
+    """A session that executes SQL text. It implements DdlEnvironment and SystemInformation."""
 
     __test__ = False
 
@@ -180,7 +180,11 @@ class TestSession:
     # ── running ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def execute(self, sql: str) -> list[list[str | None]]:
-        """Run all statements of a text; the last one's rows as text. Raises SqlError; the transaction is then over."""
+        """Execute all statements in `sql` and return the rows of the last one in text format.
+
+        Raises:
+            SqlError: A statement failed. The transaction has been rolled back.
+        """
         rows: list[list[str | None]] = []
         for parsed in parse(sql):
             try:
@@ -193,7 +197,7 @@ class TestSession:
         return rows
 
     def tag(self, sql: str) -> str:
-        """Run one DDL statement and give its command tag."""
+        """Execute one DDL statement and return its command tag."""
         self.execute(sql)
         return self.last_tag
 
@@ -226,7 +230,7 @@ class TestSession:
         self.in_block = True
 
     def commit(self) -> None:
-        """Submit; raises 40001 when the adjudicator says so."""
+        """Commit the transaction. Raise SqlError 40001 if the adjudicator reports a conflict."""
         transaction, self.transaction_or_none = self.transaction_or_none, None
         self.draft_or_none = None
         self.in_block = False
@@ -251,13 +255,13 @@ class TestSession:
         self.transaction.rollback_to(writes)
         self.draft.restore(draft)
 
-    def stand_still(self, seconds: float) -> None:
-        """A statement waits for sequence values: what the journal holds back is decided."""
+    def wait_for_wake(self, seconds: float) -> None:
+        """Adjudicate the held proposals. A statement calls this when it has to wait for sequence values."""
         assert self.node.held, "nothing would ever end this"
         self.node.release()
 
     def wake(self) -> None:
-        """What `stand_still` waits for."""
+        """Do nothing: `wait_for_wake` never blocks in this session."""
 
     # ── SystemInformation ──────────────────────────────────────────────────────────────────────────────────────────
 
@@ -311,7 +315,7 @@ class TestSession:
         return []
 
     def reset_statements(self, role: int, database: int, number: int) -> None:
-        """There are none."""
+        """Do nothing: this session keeps no statement statistics."""
 
     def table_activity(self, table: Table) -> TableActivity:
         return Statistics(self.node.view, TemporaryStore(self.node.view.store, 0)).activity(table)
@@ -330,7 +334,7 @@ class TestSession:
 
 
 class SessionContext(FakeContext):
-    """The context of a TestSession: its catalog, its sequences."""
+    """The evaluation context of a TestSession, backed by that session's catalog and sequences."""
 
     def __init__(self, session: TestSession) -> None:
         super().__init__()

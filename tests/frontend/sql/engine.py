@@ -1,7 +1,8 @@
-"""A database without wire, session or journal: SQL text through parser, binder, planner, compiler to rows, over a real view.
+"""A SQL engine for tests, without wire protocol, session or journal.
 
-COMMIT applies the transaction's writes to the view as an event. The catalog comes from PostgreSQL (`oracle_catalog`), so that
-tests of planning and execution depend on nothing of our own DDL. Result values are given in their text forms.
+SQL text goes through the parser, binder, planner and compiler and runs on a real storage view. COMMIT applies the
+transaction's writes to the storage view as an event. The catalog is imported from PostgreSQL (`oracle_catalog`), so
+that planner and executor tests do not depend on Boreal's DDL. Result values are returned in text format.
 """
 
 from __future__ import annotations
@@ -30,14 +31,14 @@ from frontend.types.registry import type_by_oid
 from journal.event import NO_PROVENANCE, Event
 from storage.catalog.objects import Catalog
 from storage.local.temporary_tables import TemporaryStore
-from storage.view import View
+from storage.view import StorageView
 from tests.frontend.fake_context import FakeContext
 
 functions.load()
 
 
 class Context(FakeContext):
-    """Sequences that count."""
+    """An evaluation context whose sequences are in-memory counters."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -49,7 +50,7 @@ class Context(FakeContext):
 
 
 class Result:
-    """What a statement gave: rows of text, the number for its tag, the plan that ran."""
+    """The result of a statement: its rows in text format, the row count for the command tag, and the executed plan."""
 
     def __init__(self, rows: list[tuple[str | None, ...]], processed: int, plan: CompiledPlan) -> None:
         self.rows = rows
@@ -58,10 +59,10 @@ class Result:
 
 
 class Engine:
-    """One session on one view."""
+    """A single session on its own storage view."""
 
     def __init__(self, directory: Path, catalog: Catalog) -> None:
-        self.view = View(directory)
+        self.view = StorageView(directory)
         self.catalog = catalog
         self.context = Context()
         self.context.catalog = catalog
@@ -111,7 +112,11 @@ class Engine:
         self.transaction = None
 
     def compile_lifted(self, sql: str) -> tuple[CompiledPlan, Sequence[Any]]:
-        """The statement with its literals lifted to parameters, as the simple protocol runs it; and their values."""
+        """Compile `sql` with its literals lifted to parameters, as the simple query protocol does.
+
+        Returns:
+            The compiled plan and the parameter values.
+        """
         parsed = parse(sql, lift=True)[0]
         bound = bind(
             parsed.statement, self.catalog, ("public",), (), registry, self.context, lifted=parsed.lifted is not None
@@ -135,7 +140,7 @@ class Engine:
     def run(
         self, sql: str, parameters: Sequence[Any] = (), parameter_types: Sequence[int] = (), lifted: bool = False
     ) -> Result:
-        """One statement in the open transaction, or in one of its own."""
+        """Execute one statement in the open transaction, or in autocommit mode if none is open."""
         own = self.transaction is None
         if own:
             self.begin()

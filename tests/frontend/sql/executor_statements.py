@@ -1,6 +1,6 @@
-"""Schema, data and statements whose results PostgreSQL and Boreal must agree on (test_executor.py).
+"""Schema, data and statements for which PostgreSQL and Boreal must return the same results (test_executor.py).
 
-A statement ends with a semicolon at the end of a line. Queries without ORDER BY are compared as multisets.
+A statement ends with a semicolon at the end of a line. Results of queries without ORDER BY are compared as multisets.
 """
 
 SCHEMA = """

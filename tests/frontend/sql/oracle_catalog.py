@@ -1,6 +1,6 @@
-"""A Boreal catalog made from the schema of a running PostgreSQL, OIDs included.
+"""Build a Boreal catalog from the schema of a running PostgreSQL server, with the same OIDs.
 
-Tests create their schema in PostgreSQL once and bind the same statements on both sides; nothing of our own DDL takes part.
+Tests create their schema once in PostgreSQL and bind the same statements on both systems. Boreal's DDL is not involved.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def _fetch(connection: psycopg.Connection[Any], query: str) -> list[tuple[Any, .
 
 
 def read_catalog(connection: psycopg.Connection[Any]) -> Catalog:
-    """The user-made relations of the connected database as a Catalog."""
+    """Return a Catalog with the user-defined relations of the connected database."""
     connection.execute("set search_path = ''")
     objects: dict[int, CatalogObject] = dict(bootstrap_catalog().objects)
     for oid, name in _fetch(connection, "select oid::int8, nspname from pg_namespace where oid >= 16384"):

@@ -1,7 +1,7 @@
-"""Whether a bound plan is well formed: every column reference can be computed where it stands.
+"""Assertions that a bound plan is well formed: every column reference is in scope where it appears.
 
-This is the contract between binder, planner and compiler (`logical.py`), checked node by node; the tests of all three may
-use it after any rewriting.
+This is the contract between the binder, the planner and the compiler (`logical.py`), checked node by node. Tests of all
+three can apply it after any plan rewrite.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ PASSING = (logical.Filter, logical.Sort, logical.Distinct, logical.Limit, logica
 
 
 def check_statement(bound: logical.BoundStatement) -> None:
-    """Raise AssertionError where the statement's plan refers to something that is not there."""
+    """Raise AssertionError if the statement's plan refers to a column that is not in scope."""
     check_plan(bound.plan, frozenset())
     assert bound.columns == bound.plan.columns
 
@@ -23,7 +23,10 @@ def _ids(columns: tuple[logical.Column, ...]) -> frozenset[int]:
 
 
 def check_expressions(node: object, available: frozenset[int]) -> None:
-    """The expressions in a tuple, part or expression use these columns only; their subqueries are checked inside."""
+    """Assert that the expressions in `node` refer only to the `available` columns.
+
+    `node` is an expression, a part of a plan node, or a tuple of these. Subqueries are checked recursively.
+    """
     for item in walk_local(node):
         if isinstance(item, logical.ColumnRef):
             assert item.id in available, f"column {item.id} is not available: {item}"
@@ -32,7 +35,7 @@ def check_expressions(node: object, available: frozenset[int]) -> None:
 
 
 def check_plan(plan: logical.Plan, outer: frozenset[int]) -> None:
-    """Every node of the plan, given the columns of the queries around it."""
+    """Check every node of `plan`. `outer` holds the column IDs that the enclosing queries provide."""
     if isinstance(plan, logical.Scan):
         assert len(plan.columns) == len(plan.attributes)
     elif isinstance(plan, logical.VirtualScan | logical.CteScan):

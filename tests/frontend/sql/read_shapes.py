@@ -1,8 +1,8 @@
 """The tables and statements of `test_rows_read.py`.
 
-`$(value)` is sent once as a literal and once as a parameter. `{n}` is the number of rows of `event`. Every statement
-has one possible result, up to the order of rows where it has no ORDER BY, unless it ends in `-- any`: then only the
-number of rows is compared.
+`$(value)` is sent once as a literal and once as a parameter. `{n}` is the number of rows in `event`. Every statement
+has a deterministic result, except for row order if it has no ORDER BY. For statements that end in `-- any`, only the
+number of rows is deterministic and compared.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Goal: what applications ask reads as few rows as it has to, and gets PostgreSQL's rows.
+"""Goal: typical application queries return the same rows as in PostgreSQL and read no more rows than necessary.
 
-Method: the fifty queries of `loadtest.applications` run over a small shop, here and in PostgreSQL, as written and with lifted literals; the answers are
-compared in the order that each query asks for. Every row and index entry that is read is counted. The bounds below
-are what was read when they were written down, the higher number of both ways: they keep a later change from reading more, and do not say that it could not
-be less. Times are `loadtest.applications`' business.
+Method: the fifty queries of `loadtest.applications` run on a small shop database in Boreal and in PostgreSQL, both as
+written and with lifted literals. Results are compared in the order that each query requests. Every row and index entry
+read is counted. Each bound below is the higher of the two counts measured when the bound was recorded: it guards
+against regressions and is not a proven minimum. Execution time is measured by `loadtest.applications`, not here.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from frontend.gateway.auto_analyze import Analyst
+from frontend.gateway.auto_analyze import AutoAnalyze
 from frontend.sql.executor import operators
 from frontend.sql.planner.statistics import ANALYZED_ROWS_MIN
 from frontend.transaction.transaction import Transaction
@@ -29,13 +29,13 @@ from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle
 
-pytestmark = pytest.mark.xdist_group("applications")  # its tables are made once
+pytestmark = pytest.mark.xdist_group("applications")  # create the tables only once
 
 ORDERS = 3000
 INSERTED_ROWS = 400
 
 TIED = ("joinedload in a subquery", "row_number over a customer's orders", "orderBy a relation's count")
-"""Their ORDER BY leaves the order of some rows open."""
+"""Queries whose ORDER BY does not determine the order of all rows."""
 
 ROWS_READ_MAX = {
     "order list, select_related": 320,
@@ -70,8 +70,8 @@ ROWS_READ_MAX = {
     "include, one statement for each table": 8,
     "include, LATERAL joins": 100,
     "orderBy a relation's count": 604,
-    "some: orders with a dear item": 488,
-    "none: products that nobody reviewed": 700,
+    "some: orders with an expensive item": 488,
+    "none: products without a bad review": 700,
     "_count of a relation": 33,
     "groupBy status": 32,
     "cursor page": 41,
@@ -89,11 +89,11 @@ ROWS_READ_MAX = {
     "or: two ways to be found": 4,
     "best sold of a category": 272,
 }
-"""Rows and index entries, those that chance and estimates may add included."""
+"""The maximum number of rows and index entries that each query may read, allowing for randomness and estimates."""
 
 
 class Reads:
-    """Counts what transactions read."""
+    """A counter of the rows and index entries that transactions read."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.rows = 0
@@ -111,9 +111,9 @@ class Reads:
 
         patch.setattr(Transaction, "get", counted_get)
         patch.setattr(Transaction, "get_joined", counted_get)
-        patch.setattr(mvcc.VersionedStore, "get_known", lambda *_: [])  # as if nothing were in memory
+        patch.setattr(mvcc.VersionedStore, "get_known", lambda *_: [])  # simulate empty caches
         patch.setattr(mvcc.VersionedStore, "get_each", counted_get_each)
-        for kind in (mvcc.NearScan, scans.Scan, scans.ReverseScan):
+        for kind in (mvcc.SharedIteratorScan, scans.Scan, scans.ReverseScan):
             fetch, fetch_rows = kind.fetch, kind.fetch_rows
             patch.setattr(kind, "fetch", self._counted(fetch))
             patch.setattr(kind, "fetch_rows", self._counted(fetch_rows))
@@ -129,7 +129,7 @@ class Reads:
 
 
 class Sides:
-    """The shop in PostgreSQL and here."""
+    """The shop database in PostgreSQL and in Boreal."""
 
     def __init__(self, connection: psycopg.Connection[Any], engine: Engine) -> None:
         self.connection = connection
@@ -152,7 +152,7 @@ def sides(oracle: Oracle, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
                 engine.run(f"INSERT INTO {table} VALUES {values}")
         tables = [item for item in engine.catalog.objects.values() if isinstance(item, Table)]
         due = [table for table in tables if engine.statistics.is_due(table)]
-        for _ in Analyst(engine.view, engine.statistics, lambda step: None).analyze(due):
+        for _ in AutoAnalyze(engine.view, engine.statistics, lambda step: None).analyze(due):
             pass
         yield Sides(connection, engine)
     with psycopg.connect(oracle.dsn, autocommit=True) as setup:
@@ -166,7 +166,7 @@ def literal(value: object) -> str:
 
 
 def written(query: Query) -> str:
-    """The text with its values, for fewer orders."""
+    """Return the query text with its parameter values inlined and scaled to the smaller data set."""
 
     def scaled(value: Value) -> str:
         if isinstance(value, int) and value > 1000:
@@ -179,7 +179,7 @@ def written(query: Query) -> str:
     return re.sub("%s", lambda _: scaled(next(values)), query.text)
 
 
-def test_the_schema_is_the_applications(sides: Sides) -> None:
+def test_schema_and_queries_match_the_load_test(sides: Sides) -> None:
     assert SCHEMA.count("CREATE TABLE") == len(TABLES)
     assert len(QUERIES) == 50
     assert len({query.name for query in QUERIES}) == 50
@@ -187,7 +187,7 @@ def test_the_schema_is_the_applications(sides: Sides) -> None:
 
 
 def theirs(sides: Sides, text: str) -> list[tuple[str | None, ...]]:
-    """PostgreSQL's rows as texts."""
+    """Return PostgreSQL's result rows in text format."""
     with sides.connection.cursor() as cursor:
         cursor.execute(text.encode(), prepare=False)
         result = cursor.pgresult
@@ -218,8 +218,8 @@ def test_query(sides: Sides, query: Query, monkeypatch: pytest.MonkeyPatch) -> N
         assert reads.rows <= ROWS_READ_MAX[query.name]
 
 
-def test_values_are_known_as_in_postgresql(sides: Sides) -> None:
-    """What a node finds by itself, beside pg_stats of the same rows."""
+def test_column_statistics_match_postgresql(sides: Sides) -> None:
+    """The statistics collected by automatic ANALYZE are compared with pg_stats for the same rows."""
     sides.connection.execute("ANALYZE")
     rows = sides.connection.execute(
         "SELECT tablename, attnum, n_distinct, null_frac, avg_width, most_common_vals::text, correlation, reltuples"
@@ -279,8 +279,8 @@ ORDERED = [
 
 
 @pytest.mark.parametrize("text", ORDERED)
-def test_order_is_kept(sides: Sides, text: str) -> None:
-    """Each says the order of all of its rows, so that it has to be the same."""
+def test_row_order_matches_postgresql(sides: Sides, text: str) -> None:
+    """Each query fully determines the order of its result rows, so the order must be identical."""
     expected = theirs(sides, text)
     for lifted in (False, True):
         assert sides.engine.run(text, lifted=lifted).rows == expected
@@ -320,8 +320,8 @@ def test_subqueries_of_other_types_are_hashed(sides: Sides, condition: str, monk
     assert sides.engine.run(text).rows == theirs(sides, text)
 
 
-def test_counts_without_reading(sides: Sides) -> None:
-    """count(*) is known, until the transaction has written something itself."""
+def test_count_star_reflects_own_writes(sides: Sides) -> None:
+    """count(*) uses the stored row count until the transaction itself writes."""
     count = "select count(*) from category"
     engine = sides.engine
     assert engine.run(count).rows == [("100",)]

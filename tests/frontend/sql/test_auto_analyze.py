@@ -1,13 +1,16 @@
-"""ANALYZE by itself (`frontend.gateway.auto_analyze`).
+"""Automatic ANALYZE (`frontend.gateway.auto_analyze`).
 
-Goal: a table is looked at once, when its rows have come, and not while it is loaded or for rows that are gone. Method: looks and steps one by one, without time.
+Goal: a table is analyzed once, after its rows have been loaded. It is not analyzed during the load, and no statistics
+are stored for rows that no longer exist.
+
+Method: the test triggers each periodic check and each work step explicitly, without a clock.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from frontend.gateway.auto_analyze import LOOKS_MAX, RESTING_LOOKS, Analyst
+from frontend.gateway.auto_analyze import IDLE_POLLS, POLLS_MAX, AutoAnalyze
 from frontend.sql.planner.statistics import Statistics
 from storage.catalog.objects import Table
 from storage.local.temporary_tables import TemporaryStore
@@ -17,7 +20,7 @@ MANY = "select n from generate_series(1, 3000) n"
 
 
 class Bench:
-    """A table with rows, and who analyzes it."""
+    """A populated table and the auto-analyze job that watches it."""
 
     def __init__(self) -> None:
         self.node = Node()
@@ -25,51 +28,50 @@ class Bench:
         self.session.execute(f"create table t (a int); insert into t {MANY}")
         self.statistics = Statistics(self.node.view, TemporaryStore(self.node.view.store, 0))
         self.steps: list[Callable[[], None]] = []
-        self.analyst = Analyst(self.node.view, self.statistics, self.steps.append)
+        self.analyst = AutoAnalyze(self.node.view, self.statistics, self.steps.append)
 
     @property
     def table(self) -> Table:
         return next(table for table in self.node.view.catalogs.tables() if table.name == "t")
 
-    def looks(self) -> bool:
-        """Look, and say whether that has begun something."""
-        self.analyst.look()
+    def check_starts_analysis(self) -> bool:
+        """Run one periodic check and return whether it scheduled any work."""
+        self.analyst.poll()
         return bool(self.steps)
 
-    def rests(self) -> None:
-        """Nobody writes until it is analyzed."""
-        for _ in range(RESTING_LOOKS):
-            assert not self.looks()
-        assert self.looks()
+    def idle_until_analysis_starts(self) -> None:
+        """Run periodic checks without writing to the table, and assert that analysis starts when expected."""
+        for _ in range(IDLE_POLLS):
+            assert not self.check_starts_analysis()
+        assert self.check_starts_analysis()
 
     def work(self) -> None:
         while self.steps:
             self.steps.pop()()
 
 
-def test_a_table_that_rests() -> None:
+def test_idle_table_is_analyzed_once() -> None:
     bench = Bench()
-    bench.rests()
+    bench.idle_until_analysis_starts()
     bench.work()
     analysis = bench.statistics.analysis(bench.table)
     assert analysis is not None
     assert analysis.rows == 3000
-    assert not bench.looks()
-    assert not bench.looks()
+    assert not bench.check_starts_analysis()
+    assert not bench.check_starts_analysis()
 
 
-def test_a_table_that_is_loaded() -> None:
-    """It is analyzed in the end, even if it never rests."""
+def test_table_under_continuous_load_is_eventually_analyzed() -> None:
     bench = Bench()
-    for _ in range(LOOKS_MAX):
-        assert not bench.looks()
+    for _ in range(POLLS_MAX):
+        assert not bench.check_starts_analysis()
         bench.session.execute("insert into t values (1)")
-    assert bench.looks()
+    assert bench.check_starts_analysis()
 
 
-def test_a_table_that_is_written_anew_meanwhile() -> None:
+def test_truncate_during_analysis_discards_the_statistics() -> None:
     bench = Bench()
-    bench.rests()
+    bench.idle_until_analysis_starts()
     bench.steps.pop()()
     old = bench.table
     bench.session.execute("truncate t")

@@ -1,9 +1,10 @@
-"""Goal: the binder resolves names, types and errors as PostgreSQL does.
+"""Goal: the binder resolves names and types and reports errors as PostgreSQL does.
 
-Method: one schema is created in a real PostgreSQL and read back as a Boreal catalog; every statement is prepared there and
-bound here. A statement that PostgreSQL accepts must give the same output columns (name, type, modifier, originating table
-column) and parameter types; one that it refuses must be refused with the same SQLSTATE, message and position. What Boreal
-does not support is refused with 0A000 and listed in `UNSUPPORTED`; the few other known differences are in `DIFFERENT`.
+Method: one schema is created in a real PostgreSQL server and imported as a Boreal catalog. Every statement is prepared
+in PostgreSQL and bound in Boreal. If PostgreSQL accepts it, the output columns (name, type, modifier, source table
+column) and parameter types must match. If PostgreSQL rejects it, the SQLSTATE, message and position must match.
+Statements that Boreal does not support fail with 0A000 and are listed in `UNSUPPORTED`; the few other known differences
+are in `DIFFERENT`.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ def _relation_from_name(text: str, context: Any) -> int:
 
 @pytest.fixture(autouse=True, scope="module")
 def regclass_names() -> Iterator[None]:
-    """The session installs how regclass reads names; these tests run without one."""
+    """Install a regclass name resolver. The session normally does this, but these tests run without one."""
     before = name_resolver("regclass")
     set_name_resolver("regclass", lambda oid, context: str(oid), _relation_from_name)
     yield
@@ -71,7 +72,7 @@ def regclass_names() -> Iterator[None]:
 
 
 class BindingContext(Superuser):
-    """The settings of a fresh session, as far as literals depend on them."""
+    """The default session settings that affect the parsing of literals."""
 
     database_name = "binder"
     session_user = current_user = "postgres"
@@ -91,7 +92,7 @@ class BindingContext(Superuser):
 
 
 class Sides:
-    """PostgreSQL with the schema, and the same schema as a catalog."""
+    """A PostgreSQL database with the test schema, and the same schema as a Boreal catalog."""
 
     def __init__(self, oracle: Oracle) -> None:
         with psycopg.connect(oracle.dsn, autocommit=True) as admin:
@@ -102,7 +103,7 @@ class Sides:
         self.catalog = read_catalog(self.connection)
 
     def described(self, statement: str) -> Any:
-        """PostgreSQL's answer: ("ok", columns, parameters) or ("error", SQLSTATE, message, position)."""
+        """Return PostgreSQL's result: ("ok", columns, parameters) or ("error", SQLSTATE, message, position)."""
         link = self.connection.pgconn
         result = link.prepare(b"", statement.encode())
         if result.status == psycopg.pq.ExecStatus.FATAL_ERROR:
@@ -128,13 +129,13 @@ class Sides:
         return "ok", columns, [described.param_type(place) for place in range(described.nparams)]
 
     def bound(self, statement: str) -> BoundStatement:
-        """Our side; raises SqlError."""
+        """Bind the statement in Boreal. Raise SqlError if it is rejected."""
         context: Any = BindingContext(self.catalog)
         tree = parse(statement)[0].statement
         return bind(tree, self.catalog, ("pg_catalog", "public"), (), registry, context)
 
     def outcome(self, statement: str) -> Any:
-        """Our answer in the form of `described`."""
+        """Return Boreal's result in the same format as `described`."""
         try:
             result = self.bound(statement)
         except SqlError as error:
@@ -153,12 +154,12 @@ def sides(oracle: Oracle) -> Iterator[Sides]:
     both.connection.close()
 
 
-# Statements that Boreal refuses with 0A000 (a prefix of the message), by what is missing.
+# Statements that Boreal rejects with 0A000, mapped to a prefix of the error message.
 UNSUPPORTED: dict[str, str] = {
     "select * from t left join u on t.id = u.id for update": "FOR UPDATE cannot be applied to the nullable side",
     "update u set x = 1 where current of c": "WHERE CURRENT OF",
 }
-# Known differences: statement → why.
+# Known differences: statement → reason.
 DIFFERENT: dict[str, str] = {
     "insert into pg_class values (1)": "system catalogues cannot be written, not even by superusers",
     "insert into u (x) values (1) on conflict (x) do nothing": "found out when binding, not when planning",
@@ -182,7 +183,8 @@ def test_same_as_postgresql(sides: Sides, statement: str) -> None:
     assert ours == sides.described(statement)
 
 
-# The most negative integers are one token too many for a lifted literal: -(2147483648) is a bigint then.
+# The minus sign is a separate token and not part of a lifted literal, so the smallest integers change type:
+# -(2147483648) is a bigint.
 LIFTED_DIFFERENTLY = frozenset(
     statement
     for statement in binder_statements.TYPES.split("\n")
@@ -191,8 +193,8 @@ LIFTED_DIFFERENTLY = frozenset(
 
 
 @pytest.mark.parametrize("statement", CASES)
-def test_lifted_literals_change_nothing(sides: Sides, statement: str) -> None:
-    """With its literals lifted to parameters a statement has the same columns, or it is refused and bound unlifted."""
+def test_lifting_literals_preserves_output_columns(sides: Sides, statement: str) -> None:
+    """With lifted literals, a statement either has the same columns or is rejected and then bound unlifted."""
     if statement in LIFTED_DIFFERENTLY:
         return
     try:

@@ -1,6 +1,9 @@
-"""Goal: the shapes of bound plans that the planner, the compiler, DDL and the session rely on, as `logical.py` states them.
+"""Goal: bound plans have the shapes that `logical.py` specifies.
 
-Method: a catalog of two small tables and a view, made by hand; plans are looked into, not printed.
+The planner, the compiler, DDL and the session rely on these shapes.
+
+Method: statements are bound against a hand-built catalog of two small tables and a view. The tests inspect the plan
+nodes rather than printed plans.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from tests.frontend.fake_context import Superuser
 
 
 class Context(Superuser):
-    """What literals need."""
+    """The session settings needed to parse literals."""
 
     database_name = "postgres"
     time_zone = "UTC"
@@ -113,7 +116,7 @@ def nodes(statement: logical.BoundStatement, kind: type) -> list[Any]:
     return [item for item in walk(statement.plan) if isinstance(item, kind)]
 
 
-def test_point_select_scans_only_what_it_names() -> None:
+def test_point_select_scans_only_referenced_columns() -> None:
     statement = bound("SELECT cents FROM account WHERE id = $1")
     scan = nodes(statement, logical.Scan)[0]
     assert scan.attributes == (1, 4)
@@ -133,7 +136,7 @@ def test_count_star_scans_no_columns() -> None:
     assert aggregate.aggregates[0].signature == "count()"
 
 
-def test_sort_and_limit_stand_below_the_projection() -> None:
+def test_sort_and_limit_are_below_the_projection() -> None:
     plan = bound("SELECT owner FROM account ORDER BY id LIMIT 3").plan
     assert isinstance(plan, logical.Project)
     assert isinstance(plan.input, logical.Limit)
@@ -147,14 +150,14 @@ def test_sort_key_with_a_side_effect_is_computed_once() -> None:
     assert isinstance(plan.keys[0].expression, logical.ColumnRef)
 
 
-def test_view_is_expanded_and_depended_on() -> None:
+def test_view_is_expanded_and_recorded_as_a_dependency() -> None:
     statement = bound("SELECT who FROM rich WHERE id = 5")
     assert {oid for oid, _ in statement.relations} == {20, 40}
     assert (statement.columns[0].table, statement.columns[0].attribute) == (40, 2)
     assert len(nodes(statement, logical.Scan)) == 1
 
 
-def test_correlation_is_named() -> None:
+def test_correlated_column_is_a_free_column_of_the_subquery() -> None:
     statement = bound("SELECT (SELECT sum(amount) FROM entry WHERE account = a.id) FROM account a")
     subquery = nodes(statement, logical.ScalarSubquery)[0]
     scan = next(item for item in nodes(statement, logical.Scan) if item.table.name == "account")
@@ -168,7 +171,7 @@ def test_in_list_has_one_comparison() -> None:
     assert [item.value for item in membership.items] == [1, 2, 3]
 
 
-def test_set_returning_call_in_a_select_list_stands_in_a_project_set() -> None:
+def test_set_returning_call_in_a_select_list_becomes_a_project_set() -> None:
     sets = nodes(bound("SELECT generate_series(1, 3) + 1 FROM account"), logical.ProjectSet)
     assert [type(item) for item in sets[0].expressions] == [logical.SetReturningCall]
 
@@ -220,7 +223,7 @@ def test_conflict_arbiters_are_inferred() -> None:
         bound(partial.format("WHERE cents > 5"))
 
 
-def test_update_scans_key_row_and_what_set_needs() -> None:
+def test_update_scans_row_key_whole_row_and_referenced_columns() -> None:
     plan = bound("UPDATE account SET cents = cents + $1 WHERE id = $2 RETURNING owner").plan
     assert isinstance(plan, logical.Update)
     scan = next(item for item in walk(plan.source) if isinstance(item, logical.Scan))
@@ -229,7 +232,7 @@ def test_update_scans_key_row_and_what_set_needs() -> None:
     assert plan.returning == (logical.ColumnRef(type=oids.TEXT, id=plan.target.row_ids[2]),)
 
 
-def test_rewriting_shares_what_does_not_change() -> None:
+def test_rewrite_reuses_unchanged_nodes() -> None:
     plan = bound("SELECT owner FROM account WHERE id = 1 AND cents > 2").plan
     assert rewrite(plan, lambda expression: None) is plan
     scan = next(item for item in walk(plan) if isinstance(item, logical.Scan))
@@ -253,7 +256,7 @@ def test_rewriting_shares_what_does_not_change() -> None:
         ("$1", "DEFAULT", "42P02"),
     ],
 )
-def test_table_expressions_are_refused_as_postgresql_does(text: str, kind: Any, sqlstate: str) -> None:
+def test_invalid_stored_expressions_are_rejected_as_in_postgresql(text: str, kind: Any, sqlstate: str) -> None:
     context: Any = Context()
     context.catalog = CATALOG
     with pytest.raises(SqlError) as refused:
@@ -261,7 +264,7 @@ def test_table_expressions_are_refused_as_postgresql_does(text: str, kind: Any, 
     assert refused.value.sqlstate == sqlstate
 
 
-def test_table_expression_knows_its_columns() -> None:
+def test_stored_expression_records_the_columns_it_uses() -> None:
     context: Any = Context()
     context.catalog = CATALOG
     result = bind_expression(
@@ -277,7 +280,7 @@ def test_table_expression_knows_its_columns() -> None:
 
 
 def test_binding_a_point_select_is_fast() -> None:
-    """Promised: at most 300 µs; measured 45 µs. The bound here leaves room for a busy machine."""
+    """The target is at most 300 µs and the measured time is 45 µs, which leaves a margin for a busy machine."""
     context: Any = Context()
     context.catalog = CATALOG
     statement = parse("SELECT cents FROM account WHERE id = $1")[0].statement

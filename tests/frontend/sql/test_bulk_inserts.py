@@ -1,6 +1,6 @@
-"""A bulk INSERT does no work for rows that were deleted earlier, as in a queue that keeps up.
+"""Goal: the cost of a bulk INSERT does not depend on rows that were deleted earlier, as in a drained queue table.
 
-Method: the calls that the interpreter makes are counted, so the speed of the machine does not matter.
+Method: the test counts Python function calls, so the speed of the machine does not matter.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ DELETED_ROWS = 5000
 
 
 def calls_of_insert(session: TestSession, table: str) -> int:
-    """Return how many functions an INSERT of five rows with new, greater keys calls."""
+    """Return the number of function calls made by an INSERT of five rows with new, higher keys."""
     with cProfile.Profile() as profile:
         session.execute(f"insert into {table} select {DELETED_ROWS} + i from generate_series(1, 5) i")
     return sum(entry.callcount for entry in profile.getstats())

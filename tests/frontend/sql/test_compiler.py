@@ -1,7 +1,7 @@
-"""Goal: compiled plans give way, keep within memory, are plain functions where work is bounded, and write what they should.
+"""Goal: compiled plans yield regularly, respect memory limits, run inline if short, and buffer the correct writes.
 
-Method: statements over a small schema made by hand (no PostgreSQL needed); what is measured is the plan's shape, the batches that
-the generator yields, and the transaction's buffered writes and locks.
+Method: statements run on a small hand-built schema, so PostgreSQL is not needed. The tests check the shape of the plan,
+the batches that its generator yields, and the transaction's buffered writes and locks.
 """
 
 from __future__ import annotations
@@ -131,11 +131,11 @@ INLINE = [
 
 
 @pytest.mark.parametrize(("sql", "inline"), INLINE, ids=[sql for sql, _ in INLINE])
-def test_bounded_work_is_a_plain_function(engine: Engine, sql: str, inline: bool) -> None:
+def test_only_plans_with_bounded_work_run_inline(engine: Engine, sql: str, inline: bool) -> None:
     assert engine.compile(sql).inline is inline
 
 
-def test_sleep_is_handed_to_the_session(engine: Engine) -> None:
+def test_pg_sleep_is_yielded_to_the_session(engine: Engine) -> None:
     engine.begin()
     batches = list(engine.compile("select pg_sleep(0.25)").run(engine.state()))
     engine.rollback()
@@ -161,8 +161,11 @@ LONG = [
 
 
 @pytest.mark.parametrize("sql", LONG)
-def test_long_work_gives_way(engine: Engine, sql: str) -> None:
-    """Between two yields lies a small part of the work. The processor's time is counted, and garbage is left: others share the machine."""
+def test_long_query_yields_regularly(engine: Engine, sql: str) -> None:
+    """Only a small part of the work happens between two yields.
+
+    The test measures CPU time, because other processes share the machine, and disables garbage collection.
+    """
     engine.begin()
     plan = engine.compile(sql)
     gc.disable()
@@ -177,7 +180,7 @@ def test_long_work_gives_way(engine: Engine, sql: str) -> None:
 
 
 def test_memory_is_bounded(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where an operator cannot go on on disk, because what it gives is as large as what it keeps."""
+    """These operators cannot spill to disk, because their output is as large as their state."""
     monkeypatch.setattr("frontend.sql.executor.state.HELD_BYTES_MAX", 30_000)
     for sql in (
         "select array_agg(b) from note",
@@ -193,7 +196,7 @@ def test_memory_is_bounded(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def written(engine: Engine, sql: str) -> list[tuple[int, int]]:
-    """(index id, kind) of each write that a statement buffers, in key order."""
+    """Return (index ID, write kind) for each write that the statement buffers, sorted."""
     transaction = engine.begin()
     try:
         engine.run(sql)
@@ -246,8 +249,8 @@ def test_deferred_checks_wait_for_commit(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("returning", ["", " returning id"])
-def test_many_deferred_checks_give_way(engine: Engine, returning: str) -> None:
-    """COMMIT after a large load: others have their turn after every `CHUNK` checks or fewer."""
+def test_many_deferred_checks_yield_regularly(engine: Engine, returning: str) -> None:
+    """COMMIT after a large load yields to other sessions at least every `CHUNK` checks."""
     transaction = engine.begin()
     state = ExecutionState(transaction, (), engine.context, constraints_deferred={None: True})
     count = 10 * CHUNK
@@ -262,8 +265,8 @@ def test_many_deferred_checks_give_way(engine: Engine, returning: str) -> None:
     engine.rollback()
 
 
-def test_insert_many_is_insert(engine: Engine) -> None:
-    """A batch writes what single inserts write, refuses what they refuse, and writes nothing then."""
+def test_insert_many_is_equivalent_to_single_inserts(engine: Engine) -> None:
+    """A batch produces the same writes and rejects the same rows. A rejected batch writes nothing."""
     rows = [[10, "k", 1, 1], [12, None, 1, 2], [11, "l", None, None], [5, "m", 3, 4]]
     target = engine.compile("insert into item values (1, 'a', 1, 1)").statement.plan.target  # type: ignore[attr-defined]
     writer = row_writer(target)

@@ -1,7 +1,7 @@
-"""DDL statements end in PostgreSQL as they end in Boreal: same command tag, or same SQLSTATE, message, detail and hint.
+"""Goal: DDL returns the same command tag as in PostgreSQL, or the same SQLSTATE, message, detail and hint.
 
-Method: the statements of ddl_statements.sql are run one after the other, each in a transaction of its own, on both; what one of
-them leaves behind is what the next one meets. Notices are compared too.
+Method: the statements of ddl_statements.sql run in order on both systems, each in its own transaction, so each one sees
+the effects of the previous ones. Notices are compared too.
 """
 
 from __future__ import annotations
@@ -19,14 +19,17 @@ from tests.oracle import Oracle
 
 STATEMENTS = (Path(__file__).parent / "ddl_statements.sql").read_text().strip().split(";\n")
 
-# Where Boreal says something else on purpose, or cannot do what PostgreSQL does.
+# Statements for which Boreal differs on purpose or lacks a PostgreSQL feature.
 EXCEPTIONS = {"create table big (x timestamp(9))": "the warning about the precision is the binder's to give"}
 
 Outcome = tuple[str | None, ...]
 
 
 def run_on_oracle(connection: psycopg.Connection[tuple[object, ...]], sql: str) -> tuple[Outcome, list[str]]:
-    """(tag) or (SQLSTATE, message, detail, hint), and the notices."""
+    """Execute `sql` in PostgreSQL and return (outcome, notices).
+
+    The outcome is (command tag,) or (SQLSTATE, message, detail, hint).
+    """
     notices: list[str] = []
 
     def note(diagnostic: psycopg.errors.Diagnostic) -> None:
@@ -49,7 +52,7 @@ def run_on_oracle(connection: psycopg.Connection[tuple[object, ...]], sql: str) 
 
 
 def run_on_boreal(session: TestSession, sql: str) -> tuple[Outcome, list[str]]:
-    """The same."""
+    """Execute `sql` in Boreal and return (outcome, notices) in the format of `run_on_oracle`."""
     session.context.notices.clear()
     session.last_tag = ""
     try:
@@ -63,7 +66,7 @@ def run_on_boreal(session: TestSession, sql: str) -> tuple[Outcome, list[str]]:
 
 @pytest.fixture(scope="module")
 def outcomes(oracle: Oracle) -> Iterator[dict[int, tuple[object, object]]]:
-    """Both outcomes of every statement, in order."""
+    """Run all statements in order and map each one's index to (Boreal's outcome, PostgreSQL's outcome)."""
     with psycopg.connect(oracle.dsn, autocommit=True) as admin:
         admin.execute("drop database if exists ddl")
         admin.execute("create database ddl")
@@ -83,5 +86,5 @@ def test_same_outcome(outcomes: dict[int, tuple[object, object]], place: int) ->
         pytest.skip(EXCEPTIONS[sql])
     actual, expected = outcomes[place]
     if re.match(r"(insert|delete|update|select)\b", sql) and isinstance(expected, tuple) and len(expected[0]) == 1:
-        return  # the harness gives no tags of data modification
+        return  # the test session returns no command tags for DML
     assert actual == expected

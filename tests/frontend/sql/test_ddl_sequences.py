@@ -1,4 +1,7 @@
-"""Sequences: values ascend and are never given twice, whatever is rolled back, conflicts or crashes; nothing ever waits."""
+"""Goal: sequence values ascend and are never returned twice, despite rollbacks, conflicts and crashes.
+
+Method: sessions run on the in-process node of `ddl_node`, where no call blocks.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ def test_values_ascend_across_blocks(session: TestSession) -> None:
     assert values(session, BLOCK_MIN * 5) == list(range(1, BLOCK_MIN * 5 + 1))
 
 
-def test_rollback_takes_nothing_back(session: TestSession) -> None:
+def test_rollback_does_not_undo_nextval(session: TestSession) -> None:
     session.begin()
     assert values(session, 3) == [1, 2, 3]
     session.rollback()
@@ -44,13 +47,13 @@ def test_a_restart_never_repeats_a_value(tmp_path: Path) -> None:
     assert values(session, 1)[0] > last
 
 
-def test_a_node_that_drains_leaves_no_gap(session: TestSession) -> None:
-    """Unless another node goes on behind what it holds."""
+def test_draining_node_returns_unused_values(session: TestSession) -> None:
+    """Draining leaves no gap, unless another node has already reserved a later block."""
     node = session.node
     for expected in ([1, 2, 3], [4, 5, 6]):
         assert values(session, 3) == expected
         returned: list[bool] = []
-        node.sequences.give_back(lambda returned=returned: returned.append(True))  # type: ignore[misc]
+        node.sequences.release_unused(lambda returned=returned: returned.append(True))  # type: ignore[misc]
         assert returned == [True]
         node.sequences = SequenceAllocator(node)
         session.sequences = node.sequences.session(session)
@@ -58,12 +61,12 @@ def test_a_node_that_drains_leaves_no_gap(session: TestSession) -> None:
     other = TestSession(node)
     other.sequences = SequenceAllocator(node).session(other)
     (theirs,) = values(other, 1)
-    node.sequences.give_back(list)
+    node.sequences.release_unused(list)
     assert values(session, 1)[0] > theirs
 
 
 def test_nextval_waits_for_its_reservation(session: TestSession) -> None:
-    """Nothing is given before it is reserved: with a journal that holds everything back, each block takes one wait."""
+    """No value is returned before it is reserved. If the journal holds all proposals, each block costs one wait."""
     node = session.node
     for expected in range(1, BLOCK_MIN * 3):
         if node.held is None:
@@ -71,8 +74,8 @@ def test_nextval_waits_for_its_reservation(session: TestSession) -> None:
         assert values(session, 1) == [expected]
 
 
-def test_nodes_on_one_journal_never_give_the_same_value(session: TestSession) -> None:
-    """Further allocators play other nodes. Their reservations cross: each is proposed before the others' are decided."""
+def test_nodes_on_one_journal_never_return_the_same_value(session: TestSession) -> None:
+    """Extra allocators simulate other nodes. Each proposes its reservation before the others' are adjudicated."""
     node = session.node
     sessions = [session]
     for _ in range(2):
@@ -86,18 +89,18 @@ def test_nodes_on_one_journal_never_give_the_same_value(session: TestSession) ->
     assert len(set(given)) == len(given)
 
 
-def test_a_reservation_counts_from_the_row_that_it_read(session: TestSession) -> None:
-    """The fault of two regions: a node computes its block from what it knows, and proposes when another's has been committed."""
+def test_reservation_starts_from_the_sequence_row_that_it_read(session: TestSession) -> None:
+    """Race between two regions: a node computes a block from stale state and proposes it after another's commit."""
     node = session.node
     other = TestSession(node)
     other.sequences = SequenceAllocator(node).session(other)
-    assert values(session, 1) == [1]  # both know the sequence now
+    assert values(session, 1) == [1]  # both allocators have now cached the sequence
     assert values(other, 1) == [BLOCK_MIN + 1]
     first, second = values(session, 5 * BLOCK_MIN), values(other, 5 * BLOCK_MIN)
     assert not set(first) & set(second)
 
 
-def test_setval_concerns_all_nodes_at_once(session: TestSession) -> None:
+def test_setval_takes_effect_on_all_nodes_immediately(session: TestSession) -> None:
     node = session.node
     other = TestSession(node)
     other.sequences = SequenceAllocator(node).session(other)
@@ -109,8 +112,8 @@ def test_setval_concerns_all_nodes_at_once(session: TestSession) -> None:
     assert int(other.execute("select last_value from s")[0][0] or 0) > 5001
 
 
-def test_a_rolled_back_sequence_leaves_nothing_to_its_successor(tmp_path: Path) -> None:
-    """After a restart the same OID may be given again; the values that were drawn from it are not its business."""
+def test_rolled_back_sequence_does_not_affect_a_new_one_with_its_oid(tmp_path: Path) -> None:
+    """An OID can be reused after a restart. Values drawn from the old sequence must not affect the new one."""
     node = Node(tmp_path / "view")
     for _ in range(2):
         node.identifiers = IdentifierAllocator(0)
@@ -121,7 +124,7 @@ def test_a_rolled_back_sequence_leaves_nothing_to_its_successor(tmp_path: Path) 
         session.rollback()
 
 
-def test_restart_begins_again_and_is_transactional(session: TestSession) -> None:
+def test_alter_sequence_restart_is_transactional(session: TestSession) -> None:
     values(session, 3)
     session.begin()
     session.execute("alter sequence s restart with 50")
@@ -171,7 +174,7 @@ def test_errors(session: TestSession, sql: str, sqlstate: str, message: str) -> 
     assert (error.value.sqlstate, error.value.message) == (sqlstate, message)
 
 
-def test_end_of_a_sequence(session: TestSession) -> None:
+def test_nextval_fails_at_the_maximum_value(session: TestSession) -> None:
     session.execute("create sequence short maxvalue 2")
     session.execute("select nextval('short'), nextval('short')")
     with pytest.raises(SqlError) as error:

@@ -1,7 +1,7 @@
-"""DDL in transactions: drafts, savepoints, conflicts between concurrent definitions and writes, identifiers, restarts.
+"""Transactional DDL: catalog drafts, savepoints, conflicts with concurrent DDL and writes, OID allocation, restarts.
 
-Every expectation follows from snapshot isolation with first-committer-wins (journal/DESIGN.md): whoever commits second on the same
-object, the same name, or on rows that a definition has read, gets 40001.
+Every expectation follows from snapshot isolation with first-committer-wins (journal/DESIGN.md). The second transaction
+to commit gets 40001 if both affect the same object, the same name, or rows that a DDL statement has read.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ def table_of(catalog: Catalog, name: str) -> Table:
 
 
 def conflict(session: TestSession) -> str:
-    """The error that COMMIT gives."""
+    """Assert that COMMIT fails with 40001 and return the error message."""
     with pytest.raises(SqlError) as error:
         session.commit()
     assert error.value.sqlstate == "40001"
     return error.value.message
 
 
-def test_uncommitted_definitions_are_seen_only_by_their_transaction(node: Node) -> None:
+def test_uncommitted_ddl_is_visible_only_to_its_transaction(node: Node) -> None:
     one, other = TestSession(node), TestSession(node)
     one.begin()
     one.execute("create table t (a int primary key)")
@@ -47,7 +47,7 @@ def test_uncommitted_definitions_are_seen_only_by_their_transaction(node: Node) 
     assert other.execute("select a from t") == [["1"]]
 
 
-def test_rollback_leaves_nothing(node: Node) -> None:
+def test_rollback_leaves_no_catalog_objects(node: Node) -> None:
     session = TestSession(node)
     session.begin()
     session.execute("create table t (a serial)")
@@ -70,7 +70,7 @@ def test_rollback_to_savepoint_restores_the_draft(node: Node) -> None:
     assert session.execute(columns.format("gone")) == [["c"]]
 
 
-def test_two_tables_of_one_name_conflict(node: Node) -> None:
+def test_concurrent_tables_with_the_same_name_conflict(node: Node) -> None:
     one, other = TestSession(node), TestSession(node)
     one.begin()
     other.begin()
@@ -129,7 +129,7 @@ def test_dropping_a_schema_conflicts_with_creating_in_it(node: Node, drop_first:
         ("create publication q", "create publication q for table t"),
     ],
 )
-def test_publishing_conflicts_with_changing_what_is_published(
+def test_publication_ddl_conflicts_with_ddl_on_the_published_object(
     node: Node, publish: str, change: str, publish_first: bool
 ) -> None:
     one, other = TestSession(node), TestSession(node)
@@ -142,7 +142,7 @@ def test_publishing_conflicts_with_changing_what_is_published(
     conflict(other)
 
 
-def test_index_build_conflicts_with_a_row_committed_meanwhile(node: Node) -> None:
+def test_index_build_conflicts_with_a_concurrent_insert(node: Node) -> None:
     one, other = TestSession(node), TestSession(node)
     one.execute("create table t (a int primary key, b int)")
     one.begin()
@@ -153,7 +153,7 @@ def test_index_build_conflicts_with_a_row_committed_meanwhile(node: Node) -> Non
     assert one.execute("select a from t where b = 2") == [["1"]]
 
 
-def test_write_planned_before_a_definition_conflicts(node: Node) -> None:
+def test_write_planned_before_concurrent_ddl_conflicts(node: Node) -> None:
     one, other = TestSession(node), TestSession(node)
     one.execute("create table t (a int primary key, b int)")
     other.begin()
@@ -210,7 +210,7 @@ def test_storage_ids_are_never_used_twice(node: Node) -> None:
     session.execute("insert into t values (1)")
     before = table_of(node.view.catalogs.first, "t").storage
     session.execute("drop table t")
-    node.identifiers = IdentifierAllocator(0)  # a restart
+    node.identifiers = IdentifierAllocator(0)  # simulate a restart
     session.execute("create table u (a int)")
     assert table_of(node.view.catalogs.first, "u").storage > before
     assert session.execute("select count(*) from u") == [["0"]]
@@ -227,7 +227,7 @@ def test_nodes_allocate_different_identifiers(node: Node) -> None:
 
 
 def identifiers(node: Node) -> list[int]:
-    """The OIDs of all tables, their types and constraints."""
+    """Return the OIDs of all tables and of their types and constraints."""
     tables = [item for item in node.view.catalogs.first.objects.values() if isinstance(item, Table)]
     return [
         oid
@@ -236,8 +236,8 @@ def identifiers(node: Node) -> list[int]:
     ]
 
 
-def test_nodes_that_share_a_residue_give_no_identifier_twice(node: Node) -> None:
-    """Two allocators of one number, as in a cluster whose nodes were replaced many times. They may conflict, not more."""
+def test_allocators_with_the_same_residue_never_commit_duplicate_oids(node: Node) -> None:
+    """Two allocators share a number, as can happen after many node replacements. At worst they conflict."""
     allocators = IdentifierAllocator(1), IdentifierAllocator(1)
     conflicts = 0
     for turn in range(12):
@@ -262,12 +262,12 @@ def test_nodes_that_share_a_residue_give_no_identifier_twice(node: Node) -> None
     assert 0 < conflicts <= 12
 
 
-def test_a_dropped_objects_identifier_is_not_given_again(node: Node) -> None:
+def test_oid_of_a_dropped_object_is_not_reused(node: Node) -> None:
     session = TestSession(node)
     session.execute("create table t (a int primary key)")
     before = identifiers(node)
     session.execute("drop table t")
-    node.identifiers = IdentifierAllocator(0)  # the node has started again
+    node.identifiers = IdentifierAllocator(0)  # simulate a restart
     session.execute("create table t (a int primary key)")
     assert min(identifiers(node)) > max(before)
 

@@ -1,7 +1,7 @@
-"""Goal: deparsing loses nothing and looks like PostgreSQL.
+"""Goal: deparsing is lossless and produces the same text as PostgreSQL.
 
-Method: over the corpus, parsing the text that was printed gives the same tree. For expressions that analysis does not
-change, the oracle's pg_get_expr must print the same text in both of its styles.
+Method: for each statement of the corpus, parsing the deparsed text must produce the original tree. For expressions that
+parse analysis does not change, PostgreSQL's pg_get_expr must print the same text, in both plain and pretty style.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def test_round_trip_over_the_corpus(pretty: bool) -> None:
     assert seen > 300
 
 
-# text → as printed; the columns are integers a, b, c, a text t and a boolean f
+# Expressions over the integer columns a, b and c, the text column t and the boolean column f.
 EXPRESSIONS = [
     "a + b * c > 3",
     "(a + b) * c - 1 > -2",
@@ -92,7 +92,7 @@ def test_expressions_look_like_postgresql(checks: psycopg.Connection, text: str)
     ).fetchone()
     checks.execute("alter table checked drop constraint k")
     assert row is not None
-    # the analysed tree knows types that the text does not say; parsing PostgreSQL's own text has them, too
+    # Parse analysis adds types that the original text lacks, so parse PostgreSQL's output, which includes them.
     plain = parse_expression(row[0])
     assert deparse_expression(plain) == row[0]
     assert deparse_expression(plain, pretty=True) == row[1]
@@ -170,7 +170,7 @@ def test_set_operations_keep_their_nesting() -> None:
 
 
 class Generator:
-    """Random expressions of a type, with few parentheses, so that precedence decides what they mean."""
+    """A generator of random typed expressions with few parentheses, so that precedence determines their meaning."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)
@@ -228,8 +228,8 @@ class Generator:
 
 
 @pytest.mark.long
-def test_precedence_is_postgresql_s(checks: psycopg.Connection) -> None:
-    """A text and what we print for it mean the same to PostgreSQL: it makes the same view of both."""
+def test_operator_precedence_matches_postgresql(checks: psycopg.Connection) -> None:
+    """PostgreSQL builds the same view definition from an expression and from its deparsed text."""
     generator = Generator(5)
     compared = 0
 
@@ -265,7 +265,7 @@ def test_precedence_is_postgresql_s(checks: psycopg.Connection) -> None:
 
 @pytest.mark.long
 def test_system_views_print_as_postgresql_prints_them(checks: psycopg.Connection) -> None:
-    """The definitions of its own views are PostgreSQL's text already; but for white space ours is the same."""
+    """Deparsing the definitions of PostgreSQL's system views reproduces them, apart from whitespace."""
 
     def spaced(text: str) -> str:
         return " ".join(text.replace("( ", "(").split()).rstrip(";")

@@ -1,9 +1,10 @@
-"""Goal: statements give PostgreSQL's rows, row counts and errors.
+"""Goal: statements return the same rows, row counts and errors as in PostgreSQL.
 
-Method: one schema with data in a real PostgreSQL; Boreal takes its catalog from there and loads the same data through its own
-INSERTs. Every query of `executor_statements` runs on both; rows are compared in their text forms, in order where the statement
-orders them totally, else as multisets. Every change runs in a transaction of its own on both sides, its outcome is compared
-with the full content of the tables it may touch, and it is rolled back. Errors must agree in SQLSTATE, message and detail.
+Method: one schema with data is created in a real PostgreSQL server. Boreal imports the catalog and loads the same data
+with its own INSERTs. Every query of `executor_statements` runs on both systems. Rows are compared in text format: in
+order if the statement defines a total order, otherwise as multisets. Every DML statement runs in its own transaction on
+both systems; its result and the full contents of the tables that it may affect are compared, and then it is rolled
+back. Errors must agree in SQLSTATE, message and detail.
 """
 
 from __future__ import annotations
@@ -27,17 +28,17 @@ TABLES = (
     "pair", "big",
 )  # fmt: skip
 
-# Known differences: statement → why.
+# Known differences: statement → reason.
 DIFFERENT: dict[str, str] = {}
 
 
 def split(text: str) -> list[str]:
-    """Statements end with a semicolon at the end of a line."""
+    """Split `text` into statements at semicolons that end a line."""
     return [part.strip() for part in text.strip().split(";\n") if part.strip()]
 
 
 class Pair:
-    """The two databases."""
+    """A PostgreSQL connection and a Boreal engine with the same schema and data."""
 
     def __init__(self, connection: psycopg.Connection[Any], engine: Engine) -> None:
         self.connection = connection
@@ -118,7 +119,10 @@ def test_query(pair: Pair, sql: str) -> None:
 
 @pytest.mark.parametrize("sql", split(QUERIES))
 def test_query_with_lifted_literals(pair: Pair, sql: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The same through parameters, as the simple protocol does it; what cannot be lifted is bound as it is written. Nothing is kept in memory that can be on disk."""
+    """Run the queries with literals lifted to parameters, as the simple query protocol does.
+
+    A query that cannot be lifted is bound as written. Every operator that can spill to disk is forced to do so.
+    """
     monkeypatch.setattr(pair.engine, "work_bytes_max", 1)
     sql = sql.rstrip(";")
     if sql in DIFFERENT:
@@ -152,7 +156,7 @@ def test_change(pair: Pair, sql: str) -> None:
 
 
 def _same_by_index(engine: Engine, sql: str) -> None:
-    """What the indexes say is what the tables say."""
+    """Assert that index scans return the same rows as the equivalent table scans."""
     for by_index, by_scan in (
         ("select id from emp where dept_id = 1", "select id from emp where dept_id + 0 = 1"),
         (

@@ -1,7 +1,7 @@
-"""Goal: EXPLAIN shows the plan that runs, in PostgreSQL's form.
+"""Goal: EXPLAIN shows the plan that is actually executed, in PostgreSQL's format.
 
-Method: plans of small statements over the schema of test_executor are written down by hand and compared; ANALYZE's row counts
-are compared with what the statement returns.
+Method: the plans of small statements on the schema of test_executor are compared with hand-written expected output. The
+row counts of EXPLAIN ANALYZE are compared with the rows that the statement returns.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ PLANS = [
         "select id from emp e where exists (select 1 from dept d where d.budget = e.salary and d.budget > 5)",
         "Hash Semi Join\n  Hash Cond: (e.salary = d.budget)\n  ->  Seq Scan on emp e\n  ->  Hash\n        ->  Seq Scan on dept d\n              Filter: (budget > '5'::numeric)",
     ),
-    (  # no employee has two departments, so either may come first
+    (  # each employee has at most one department, so either join order is valid
         "select id from emp e where exists (select 1 from dept d where d.id = e.dept_id and d.budget > 5)",
         "Nested Loop\n  ->  Seq Scan on dept d\n        Filter: (budget > '5'::numeric)\n"
         "  ->  Index Scan using emp_dept on emp e\n        Index Cond: (dept_id = d.id)",
@@ -163,7 +163,7 @@ PLANS = [
 
 
 class CountingStatistics:
-    """Tables of a hundred rows, and how often somebody asked."""
+    """A statistics stub that reports 100 rows for every table and counts the calls."""
 
     asked = 0
 
@@ -172,8 +172,8 @@ class CountingStatistics:
         return 100.0
 
 
-def test_estimates_are_made_once(engine: Engine) -> None:
-    """EXPLAIN of a hundred UNIONs, as Django's own tests have it, took minutes when each node estimated all below it anew."""
+def test_each_plan_node_is_estimated_once(engine: Engine) -> None:
+    """Estimating each subtree repeatedly would take minutes for a hundred UNIONs, as Django's test suite has."""
     compiled = engine.compile(" union ".join(["select id from emp"] * 50))
     statistics = CountingStatistics()
     PlanDescriber(compiled, engine.catalog, statistics)
@@ -252,8 +252,7 @@ XML = """\
 </explain>"""
 
 
-def test_documents() -> None:
-    """The layout is PostgreSQL's."""
+def test_yaml_and_xml_formats_match_postgresql() -> None:
     assert as_yaml(DOCUMENT) == YAML
     assert as_xml(DOCUMENT) == XML
 
@@ -273,7 +272,7 @@ def test_documents() -> None:
         "(array[x, y])[1:y] = array[x]",
     ],
 )
-def test_expressions_are_written_as_postgresql_does(engine: Engine, oracle: Oracle, condition: str) -> None:
+def test_expressions_are_printed_as_in_postgresql(engine: Engine, oracle: Oracle, condition: str) -> None:
     sql = f"select x from loose where {condition}"
     with psycopg.connect(oracle.dsn.replace("dbname=postgres", "dbname=explain_tests")) as connection:
         theirs = [line for (line,) in connection.execute(f"explain (costs off) {sql}".encode())]

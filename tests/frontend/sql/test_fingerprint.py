@@ -1,8 +1,9 @@
-"""Goal: statements that differ only in literals share a key, nothing else does, and lifting is exact and fast.
+"""Goal: statements share a fingerprint only if they differ just in literals, and literal lifting is exact and fast.
 
-Method: examples; a property over the corpus and over generated literals: the tokens of the text with the literals put back
-are the tokens of the original; the parser finds the same literals as parameters in the same places, or calls them fixed; a
-text that means something else never has the same key. The time is that of pgbench's statements, with room for slow machines.
+Method: examples, and properties checked on the corpus and on generated literals. Substituting the literals back into
+the fingerprint must reproduce the original tokens. The parser must turn the same literals into parameters at the same
+positions, or mark them as fixed. Texts with different meanings must never share a fingerprint. Speed is measured on
+pgbench's statements, with a margin for slow machines.
 """
 
 from __future__ import annotations
@@ -67,12 +68,12 @@ def test_examples(text: str, key: str, values: list[int | Decimal | str] | None)
         'select u&"1", 2',
     ],
 )
-def test_what_is_unusual_is_not_lifted(text: str) -> None:
+def test_unusual_syntax_is_not_lifted(text: str) -> None:
     assert fingerprint(text) == (text, None)
     assert literals_of(text) is None
 
 
-def test_what_differs_in_more_than_literals_differs_in_key() -> None:
+def test_texts_that_differ_beyond_literal_values_have_different_keys() -> None:
     texts = [
         "select 1",
         "select 1 ",
@@ -87,7 +88,7 @@ def test_what_differs_in_more_than_literals_differs_in_key() -> None:
 
 
 def put_back(key: str, values: list[int | Decimal | str]) -> str:
-    """The text of a key with literals in the place of the marks."""
+    """Return the statement text obtained by replacing the placeholders in `key` with `values`."""
     parts = key.split("\0")
     text = parts[0]
     for part, value in zip(parts[1:], values, strict=True):
@@ -150,7 +151,7 @@ def test_lifting_is_undone_by_putting_the_literals_back() -> None:
 LITERALS = st.one_of(
     st.integers(0, 2**70)
     .filter(lambda value: value not in (2**31, 2**63))
-    .map(str),  # these two are another type with a minus sign
+    .map(str),  # a minus sign changes the type of these two values
     st.decimals(0, 10**9, places=3).map(str),
     st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), max_size=12).map(
         lambda text: "'" + text.replace("'", "''") + "'"
@@ -167,7 +168,7 @@ def test_any_literal_is_lifted(literals: list[str]) -> None:
 
 
 @given(st.text(alphabet="'\"$ae1.5-/*;\\&\n uUx_,()+", max_size=25))
-def test_no_text_is_cut_wrong(text: str) -> None:
+def test_literals_are_extracted_correctly_from_arbitrary_text(text: str) -> None:
     check_lifting("select " + text)
 
 
@@ -201,7 +202,7 @@ def test_fixed_literals(text: str, fixed: list[int]) -> None:
     assert parsed.fixed == fixed
 
 
-def test_lifted_parameters_know_their_kind() -> None:
+def test_lifted_parameters_record_their_literal_kind() -> None:
     [parsed] = parse("select 1, 3000000000, 1.5, 'x'", lift=True)
     statement = parsed.statement
     assert isinstance(statement, syntax.Select)
@@ -220,12 +221,12 @@ PGBENCH = [
 
 
 @pytest.mark.long
-def test_time_of_a_fingerprint_and_a_parse() -> None:
+def test_fingerprinting_and_parsing_are_fast() -> None:
     def best_us(work: object) -> float:
         assert callable(work)
         return min(timeit.repeat(work, timer=time.thread_time, number=500, repeat=9)) / 500 * 1e6
 
-    # In units of what Python takes to look at each character of a statement: other programs slow that down as well.
+    # The unit is the time that Python takes to iterate over a statement's characters, so machine load cancels out.
     unit = best_us(lambda: [ord(character) for character in PGBENCH[0]])
     mean = sum(best_us(lambda text=text: fingerprint(text)) for text in PGBENCH) / len(PGBENCH)
     assert mean < 8 * unit, f"{mean:.1f} µs, of {unit:.1f}"

@@ -1,6 +1,7 @@
-"""Goal: planning a statement takes time in proportion to its text.
+"""Goal: planning time is linear in the length of the statement.
 
-Method: a long and a short statement of the same kind, by processor time; their ratio must be far below that of quadratic work.
+Method: the CPU times of a long and a short statement of the same kind are compared. Their ratio must be far below that
+of a quadratic algorithm.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ functions.load()
 
 FEW, MANY = 300, 3000
 RATIO_MAX = 40
-"""Quadratic work takes a hundred times as long."""
+"""The limit for the ratio of planning times. A quadratic algorithm would have a ratio of 100."""
 FROM = "select 1 from generate_series(1, 2) as s(i) where"
 
 
@@ -56,9 +57,10 @@ def _planning_seconds(sql: str) -> float:
 def test_ten_times_the_text_takes_about_ten_times_as_long(text: Callable[[int], str]) -> None:
     _planning_seconds(text(FEW))
     ratios: list[float] = []
-    gc.disable()  # others' tests have left much to look at
+    gc.disable()  # earlier tests leave many objects for the garbage collector to traverse
     try:
-        while len(ratios) < 5 and min(ratios, default=math.inf) >= RATIO_MAX:  # others may take the processor's caches
+        # retry: other processes may evict CPU caches
+        while len(ratios) < 5 and min(ratios, default=math.inf) >= RATIO_MAX:
             few = min(_planning_seconds(text(FEW)) for _ in range(3))
             ratios.append(_planning_seconds(text(MANY)) / few)
     finally:
@@ -83,8 +85,8 @@ def _tokens(text: str) -> tuple[object, ...]:
     )
 
 
-def test_texts_are_cut_in_portions_as_they_are_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Wherever a portion ends: in a string, a comment, a number, a dollar quote, an operator."""
+def test_chunked_tokenization_matches_single_pass_tokenization(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A chunk may end anywhere: inside a string, comment, number, dollar quote or operator."""
     chance = random.Random(1)
     pieces = [
         *statements(), "$$a 'b' $x$ c$$", "$tag$ $$ ' $tag$", "$1+$2", "a$b$c", "$a b$", "E'a\\'b'", "'it''s'", "'a'\n 'b'", "/* a /* ' */ b */",
@@ -94,6 +96,6 @@ def test_texts_are_cut_in_portions_as_they_are_at_once(monkeypatch: pytest.Monke
         text = chance.choice(["", " ", "\n"]).join(chance.choices(pieces, k=chance.randint(1, 6)))
         whole = _tokens(text)
         for size in (16, 23, 64):
-            monkeypatch.setattr(lexer, "CUT_AT_ONCE", size)
+            monkeypatch.setattr(lexer, "CHUNK_CHARACTERS", size)
             assert _tokens(text) == whole, (size, text)
         monkeypatch.undo()

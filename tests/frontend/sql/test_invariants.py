@@ -1,6 +1,7 @@
-"""The traversal of plans misses no field, and the debug mode notices a rewrite that loses a property.
+"""Goal: plan traversal visits every field, and the debug checks detect rewrites that break an invariant.
 
-Method: node classes are compared with their annotations; good plans are broken by hand, as a faulty rewrite would.
+Method: the traversed fields of each node class are compared with its type annotations. Valid plans are corrupted by
+hand in the way that a faulty rewrite would corrupt them.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ def test_a_subquery_in_an_index_key_is_found() -> None:
     assert sum(isinstance(item, logical.Scan) for item in walk.walk(planned)) == 2
 
 
-def test_a_lateral_join_that_is_computed_once_is_noticed() -> None:
+def test_lateral_join_evaluated_only_once_is_detected() -> None:
     bound, planned = plans("SELECT * FROM account a, LATERAL generate_series(1, a.id)")
     broken = walk.rewrite_plans(
         planned, lambda node: replace(node, lateral=False) if isinstance(node, physical.NestedLoop) else node
@@ -52,7 +53,7 @@ def test_a_lateral_join_that_is_computed_once_is_noticed() -> None:
         invariants.check(bound, broken)
 
 
-def test_a_correlated_with_query_that_is_taken_for_constant_is_noticed() -> None:
+def test_correlated_cte_treated_as_constant_is_detected() -> None:
     bound, planned = plans("SELECT (WITH w AS MATERIALIZED (SELECT a.id) SELECT (SELECT id FROM w)) FROM account a")
     broken = walk.rewrite_plans(
         planned,
@@ -63,7 +64,7 @@ def test_a_correlated_with_query_that_is_taken_for_constant_is_noticed() -> None
         invariants.check(bound, broken)
 
 
-def test_a_copied_volatile_call_is_noticed() -> None:
+def test_duplicated_volatile_call_is_detected() -> None:
     bound, planned = plans("SELECT id FROM account WHERE random() < 0.5")
     broken = walk.rewrite_plans(
         planned, lambda node: replace(node, input=node) if isinstance(node, logical.Filter) else node
@@ -73,7 +74,7 @@ def test_a_copied_volatile_call_is_noticed() -> None:
 
 
 @pytest.mark.parametrize("guard", ["cents > 0", "cents + 0 > (SELECT min(cents) FROM account)"])
-def test_a_condition_below_a_security_barrier_is_noticed(guard: str) -> None:
+def test_condition_pushed_below_a_security_barrier_is_detected(guard: str) -> None:
     bound, _ = plans(f"SELECT * FROM (SELECT owner FROM account WHERE {guard}) v WHERE owner::int = 7")
     user, view = [item for item in walk.walk(bound, walk.SUBQUERIES) if isinstance(item, logical.Filter)]
     secured = walk.rewrite_plans(bound, lambda node: replace(node, security=True) if node is view else node)

@@ -1,7 +1,8 @@
-"""A primary key that comes after the rows: the table is not written again, and a read by the key costs what it does in any other table.
+"""Goal: adding a primary key to a populated table does not rewrite it, and key lookups cost the same as usual.
 
-Method: what definitions put into their transactions, and the keys that a read asks the transaction for. What users see of it is compared with
-PostgreSQL by tests/compat/sql/late_primary_keys.sql, and by all other tests with `OPTIMIZATIONS_OFF=clustered_keys`.
+Method: the tests count the writes that DDL statements buffer in their transactions and the keys that a read looks up.
+User-visible behavior is compared with PostgreSQL by tests/compat/sql/late_primary_keys.sql, and by all other tests when
+run with `OPTIMIZATIONS_OFF=clustered_keys`.
 """
 
 from __future__ import annotations
@@ -22,10 +23,11 @@ FILLER = "x" * 200
 
 @pytest.fixture(autouse=True)
 def no_hints_yet(monkeypatch: pytest.MonkeyPatch) -> None:
-    room = row_hints._Room()
-    # A node's cached plans keep hints alive. These sessions cache none, so any garbage collection would take the hints away.
+    room = row_hints._HintCache()
+    # On a real node, cached plans keep the hints alive. These sessions cache no plans, so garbage collection would
+    # otherwise discard the hints.
     monkeypatch.setattr(room, "hints", {})
-    monkeypatch.setattr(row_hints, "_room", room)
+    monkeypatch.setattr(row_hints, "_hint_cache", room)
     monkeypatch.setattr(row_hints, "PAUSE_READS", 0)
 
 
@@ -37,7 +39,7 @@ def loaded(numbers: Iterable[int]) -> TestSession:
 
 
 def rows_written(session: TestSession, sql: str) -> tuple[int, int]:
-    """How many rows, and how many index entries, a definition writes."""
+    """Return (rows, index entries): the numbers that a DDL statement writes."""
     session.begin()
     session.execute(sql)
     written = [key for key in session.transaction.writes if key >= keys.prefix(FIRST_USER_STORAGE_ID, 0)]
@@ -47,7 +49,7 @@ def rows_written(session: TestSession, sql: str) -> tuple[int, int]:
 
 
 def seeks(session: TestSession, numbers: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> int:
-    """How many rows and entries are looked for to read these rows, one by one."""
+    """Read the rows with the given IDs and return the number of row and index entry lookups."""
     asked: list[bytes] = []
     get = Transaction.get
     with monkeypatch.context() as patch:
@@ -58,7 +60,7 @@ def seeks(session: TestSession, numbers: Iterable[int], monkeypatch: pytest.Monk
     return len([key for key in asked if key >= keys.prefix(FIRST_USER_STORAGE_ID, 0)])
 
 
-def test_the_table_is_not_written_again() -> None:
+def test_adding_a_primary_key_does_not_rewrite_the_table() -> None:
     session = loaded(range(ROWS))
     assert rows_written(session, "alter table t add primary key (id)") == (0, ROWS)
     assert rows_written(session, "alter table t drop constraint t_pkey") == (0, 0)
@@ -71,7 +73,7 @@ def test_the_table_is_not_written_again() -> None:
 @pytest.mark.parametrize(
     "sql", ["delete from t; alter table t add primary key (id)", "alter table t add primary key (id); truncate t"]
 )
-def test_an_empty_table_keeps_its_rows_under_the_key(sql: str) -> None:
+def test_empty_table_is_clustered_by_its_new_primary_key(sql: str) -> None:
     session = loaded(range(3))
     session.execute(sql)
     assert rows_written(session, "insert into t values ('new', 1)") == (1, 0)
@@ -91,26 +93,28 @@ def test_hints_are_bounded(apart: int, blocks_max: int, blocks: int, monkeypatch
     session = loaded(numbers)
     session.execute("alter table t add primary key (id)")
     seeks(session, numbers, monkeypatch)
-    assert row_hints._room._blocks_count == blocks
+    assert row_hints._hint_cache._blocks_count == blocks
 
 
-def test_who_reads_little_learns_little(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_few_reads_load_few_hint_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(row_hints, "PAUSE_READS", 5)
     session = loaded(range(0, ROWS * 8, 8))
     session.execute("alter table t add primary key (id)")
     seeks(session, range(0, 12 * 256, 256), monkeypatch)
-    assert row_hints._room._blocks_count == 2
+    assert row_hints._hint_cache._blocks_count == 2
 
 
 @pytest.mark.parametrize("numbers", [range(512), range(511, -1, -1), [*range(100, 512), *range(100)]])
-def test_rows_that_came_in_order_need_no_pause(numbers: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hints_for_rows_inserted_in_key_order_are_not_rate_limited(
+    numbers: Iterable[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(row_hints, "PAUSE_READS", 1000)
     session = loaded(numbers)
     session.execute("alter table t add primary key (id)")
     assert seeks(session, numbers, monkeypatch) == 512 + 2
 
 
-def test_a_wrong_guess_finds_the_right_row() -> None:
+def test_wrong_hint_still_finds_the_correct_row() -> None:
     numbers = [*range(256)]
     numbers[5], numbers[9] = 9, 5
     session = loaded(numbers)
@@ -119,12 +123,12 @@ def test_a_wrong_guess_finds_the_right_row() -> None:
     assert found == [[["1", "200"]], [["5", "200"]], [], [["9", "200"]], [["5", "200"]]]
 
 
-def test_a_hint_follows_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hint_is_updated_when_its_row_moves(monkeypatch: pytest.MonkeyPatch) -> None:
     session = loaded(range(256))
     session.execute("alter table t add primary key (id)")
     seeks(session, [1], monkeypatch)
     session.execute("delete from t where id = 5; insert into t values ('again', 5)")
-    # The old place, the index and the new place; after that the new place alone.
+    # The first read looks up the old location, the index and the new location; the second only the new location.
     assert [seeks(session, [5], monkeypatch) for _ in range(2)] == [3, 1]
 
 
@@ -140,11 +144,11 @@ def test_a_serializable_transaction_does_not_read_where_a_wrong_hint_points(monk
     assert [key[4:6] != bytes(2) for key in read] == [True], "the index's entry, and no row"
 
 
-def test_hints_make_room_for_what_is_read_now(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_hints_are_evicted_for_current_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(row_hints, "BLOCKS_MAX", 1)
     monkeypatch.setattr(row_hints, "MISSES_MAX", 3)
     session = loaded(range(512))
     session.execute("alter table t add primary key (id)")
     seeks(session, [1], monkeypatch)
-    # Three reads find no room, the fourth learns the block.
+    # Three reads find the hint cache full; the fourth loads the block.
     assert [seeks(session, [300], monkeypatch) for _ in range(5)] == [2, 2, 2, 2, 1]

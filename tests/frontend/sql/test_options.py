@@ -1,9 +1,11 @@
-"""No option is accepted and ignored.
+"""No statement option is silently ignored.
 
-Goal: whatever a client writes into a statement that succeeds was looked at by somebody. Method: a node whose syntax tree notes which of
-its fields are read (watched_node.py) runs options.sql, statements full of options. A field that was written and not read while the
-statement ran is a fault, unless `HARMLESS` says why it makes no difference. Options in parentheses are one field here; the modules
-that take them refuse unknown names.
+Goal: if a statement succeeds, the server has examined every option that the client specified.
+
+Method: options.sql, a script of statements with many options, runs on a node that records which syntax tree fields are
+read (watched_node.py). A field that the client set but that was not read during execution fails the test, unless
+`HARMLESS` explains why it has no effect. A parenthesized option list counts as one field; the modules that process such
+lists reject unknown names.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ HARMLESS = {
 
 
 class WatchedServer(Server):
-    """A node that reports what nobody read."""
+    """A node that reports the syntax tree fields that were never read."""
 
     def start(self) -> None:
         self.environment["TEST_UNREAD"] = str(self.report)
@@ -75,13 +77,13 @@ def watched(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Watched
 
 
 @pytest.mark.long
-def test_every_option_is_read_or_refused(watched: WatchedServer) -> None:
+def test_every_option_is_read_or_rejected(watched: WatchedServer) -> None:
     side = Side(watched.dsn, "options", "simple")
     succeeded = set()
     for query in parse_script(SCRIPT.read_text()):
         if not any(result.error for result in side.ask(query).results):
             succeeded.add(query.sql)
-    side.close()  # its last statement has everything before it reported
+    side.close()  # closing runs one more statement, which flushes the report for the previous ones
     ignored = {
         f"{field} ({value}) in {text}"
         for text, found in map(json.loads, watched.report.read_text().splitlines())

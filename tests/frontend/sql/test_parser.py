@@ -1,8 +1,8 @@
-"""Goal: texts become the trees that syntax.py describes.
+"""Goal: the parser produces the syntax trees that syntax.py describes.
 
-Method: pairs of texts that must give the same tree (one with every parenthesis written, by PostgreSQL's precedence table),
-trees spelled out for what the binder relies on, and positions. That texts are accepted and refused as by PostgreSQL is
-test_parser_agreement.py's subject.
+Method: the tests use pairs of texts that must produce the same tree (one fully parenthesized according to PostgreSQL's
+precedence table), explicit trees for the forms that the binder relies on, and source positions.
+test_parser_agreement.py checks that the parser accepts and rejects the same texts as PostgreSQL.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ def test_positions_count_characters_of_the_whole_text() -> None:
     "number",
     ["1", "1.5", "1.", ".5", "1e0", "1E10", "2.5e1", "1e+1", "1e-1", "1_0e1_0", "0x1e1", "$1", "a1e1", "'1e1'"],
 )
-def test_tokens_are_the_same_without_blanks(number: str) -> None:
+def test_tokens_are_the_same_without_spaces(number: str) -> None:
     for operator in ("+", "-", "*", "<", "<=", "||", "::", ",", "--\n-", "-/**/-", "+-", "*-", "@-"):
         apart, joined = (tokenize(blank.join((number, operator, "1", "-", "1"))) for blank in (" ", ""))
         assert (apart.types, apart.values) == (joined.types, joined.values)
@@ -178,7 +178,7 @@ def test_set_operations_associate() -> None:
     assert len(top.order_by) == 1
 
 
-def test_identifiers_are_cut_to_63_bytes() -> None:
+def test_identifiers_are_truncated_to_63_bytes() -> None:
     assert same(parse_expression("a" * 70), column("a" * 63))
     assert same(parse_expression("é" * 40), column("é" * 31))
 
@@ -218,13 +218,13 @@ def test_commands(text: str, statement: syntax.Statement) -> None:
 
 
 @pytest.mark.long
-def test_deep_nesting_is_an_error_and_no_crash() -> None:
+def test_deep_nesting_raises_an_error_without_crashing() -> None:
     with pytest.raises(SqlError) as caught:
         parse("select " + "(" * 200_000 + "1" + ")" * 200_000)
     assert caught.value.sqlstate == "54001"
 
 
-def test_long_chains_are_no_nesting() -> None:
+def test_long_chains_do_not_count_as_nesting() -> None:
     assert len(parse("select " + " + ".join(["1"] * 5000))) == 1
     assert len(parse("select 1 where " + " or ".join(["a = 1"] * 5000))) == 1
     assert len(parse("insert into t values " + ", ".join(["(1, 'x')"] * 5000))) == 1
@@ -265,7 +265,7 @@ def as_of(text: str) -> syntax.AsOfQuery:
         ("table t", ""),
     ],
 )
-def test_as_of_ends_whole_queries(before: str, after: str) -> None:
+def test_as_of_applies_to_the_whole_query(before: str, after: str) -> None:
     plain = parse(before + after)[0].statement
     for clause, kind, argument in (
         ("as of system time '-5s'", "time", "'-5s'"),
@@ -341,7 +341,7 @@ def test_of_is_still_a_name(text: str) -> None:
         "commit | as of position 1",
     ],
 )
-def test_as_of_elsewhere_is_refused_by_name(text: str) -> None:
+def test_misplaced_as_of_is_rejected_with_a_specific_error(text: str) -> None:
     position = text.index("|") + 1
     with pytest.raises(SqlError, match="AS OF is only possible") as caught:
         parse(text.replace("| ", ""))

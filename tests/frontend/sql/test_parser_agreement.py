@@ -1,9 +1,10 @@
-"""Goal: the parser accepts what PostgreSQL accepts and refuses the rest with the same error at the same place.
+"""Goal: the parser accepts what PostgreSQL accepts and rejects the rest with the same error at the same position.
 
-Method: every statement of the corpus and thousands of mutations of them go to the oracle as Parse messages, which PostgreSQL
-parses but does not run. Where PostgreSQL answers with a syntax error, ours must be the same: SQLSTATE, message, position.
-Where it answers anything else, the statement is well-formed (names do not exist, types do not fit …) and we must not call
-it a syntax error. Statements that Boreal refuses whole are passed over unread and prove nothing.
+Method: every statement of the corpus and thousands of mutations are sent to PostgreSQL in Parse messages, so they are
+parsed but not executed. If PostgreSQL reports a syntax error, Boreal must report the same SQLSTATE, message and
+position. Any other response (success, unknown name, type mismatch, ...) means that the statement is well formed, and
+Boreal must not report a syntax error. Statement types that Boreal does not support at all are skipped by its parser, so
+they prove nothing.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from tests.oracle import Oracle
 Verdict = tuple[str, str, int | None] | None
 
 MUTATIONS = 4000
-# disagreements that are left, per thousand mutations: names such as `between` inside of window frames, operators named
-# after keywords, positions inside of doubly wrong statements
+# The remaining disagreements: names such as `between` inside window frames, operators named after keywords, and error
+# positions in statements with two errors.
 DISAGREEMENTS_PER_THOUSAND_MAX = 2
 
 
@@ -68,11 +69,11 @@ def agree(ours: Verdict | str, theirs: Verdict) -> bool:
         return True
     if is_syntax_error(theirs):
         return ours == theirs
-    # an error that PostgreSQL raises only when the statement runs may come from our parser
+    # Boreal's parser may raise an error that PostgreSQL raises only at execution time.
     return not is_syntax_error(ours)
 
 
-def test_corpus_is_read_as_postgresql_reads_it(postgres: psycopg.Connection) -> None:
+def test_corpus_is_parsed_as_in_postgresql(postgres: psycopg.Connection) -> None:
     wrong = []
     for text in statements():
         ours, theirs = of_boreal(text), of_postgres(postgres, text)

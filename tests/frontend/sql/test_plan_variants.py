@@ -1,8 +1,8 @@
-"""Goal: a plan that was chosen for some values gives PostgreSQL's answer for all values, and is not made too often.
+"""Goal: a plan chosen for particular parameter values is correct for all values, and replanning is rare.
 
-Method: each statement runs with every value of a list, one after the other in one session, so that it meets the plans
-that earlier values have left in the cache. Rows and SQLSTATEs are compared with PostgreSQL's. The tables are large
-enough for their indexes to be used; EXPLAIN confirms that for the comparisons across types.
+Method: each statement runs with every value of a list, in order and in one session, so it uses the plans that earlier
+values left in the cache. Rows and SQLSTATEs are compared with PostgreSQL's. The tables are large enough for their
+indexes to be used; EXPLAIN confirms this for the cross-type comparisons.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import psycopg
 import pytest
 
 from frontend.gateway import plan_variants
-from frontend.gateway.auto_analyze import Analyst
+from frontend.gateway.auto_analyze import AutoAnalyze
 from frontend.sql.binder import bind
 from frontend.sql.parser.statements import parse
 from frontend.sql.planner.optimizer import plan
@@ -27,7 +27,7 @@ from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle
 from tests.server import Server
 
-pytestmark = pytest.mark.xdist_group("plan_variants")  # its tables are made once
+pytestmark = pytest.mark.xdist_group("plan_variants")  # create the tables only once
 
 Connections = tuple[psycopg.Connection[Any], psycopg.Connection[Any]]
 
@@ -89,11 +89,11 @@ COLUMNS = {"date": "d", "timestamp": "ts", "timestamptz": "tz"}
 
 @pytest.mark.parametrize("zone", ["America/New_York", "America/Sao_Paulo", "Pacific/Apia"])
 @pytest.mark.parametrize(("key", "kind"), [pair for pair in product(TIMES, TIMES) if pair[0] != pair[1]])
-def test_dates_and_times_of_other_types(sides: Connections, zone: str, key: str, kind: str) -> None:
+def test_cross_type_date_and_time_comparisons(sides: Connections, zone: str, key: str, kind: str) -> None:
     ours, theirs = sides
     for connection in sides:
         connection.execute(f"SET TIME ZONE '{zone}'".encode())
-    # PostgreSQL's own index scans lose rows in a skipped hour, so its sequential scan is the judge.
+    # PostgreSQL's index scans miss rows in an hour skipped by a time zone change, so compare with its sequential scan.
     theirs.execute("SET enable_indexscan = off; SET enable_bitmapscan = off")
     for operator in ("=", "<", "<=", ">", ">="):
         text = f"SELECT count(*), sum(id) FROM times WHERE {COLUMNS[key]} {operator} $1::{kind}"
@@ -188,7 +188,7 @@ def test_few_plans_serve_all_values(oracle: Oracle, tmp_path: Path, monkeypatch:
         connection.rollback()
     engine.run("INSERT INTO probed SELECT g, g FROM generate_series(1, 2000) g")
     (table,) = [item for item in engine.catalog.objects.values() if isinstance(item, Table) and item.name == "probed"]
-    for _ in Analyst(engine.view, engine.statistics, lambda step: None).analyze([table]):
+    for _ in AutoAnalyze(engine.view, engine.statistics, lambda step: None).analyze([table]):
         pass
     plans = []
 
@@ -212,7 +212,7 @@ def test_few_plans_serve_all_values(oracle: Oracle, tmp_path: Path, monkeypatch:
 
 @pytest.mark.parametrize("guess", ["w7", "absent"])
 def test_set_config_does_not_reveal_hidden_rows(sides: Connections, guess: str) -> None:
-    # The view hides the row with 'w7'. PostgreSQL raises 22P02 for that guess only, so it cannot be the judge.
+    # The view hides the row with 'w7'. PostgreSQL raises 22P02 only for that guess, so it cannot be the reference here.
     ours = sides[0]
     ours.execute("SET test.bound = '0'")
     text = (

@@ -1,7 +1,9 @@
-"""Goal: polymorphic types stand for what PostgreSQL has them stand for, in both families, also where no built-in function has the combination.
+"""Goal: polymorphic types resolve as in PostgreSQL, in both the anyelement and the anycompatible family.
 
-Method: a function of each signature is made in a PostgreSQL, and calls with arguments of all types are prepared; the type of the result, or that
-there is none, is the answer.
+This includes combinations that no built-in function has.
+
+Method: a function with each signature is created in PostgreSQL, and calls with all combinations of argument types are
+prepared. The result type, or the failure to resolve the call, is the expected outcome.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ SIGNATURES = (
     ("anycompatiblerange", "anycompatiblemultirange", "anycompatible"),
     ("anycompatiblemultirange", "anycompatiblenonarray", "anycompatiblerange"),
 )
-"""Two arguments and a result."""
+"""Function signatures as (first argument type, second argument type, result type)."""
 TYPES = (
     "unknown",
     "int4",

@@ -1,9 +1,10 @@
-"""Goal: long histories of changes leave tables, indexes and foreign keys as PostgreSQL leaves them.
+"""Goal: long sequences of DML leave tables, indexes and foreign keys in the same state as in PostgreSQL.
 
-Method: seeded random INSERTs (ON CONFLICT too), UPDATEs and DELETEs of a table with unique, composite and partial indexes and a
-child that cascades, each committed on both sides; outcome (rows or SQLSTATE) is compared after each, the content, by scan and
-through every index, after every tenth. Key changes name one row, because the order in which several rows change their keys
-decides about duplicates, and that order is nobody's promise.
+Method: seeded random INSERT (also with ON CONFLICT), UPDATE and DELETE statements run on a table with unique, composite
+and partial indexes and on a child table with a cascading foreign key. Each is committed on both systems. The outcome
+(rows or SQLSTATE) is compared after every statement. The contents are compared after every tenth, by table scan and
+through every index. A key update targets a single row, because with several rows a duplicate key error would depend on
+the unspecified order of the updates.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ STATEMENTS = 600
 
 
 def statement(chance: random.Random) -> str:
-    """A random change."""
+    """Return a random DML statement."""
 
     def number() -> str:
         return "null" if chance.random() < 0.1 else str(chance.randint(0, 12))
@@ -81,7 +82,7 @@ def statement(chance: random.Random) -> str:
 
 
 def outcome(run: Callable[[], list[Any]]) -> Counter[Any] | str | None:
-    """The rows as a multiset of texts, or the SQLSTATE."""
+    """Call `run` and return its rows as a multiset in text format, or the SQLSTATE if it fails."""
     try:
         return Counter(tuple([None if value is None else str(value) for value in row]) for row in run())
     except psycopg.Error as error:
@@ -92,7 +93,7 @@ def outcome(run: Callable[[], list[Any]]) -> Counter[Any] | str | None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
-def test_history(oracle: Oracle, tmp_path: Path, seed: int) -> None:
+def test_random_dml_matches_postgresql(oracle: Oracle, tmp_path: Path, seed: int) -> None:
     with psycopg.connect(oracle.dsn, autocommit=True) as setup:
         setup.execute("drop database if exists random_changes")
         setup.execute("create database random_changes")

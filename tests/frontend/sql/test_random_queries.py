@@ -1,8 +1,9 @@
-"""Goal: no combination of clauses gives other rows than PostgreSQL.
+"""Goal: every combination of query clauses returns the same rows as in PostgreSQL.
 
-Method: hypothesis builds queries (joins of every kind, conditions with NULLs and subqueries, groups, DISTINCT, set operations,
-order with limit) over three small tables full of NULLs and duplicates, with indexes on some columns; each runs in PostgreSQL and
-here, as written and with its literals lifted, and the rows are compared as multisets.
+Method: Hypothesis generates queries (all join types, conditions with NULLs and subqueries, GROUP BY, DISTINCT, set
+operations, ORDER BY with LIMIT) on three small tables with many NULLs and duplicates and with indexes on some columns.
+Each query runs in PostgreSQL and in Boreal, both as written and with lifted literals. The rows are compared as
+multisets.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ def columns(aliases: list[str]) -> st.SearchStrategy[str]:
 
 @st.composite
 def condition(draw: st.DrawFn, aliases: list[str], depth: int = 2) -> str:
-    """A boolean expression over the columns of these aliases."""
+    """Draw a boolean expression over the columns of the given table aliases."""
     kind = draw(st.integers(0, 13 if depth else 8))
     left = draw(columns(aliases))
     operator = draw(st.sampled_from(["=", "<>", "<", "<=", ">", ">=", "="]))
@@ -188,7 +189,7 @@ def test_random_query(sides: Sides, sql: str) -> None:
 
 
 def outcome(run: Callable[[], list[Any]]) -> Counter[Any] | str | None:
-    """The rows as a multiset of texts, or the SQLSTATE."""
+    """Call `run` and return its rows as a multiset in text format, or the SQLSTATE if it fails."""
     try:
         return Counter(tuple([None if value is None else str(value) for value in row]) for row in run())
     except psycopg.Error as error:

@@ -1,9 +1,9 @@
-"""Goal: no statement reads more than ten times the rows that PostgreSQL reads for it.
+"""Goal: no statement reads more than ten times as many rows as PostgreSQL reads for it.
 
-Method: the statements of `read_shapes.py` run on the same tables in PostgreSQL and in a node that counts what it
-reads, with literals and with parameters, and must give the same rows. Boreal's count is table rows plus index
-entries. PostgreSQL's is, for each scan of EXPLAIN ANALYZE, its rows plus those that its filter removed, times its
-loops. Scans here fetch rows in batches, so `ROWS_FLOOR` rows are always allowed: a fiftieth of the smaller table.
+Method: the statements of `read_shapes.py` run on the same tables in PostgreSQL and in a node that counts its reads,
+with literals and with parameters, and must return the same rows. Boreal's count is table rows plus index entries.
+PostgreSQL's count is the sum, over the scans in EXPLAIN ANALYZE, of (rows returned + rows removed by the filter) *
+loops. Boreal's scans fetch rows in batches, so `ROWS_FLOOR` rows are always allowed: a fiftieth of the smaller table.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.oracle import Oracle
 from tests.server import Server
 from tests.soak import soak
 
-pytestmark = pytest.mark.xdist_group("rows_read")  # its tables are made once
+pytestmark = pytest.mark.xdist_group("rows_read")  # create the tables only once
 
 RATIO_MAX = 10
 ROWS_FLOOR = 100
@@ -47,7 +47,7 @@ def sides(request: pytest.FixtureRequest, oracle: Oracle, tmp_path_factory: pyte
     server.module = "tests.frontend.sql.counting_node"
     server.environment["TEST_ROWS_READ"] = str(count)
     with server, server.connect() as ours, psycopg.connect(oracle.dsn, autocommit=True) as theirs:
-        # Midnight is long ago or far ahead in this zone, so both servers agree on current_date throughout.
+        # It is about noon in this time zone, so both servers agree on current_date throughout the test.
         zone = f"SET TIME ZONE {12 - datetime.now(UTC).hour}"
         schema = SCHEMA.format(n=request.param)
         for connection in (ours, theirs):
@@ -59,7 +59,7 @@ def sides(request: pytest.FixtureRequest, oracle: Oracle, tmp_path_factory: pyte
 
 
 def run(connection: psycopg.Connection[Any], text: str, values: list[bytes | None] | None = None) -> list[Any]:
-    """Return a statement's rows as text, and undo what it wrote."""
+    """Return a statement's rows as text, and roll back its writes."""
     wire = connection.pgconn
     wire.exec_(b"BEGIN")
     result = wire.exec_(text.encode()) if values is None else wire.exec_params(text.encode(), values)
@@ -93,7 +93,7 @@ def comparable(text: str, rows: list[Any]) -> object:
 
 @pytest.mark.parametrize("shape", shapes(), ids=lambda shape: shape[:150])
 def test_shape(sides: Sides, shape: str) -> None:
-    # Both servers must mean the same now(), or a row could pass a range's end between their two runs.
+    # Both servers must use the same now(), or a row could cross a range boundary between the two runs.
     text = (
         shape.format(n=sides.size)
         .replace("now()", "date_trunc('day', now())")

@@ -1,8 +1,9 @@
-"""Goal: what does not fit into memory goes on on disk, and nobody can tell from the answer.
+"""Goal: operators spill to disk when their data does not fit in memory, and spilling never changes the result.
 
-Method: each statement runs twice on one database, with room for everything, and with room for one byte, so that each operator writes out all it
-has whenever it looks. Both must give the same rows in the same order, to the last digit and text. Rows are random, and of all types that can be compared.
-Files are watched from outside: by the descriptors of this process.
+Method: each statement runs twice on one database: once with enough memory, and once with a limit of one byte, so that
+each operator spills all its data at every memory check. Both runs must return identical rows in the same order. The
+rows are random and cover all comparable types. Leaked files are detected through the file descriptors of the test
+process.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from tests.frontend.sql.engine import Engine
 
 ROWS = 540
 
-TYPES = {  # name → a value made of the integer n; equal ones may look different
+TYPES = {  # type name → expression over the integer n; equal values may print differently
     "boolean": "n % 2 = 0",
     "int8": "n * 3000000000",
     "numeric": "case n % 9 when 0 then 'NaN' when 1 then '-infinity' else round(n / 4.0, (n % 3)::int) end::numeric",
@@ -93,10 +94,10 @@ def engine(tmp_path_factory: pytest.TempPathFactory) -> Engine:
 
 
 def nameless_files() -> int:
-    """How many this process has open."""
+    """Return the number of deleted files that this process has open."""
     targets = []
     for entry in os.listdir("/proc/self/fd"):
-        with suppress(OSError):  # the directory itself
+        with suppress(OSError):  # the descriptor used to list the directory is already closed
             targets.append(os.readlink(f"/proc/self/fd/{entry}"))
     return sum(target.endswith(" (deleted)") for target in targets)
 
@@ -105,13 +106,13 @@ def nameless_files() -> int:
 def no_file_stays() -> Iterator[None]:
     before = nameless_files()
     yield
-    gc.collect()  # errors that were caught refer to themselves
+    gc.collect()  # caught exceptions form reference cycles
     assert nameless_files() == before
 
 
 @pytest.fixture
 def opened(monkeypatch: pytest.MonkeyPatch) -> list[TemporaryFile]:
-    """Parts of files that were begun."""
+    """Return a list that gains one element whenever a temporary file starts a new part."""
     found: list[int] = []
     begin = TemporaryFile._begin_part
 
@@ -134,7 +135,7 @@ def run(engine: Engine, sql: str, work_bytes_max: int) -> Any:
 
 
 @pytest.mark.parametrize("kind", TYPES)
-def test_same_answers_on_disk(engine: Engine, opened: list[TemporaryFile], kind: str) -> None:
+def test_spilling_does_not_change_results(engine: Engine, opened: list[TemporaryFile], kind: str) -> None:
     chance = random.Random(f"{kind} 3")
     factor, modulus, missing = chance.randrange(1, 999), chance.randrange(50, 400), chance.randrange(5, 30)
     values = f"select n, case when n % {missing} > 0 then {TYPES[kind]} end c from (select i * {factor}::int8 % {{}} n from generate_series(1, {ROWS}) i) s"
@@ -149,7 +150,7 @@ def test_same_answers_on_disk(engine: Engine, opened: list[TemporaryFile], kind:
 
 @pytest.mark.long
 def test_every_aggregate_on_disk(engine: Engine) -> None:
-    """Of one group, of many, and of several grouping sets. The table says which there are, so that a new one is not forgotten."""
+    """Test one group, many groups and grouping sets. The aggregate registry is checked so that none is missed."""
     known = {signature.partition("(")[0].removeprefix("citext.") for signature in AGGREGATE_TABLE}
     of_one_kind = {"var_samp", "stddev_samp", "stddev_pop", "covar_pop"}
     of_one_kind |= {name for name in known if name.startswith("regr_") or name.endswith(("_strict", "_unique"))}
@@ -164,8 +165,8 @@ def test_every_aggregate_on_disk(engine: Engine) -> None:
             assert run(engine, sql, 1) == expected, sql
 
 
-def test_rows_can_be_taken_from_anywhere() -> None:
-    """As cursors do: the object against a list."""
+def test_spilled_rows_support_random_access() -> None:
+    """Access SpilledRows as cursors do, and compare it with a list."""
     chance = random.Random(5)
     rows, plain = SpilledRows(TemporaryFiles()), []
     for number in range(40):
@@ -190,7 +191,7 @@ def test_rows_can_be_taken_from_anywhere() -> None:
 
 
 def test_records_are_found_by_equal_keys() -> None:
-    """1, 1.0 and Decimal(1) are one key, as in a dictionary; replaced values leave no garbage for ever."""
+    """1, 1.0 and Decimal(1) are the same key, as in a dict. The space of replaced values is reclaimed."""
     files = TemporaryFiles()
     records = Records(files)
     for number in range(30_000):
@@ -204,7 +205,7 @@ def test_records_are_found_by_equal_keys() -> None:
     for round_number in range(10):
         for number in range(300):
             records.replace(number, (number, str(number)), "x" * 20_000 + str(round_number))
-        for _ in records.tidy():
+        for _ in records.compact():
             pass
     assert files.bytes < 40 << 20
     assert [value[-1] for _, value in records.find((7, "7"))] == ["9"]
@@ -233,7 +234,7 @@ def test_temp_file_limit() -> None:
 
 
 @pytest.mark.parametrize(("number", "sqlstate"), [(errno.ENOSPC, "53100"), (errno.EIO, "58030")])
-def test_a_full_disk_ends_the_statement(
+def test_disk_write_error_fails_the_statement(
     engine: Engine, monkeypatch: pytest.MonkeyPatch, number: int, sqlstate: str
 ) -> None:
     def fail(*arguments: Any) -> int:
@@ -246,8 +247,8 @@ def test_a_full_disk_ends_the_statement(
     assert len(run(engine, sql, 1)) == ROWS
 
 
-def test_a_copy_of_the_process_writes_elsewhere(tmp_path: Path) -> None:
-    """Both go on with what was there at the fork, and do not disturb each other."""
+def test_forked_process_spills_to_separate_files(tmp_path: Path) -> None:
+    """Parent and child both keep the data from before the fork, and neither sees the other's later writes."""
     files = TemporaryFiles(tmp_path)
     rows = SpilledRows(files)
     rows.store([1, 2, 3])

@@ -1,7 +1,7 @@
-"""CREATE DATABASE … TEMPLATE gives every object another number, and must find all places where one stands.
+"""Goal: CREATE DATABASE … TEMPLATE, which gives every object a new OID, finds all catalog fields that hold an OID.
 
-Method: every field of a record that is a number is either known to be an OID of the same database, or listed here. What copies then do is compared with
-PostgreSQL in tests/compat/test_databases.py.
+Method: every integer field of a catalog record must either be registered as an OID within the same database or be
+listed in this module. The behavior of copied databases is compared with PostgreSQL in tests/compat/test_databases.py.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from frontend.sql.ddl.templates import OID_FIELDS
 from storage.catalog.objects import CatalogObject, Database, DefaultAcl, Role
 
 NOT_OF_THE_DATABASE = {"acl", "collation", "database", "difference", "operator_class", "owner", "role", "roles"}
-"""OIDs of roles and of what is built in, and of databases."""
+"""Fields that hold OIDs of roles, built-in objects or databases."""
 NUMBERS = {
     "cache", "columns", "first", "foreign_columns", "generation", "include", "increment", "index_id", "maximum", "minimum", "next_index_id", "number",
     "on_delete_columns", "owned_by_column", "row_key", "start", "statistics_target", "storage", "typmod", "version",
@@ -24,7 +24,7 @@ NUMBERS = {
 
 
 def numeric_fields(kind: Any, seen: set[Any]) -> set[str]:
-    """Names of fields with whole numbers, in a record and in what is in it."""
+    """Return the names of the integer fields of a record type and of the record types nested in it."""
     found: set[str] = set()
     if kind in seen:
         return found
@@ -42,7 +42,7 @@ def numeric_fields(kind: Any, seen: set[Any]) -> set[str]:
     return found
 
 
-def test_every_number_is_known() -> None:
+def test_every_integer_field_is_classified() -> None:
     seen: set[Any] = {Role, Database}
     kinds = [kind for kind in typing.get_args(CatalogObject) if kind not in seen]
     found = set().union(*[numeric_fields(kind, seen) for kind in (*kinds, DefaultAcl)])

@@ -1,7 +1,10 @@
-"""Goal: the 22 questions of TPC-H get PostgreSQL's answers: joins of up to eight tables, correlated subqueries, sums of numerics.
+"""Goal: the 22 TPC-H queries return the same results as in PostgreSQL.
 
-Method: TPC's own rows at a tiny scale, in PostgreSQL and here; each question as written and with lifted literals. Some ask for less than TPC does, or a
-tiny database would have no answer. How long they take is `loadtest.tpch`'s business.
+They cover joins of up to eight tables, correlated subqueries and sums of numerics.
+
+Method: TPC-H data at a tiny scale factor is loaded into PostgreSQL and Boreal. Each query runs as written and with
+lifted literals. Some predicates are relaxed, because the result would otherwise be empty at this scale. Execution time
+is measured by `loadtest.tpch`, not here.
 """
 
 from __future__ import annotations
@@ -13,17 +16,17 @@ from typing import Any
 import psycopg
 import pytest
 
-from frontend.gateway.auto_analyze import Analyst
+from frontend.gateway.auto_analyze import AutoAnalyze
 from frontend.sql.executor.state import ExecutionState
 from frontend.types.registry import type_by_oid
 from loadtest import tpch
-from loadtest.tpch_queries import QUESTIONS, Question, text
+from loadtest.tpch_queries import TPCH_QUERIES, TpchQuery, text
 from storage.catalog.objects import Table
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("tpch")]  # its tables are made once
+pytestmark = [pytest.mark.long, pytest.mark.xdist_group("tpch")]  # create the tables only once
 
 SCALE = 0.002
 EASIER = {
@@ -40,7 +43,7 @@ EASIER = {
 
 
 def rows_of(connection: psycopg.Connection[Any], query: str) -> list[tuple[str | None, ...]]:
-    """PostgreSQL's answer as texts."""
+    """Return PostgreSQL's result rows in text format."""
     result = connection.pgconn.exec_(query.encode())
     assert result.status == psycopg.pq.ExecStatus.TUPLES_OK, result.error_message
     columns = range(result.nfields)
@@ -51,7 +54,7 @@ def rows_of(connection: psycopg.Connection[Any], query: str) -> list[tuple[str |
 
 
 def insert(engine: Engine, table: Table, rows: list[tuple[str | None, ...]]) -> None:
-    """All rows by one plan."""
+    """Insert all rows with a single compiled plan, and commit."""
     types = [column.type for column in table.columns]
     values = ", ".join([f"${number}" for number in range(1, len(types) + 1)])
     plan = engine.compile(f"INSERT INTO {table.name} VALUES ({values})", types)
@@ -68,7 +71,7 @@ def insert(engine: Engine, table: Table, rows: list[tuple[str | None, ...]]) -> 
 
 
 class Sides:
-    """The same rows in PostgreSQL and here."""
+    """The same TPC-H data in PostgreSQL and in Boreal."""
 
     def __init__(self, connection: psycopg.Connection[Any], engine: Engine) -> None:
         self.connection = connection
@@ -87,15 +90,15 @@ def sides(oracle: Oracle, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         tables = [item for item in engine.catalog.objects.values() if isinstance(item, Table)]
         for table in tables:
             insert(engine, table, rows_of(connection, f"SELECT * FROM {table.name}"))
-        for _ in Analyst(engine.view, engine.statistics, lambda step: None).analyze(tables):
+        for _ in AutoAnalyze(engine.view, engine.statistics, lambda step: None).analyze(tables):
             pass
         yield Sides(connection, engine)
     with psycopg.connect(oracle.dsn, autocommit=True) as setup:
         setup.execute("drop database tpch")
 
 
-@pytest.mark.parametrize("question", QUESTIONS, ids=lambda question: f"{question.number}: {question.name}")
-def test_answer(sides: Sides, question: Question) -> None:
+@pytest.mark.parametrize("question", TPCH_QUERIES, ids=lambda question: f"{question.number}: {question.name}")
+def test_query_result_matches_postgresql(sides: Sides, question: TpchQuery) -> None:
     asked = text(question, 1.0)
     if question.number in EASIER:
         given, easier = EASIER[question.number]

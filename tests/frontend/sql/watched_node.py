@@ -1,8 +1,11 @@
-"""A node that tells which parts of each statement nobody looked at: `python -m tests.frontend.sql.watched_node start …`.
+"""A node that reports which parts of each statement were never read.
 
-Every class of the syntax tree notes which of its fields are read while a statement runs; the parser's own reads and those of code that
-goes through all fields alike do not count. When the next statement is parsed, the fields of the last one that were written by the
-client (they differ from their defaults) and not read are appended to the file that TEST_UNREAD names, a JSON line a statement.
+Run it with `python -m tests.frontend.sql.watched_node start …`.
+
+Every syntax tree class records which of its fields are read while a statement runs. Reads by the parser and by generic
+code that iterates over all fields do not count. When the next statement is parsed, the node reports the fields of the
+previous one that the client set (they differ from their defaults) but that were not read. It appends one JSON line per
+statement to the file named by the environment variable TEST_UNREAD.
 """
 
 from __future__ import annotations
@@ -64,7 +67,7 @@ def _report() -> None:
 
 
 def main() -> None:
-    """Run the command line with all this in place."""
+    """Instrument the syntax tree classes and the gateway's parse function, then run the CLI."""
     for module in (syntax, syntax_commands, syntax_types, syntax_upkeep):
         for kind in vars(module).values():
             if isinstance(kind, type) and issubclass(kind, syntax.Node):

@@ -1,8 +1,9 @@
-"""Events to row changes.
+"""Decoding journal events into row changes for CDC.
 
-Goal: whoever applies the changes of a transaction one after the other, keeping every unique key, arrives at the tables as they are. Method: a real
-node runs SQL; its journal is decoded from the beginning and applied to a model that refuses what PostgreSQL would refuse; the model is compared
-with the view's tables.
+Goal: a consumer that applies a transaction's changes in order, while enforcing every unique key, reproduces the tables.
+
+Method: a real node runs SQL. Its journal is decoded from the beginning and applied to a model that rejects the changes
+that PostgreSQL would reject. The model is then compared with the tables in the storage view.
 """
 
 from __future__ import annotations
@@ -23,14 +24,17 @@ from journal.runtime.host import SystemDisk
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
 from storage.encoding.rows import encode_row
-from storage.view import View
+from storage.view import StorageView
 from tests.server import Server
 
-pytestmark = pytest.mark.xdist_group("decoder")  # its tables are made once
+pytestmark = pytest.mark.xdist_group("decoder")  # create the tables only once
 
 
 class Model:
-    """Tables of rows, with their unique keys. A new definition does to them what ALTER TABLE did."""
+    """A model of a subscriber's tables that enforces unique keys.
+
+    A new table definition is applied like ALTER TABLE.
+    """
 
     def __init__(self, journal: Journal) -> None:
         self.journal = journal
@@ -50,7 +54,7 @@ class Model:
             self.relations[relation.oid] = relation
         for change in part.changes:
             relation, rows = change.relation, self.tables[change.relation.oid]
-            if relation is not self.relations[relation.oid]:  # as it was: all of its rows are replaced
+            if relation is not self.relations[relation.oid]:  # the old definition: all rows are being replaced
                 assert change.operation == Operation.DELETE
                 rows.clear()
                 continue
@@ -81,7 +85,7 @@ def _key(relation: StreamedRelation, row: Row) -> list[object]:
 
 
 def _up_to_last(parts: Iterator[Part | None]) -> Iterator[Part]:
-    """As followers read a large event: they ask for nothing behind its last part."""
+    """Yield the parts of a large event and stop at the last one without reading further, as stream consumers do."""
     for part in parts:
         if part is not None:
             yield part
@@ -90,14 +94,14 @@ def _up_to_last(parts: Iterator[Part | None]) -> Iterator[Part]:
 
 
 class Journal:
-    """What a stopped node has left."""
+    """The event log and storage view of a stopped node."""
 
     def __init__(self, data: Path) -> None:
         self.log = EventLog(SystemDisk(), str(data / "journal" / "events"))
-        self.view = View(data / "view")
+        self.view = StorageView(data / "view")
 
     def parts(self, *, before_images: bool, large: bool = False) -> Iterator[Part]:
-        """Everything, decoded; `large`: each event as large ones are."""
+        """Yield all events as decoded parts. If `large` is set, use the code path for large events for all of them."""
         decoder = Decoder(self.view, 0, before_images=before_images)
         events = (located for record, _ in self.log.located(1) for located in record)
         for _, group in groupby(events, lambda located: located.event.position):
@@ -108,7 +112,7 @@ class Journal:
                 yield decoder.decode(parts[0])
 
     def rows(self, relation: StreamedRelation, snapshot: int) -> list[Row]:
-        """A table as the view has it."""
+        """Return the rows of a table in the storage view at `snapshot`."""
         scan = self.view.store.scan(relation.prefix, keys.successor(relation.prefix), snapshot)
         found: list[Row] = []
         while not scan.done:
@@ -176,7 +180,7 @@ def journal() -> Iterator[Journal]:
 
 @pytest.mark.parametrize("before_images", [True, False])
 @pytest.mark.parametrize("large", [True, False])
-def test_changes_applied_one_by_one_give_the_tables(journal: Journal, before_images: bool, large: bool) -> None:
+def test_applying_changes_in_order_reproduces_the_tables(journal: Journal, before_images: bool, large: bool) -> None:
     model = Model(journal)
     for part in journal.parts(before_images=before_images, large=large):
         model.apply(part)
@@ -192,7 +196,7 @@ def test_changes_applied_one_by_one_give_the_tables(journal: Journal, before_ima
         assert sorted(map(repr, rows)) == sorted(map(repr, journal.rows(relation, journal.view.snapshot)))
 
 
-def test_each_change_has_an_lsn_of_its_own(journal: Journal) -> None:
+def test_each_change_has_a_unique_lsn(journal: Journal) -> None:
     lsns = [0]
     for part in journal.parts(before_images=False):
         lsns += [] if part.number else [part.lsn]
@@ -203,16 +207,18 @@ def test_each_change_has_an_lsn_of_its_own(journal: Journal) -> None:
     assert len(set(numbers)) == len(numbers)
 
 
-def test_events_say_themselves_what_they_have_changed(journal: Journal, monkeypatch: pytest.MonkeyPatch) -> None:
-    """To load the whole catalog anew after each of them takes minutes where tables have come and gone for long."""
+def test_catalog_is_updated_incrementally_from_events(journal: Journal, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reloading the whole catalog after each event would take minutes once many tables have been created and
+    dropped.
+    """
     loaded: list[int] = []
-    load = View.catalogs_at
+    load = StorageView.catalogs_at
 
-    def counting(view: View, snapshot: int) -> Catalogs:
+    def counting(view: StorageView, snapshot: int) -> Catalogs:
         loaded.append(snapshot)
         return load(view, snapshot)
 
-    monkeypatch.setattr(View, "catalogs_at", counting)
+    monkeypatch.setattr(StorageView, "catalogs_at", counting)
     parts = list(journal.parts(before_images=False))
     assert loaded == [0]
     assert sum([bool(part.definitions) for part in parts]) > 5

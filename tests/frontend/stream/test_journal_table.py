@@ -1,8 +1,10 @@
-"""sys.journal and sys.conflicts: who changed what and when, and who lost to whom.
+"""sys.journal (the history of row changes) and sys.conflicts (failed transactions and their winners).
 
-Goal: rows are what the statements did, whatever is asked for and wherever the statement runs; conditions spare work and change no answer; a role gets
-nothing that it may not read. Method: real nodes, one whose statements run in copies of itself; each answer under conditions is compared with the
-same conditions on all rows.
+Goal: the rows match what the statements did, for any query, whether it runs in the node or in a forked worker.
+Pushed-down conditions save work without changing the result. A role sees no data that it lacks the privileges to read.
+
+Method: the tests use real nodes, one of which offloads its statements to forked workers. Each filtered result is
+compared with the same conditions applied to a copy of all rows.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server
 
 SOAK = bool(os.environ.get("BOREAL_SOAK"))
-"""What can runs in copies of the node, too."""
+"""In soak runs, the tests are repeated with every eligible statement offloaded to a forked worker."""
 Connection = psycopg.Connection[Any]
 
 CHANGES = """
@@ -77,8 +79,8 @@ def connection(node: Server) -> Iterator[Connection]:
         yield connection
 
 
-def test_changes_as_they_were(connection: Connection) -> None:
-    """By the names of their time, with the row before and after."""
+def test_changes_show_historical_names_and_row_images(connection: Connection) -> None:
+    """Each change has the table and column names of its commit time, and the row before and after."""
     found = rows(
         connection,
         'select "table", operation, key, before, after from sys.journal '
@@ -99,14 +101,14 @@ def test_changes_as_they_were(connection: Connection) -> None:
     ]
 
 
-def test_who_and_why(connection: Connection) -> None:
+def test_changes_record_user_application_and_metadata(connection: Connection) -> None:
     found = rows(connection, "select distinct username, application, metadata, node, schema from sys.journal")
     assert found == [("postgres", "bank", {"why": "test"}, 1, "public")]
     txid = rows(connection, "select txid from sys.journal order by position desc limit 1")[0][0]
     assert rows(connection, "select sys.transaction_status(%s)", txid) == [("committed",)]
 
 
-def test_truncate_and_what_was_dropped(connection: Connection) -> None:
+def test_truncate_and_dropped_tables_are_shown(connection: Connection) -> None:
     assert rows(connection, "select key, before, after from sys.journal where operation = 'truncate'") == [
         (None, None, None)
     ]
@@ -134,8 +136,8 @@ CONDITIONS = (
 )
 
 
-def test_conditions_change_no_answer(connection: Connection) -> None:
-    """Compared with the same conditions on a table that has all rows."""
+def test_pushed_down_conditions_do_not_change_results(connection: Connection) -> None:
+    """The results are compared with the same conditions on an ordinary table that holds all rows."""
     connection.execute("drop table if exists everything, moments")
     connection.execute(
         'create table everything as select position, lsn, committed_at, schema, "table", operation, key from sys.journal'
@@ -155,7 +157,7 @@ def test_conditions_change_no_answer(connection: Connection) -> None:
     connection.execute("drop table everything, moments")
 
 
-def test_it_is_read_at_the_transactions_snapshot(node: Server, connection: Connection) -> None:
+def test_journal_table_is_read_at_the_transaction_snapshot(node: Server, connection: Connection) -> None:
     position = rows(connection, "select max(position) from sys.journal")[0][0]
     assert (
         rows(connection, f"select max(position) from sys.journal as of position {position - 2}")[0][0] <= position - 2
@@ -169,14 +171,14 @@ def test_it_is_read_at_the_transactions_snapshot(node: Server, connection: Conne
         assert rows(connection, "select max(position) from sys.journal")[0][0] > before[0][1]
 
 
-def test_a_long_reading_can_be_cancelled(connection: Connection) -> None:
+def test_long_journal_scan_can_be_canceled(connection: Connection) -> None:
     connection.execute("set statement_timeout = 300")
     with pytest.raises(errors.QueryCanceled):
         connection.execute("select count(*) from sys.journal a, sys.journal b, sys.journal c where a.after = b.after")
 
 
-def test_rights(node: Server, connection: Connection) -> None:
-    """Columns that a role may not SELECT are left out; tables that it may not read whole are not there."""
+def test_privileges_restrict_visible_tables_and_columns(node: Server, connection: Connection) -> None:
+    """Columns that a role may not SELECT are omitted, and so are tables of which it may not read all rows."""
     run(
         connection,
         """
@@ -243,7 +245,7 @@ def test_the_oldest_position(connection: Connection) -> None:
 
 
 def test_large_transactions(connection: Connection) -> None:
-    """They come in parts, of which only the first says that there is a new table."""
+    """Large transactions are split into parts, and only the first part carries the new table's definition."""
     connection.execute("create table big as select g as n from generate_series(1, 12000) g")
     wanted = "from sys.journal where \"table\" = 'big'"
     assert rows(connection, f"select count(*), sum((after ->> 'n')::int) {wanted}") == [(12000, 72_006_000)]
@@ -253,7 +255,7 @@ def test_large_transactions(connection: Connection) -> None:
 
 
 class _Superuser:
-    """Whose settings and rights count."""
+    """A minimal evaluation context with a superuser's settings and privileges."""
 
     time_zone = "UTC"
     extra_float_digits = 1
@@ -263,8 +265,8 @@ class _Superuser:
         self.principal = Principal(catalog, BOOTSTRAP_ROLE_OID)
 
 
-def _forgotten(directory: Path, changes: str) -> list[tuple[Any, ...]]:
-    """(operation, key, before) of the changes to `customers`, when the view has removed all old versions."""
+def _changes_after_garbage_collection(directory: Path, changes: str) -> list[tuple[Any, ...]]:
+    """Return (operation, key, before) for each change to `customers` after old versions are garbage-collected."""
     server = Server(directory)
     server.start()
     with server.connect() as connection:
@@ -304,19 +306,21 @@ insert into customers values ('r', 11)
 
 
 @pytest.mark.long
-def test_deleted_rows_are_told_by_a_primary_key_that_came_after_them(tmp_path: Path) -> None:
-    """Such rows are not stored under their key, so that it is found elsewhere in the event."""
+def test_deletes_report_a_primary_key_that_was_added_later(tmp_path: Path) -> None:
+    """Such rows are not stored under their primary key, so the key is taken from elsewhere in the event."""
     told = [
-        (operation, json.loads(key)["id"]) for operation, key, _ in _forgotten(tmp_path, LATE_KEY) if key is not None
+        (operation, json.loads(key)["id"])
+        for operation, key, _ in _changes_after_garbage_collection(tmp_path, LATE_KEY)
+        if key is not None
     ]
     assert told[-7:] == [
         ("delete", 1), ("insert", 10), ("delete", 2), ("delete", 3), ("delete", 4), ("insert", 4), ("insert", 11),
     ]  # fmt: skip
 
 
-def test_what_the_view_has_forgotten(tmp_path: Path) -> None:
-    """The event log may be kept for longer than old versions of rows. Then it is still told who changed what, without the rows before."""
-    told = _forgotten(tmp_path, CHANGES)
+def test_changes_are_reported_after_old_versions_are_collected(tmp_path: Path) -> None:
+    """The event log may outlive old row versions. The changes are then still reported, but without before-images."""
+    told = _changes_after_garbage_collection(tmp_path, CHANGES)
     assert told[:8] == [
         ("insert", '{"id": 1}', None),
         ("insert", '{"id": 2}', None),

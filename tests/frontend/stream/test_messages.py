@@ -1,7 +1,9 @@
-"""What clients add to their transactions: boreal.metadata, and messages.
+"""Data that clients attach to transactions: boreal.metadata and logical decoding messages.
 
-Goal: both are in the event of the transaction that they belong to, of a large one, too; ROLLBACK and savepoints take them back; nobody else's
-transaction has them. Method: a running node runs SQL, some of it in copies of itself; its journal is decoded when it has stopped.
+Goal: both appear in the event of their own transaction, even a large one, and in no other. ROLLBACK and ROLLBACK TO
+SAVEPOINT discard them.
+
+Method: a node runs SQL, partly in forked workers. Its journal is decoded after it has stopped.
 """
 
 from __future__ import annotations
@@ -19,13 +21,13 @@ from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server
 
 SOAK = bool(os.environ.get("BOREAL_SOAK"))
-"""What can runs in copies of the node, too."""
+"""In soak runs, the tests are repeated with every eligible statement offloaded to a forked worker."""
 ORDER = '{"why": "order 17", "retries": 2}'
 
 
 @pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["here", "in_copies"][: 1 + SOAK])
 def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Part]]:
-    """The journal of the statements below. What can runs in copies of the node, once."""
+    """Yield the decoded journal of the statements in `_run`. One fixture parameter forces forked workers."""
     server = Server(tmp_path_factory.mktemp("messages"), slice_ms_max=request.param)
     server.start()
     try:
@@ -80,7 +82,7 @@ def _run(connection: psycopg.Connection[Any]) -> None:
 
 
 def part_of(parts: list[Part], key: int) -> Part:
-    """The transaction that has inserted this key."""
+    """Return the event part that inserted the row with this key."""
     return next(
         part for part in parts if any(change.after is not None and change.after[0] == key for change in part.changes)
     )
@@ -92,7 +94,7 @@ def test_metadata(parts: list[Part]) -> None:
     assert part_of(parts, 2).metadata == part_of(parts, 4).metadata == part_of(parts, 5).metadata == ""
 
 
-def test_large_transactions_begin_with_it(parts: list[Part]) -> None:
+def test_large_transaction_has_metadata_in_its_first_part(parts: list[Part]) -> None:
     large = part_of(parts, 1000)
     assert large.more
     assert large.number == 0
@@ -110,7 +112,7 @@ def test_messages(parts: list[Part]) -> None:
 
 
 def test_provenance(parts: list[Part]) -> None:
-    """The user is who the session is for, whatever role it has taken on."""
+    """The recorded user is the session user, regardless of SET ROLE."""
     assert part_of(parts, 6).application == "billing"
     assert part_of(parts, 5).user == "postgres"
     assert part_of(parts, 7).user == part_of(parts, 8).user == "clerk"
@@ -118,7 +120,7 @@ def test_provenance(parts: list[Part]) -> None:
 
 
 @pytest.mark.parametrize("text", ["1", "[]", "{", '{"a": "\\u0000"}', json.dumps({"a": "x" * 9000}), '{"a": 1e9000}'])
-def test_what_is_no_metadata(boreal: Server, text: str) -> None:
+def test_invalid_metadata_is_rejected(boreal: Server, text: str) -> None:
     with boreal.connect() as connection:
         for statement in ("select set_config('boreal.metadata', %s, false)", "set boreal.metadata = '" + text + "'"):
             with pytest.raises(psycopg.errors.InvalidParameterValue):
@@ -126,8 +128,8 @@ def test_what_is_no_metadata(boreal: Server, text: str) -> None:
         assert connection.execute("show boreal.metadata").fetchone() == ("",)
 
 
-def test_positions(boreal: Server) -> None:
-    """An LSN that a client is told lies behind what it has seen, and before what follows."""
+def test_reported_lsns_are_ordered(boreal: Server) -> None:
+    """An LSN returned to a client is after the changes that the client has seen and before all later ones."""
     with boreal.connect() as connection:
         lsns = []
         for function in (
@@ -143,6 +145,6 @@ def test_positions(boreal: Server) -> None:
         assert lsns[0] < lsns[1] <= lsns[2] < lsns[3] <= lsns[4]  # type: ignore[operator]
 
 
-def test_no_messages_in_the_past(boreal: Server) -> None:
+def test_as_of_query_cannot_emit_messages(boreal: Server) -> None:
     with boreal.connect() as connection, pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
         connection.execute("select pg_logical_emit_message(true, 'test', 'x') as of system time now()")

@@ -1,7 +1,7 @@
-"""What a set of publications publishes is what PostgreSQL's pgoutput sends for it.
+"""Goal: a set of publications publishes the same changes as PostgreSQL's pgoutput plugin sends for it.
 
-Method: the same definitions on both; random changes on PostgreSQL, whose walsender plugin says what a subscriber of each set of
-publications gets. What `Publications` says of the same rows must be the same, row for row.
+Method: the same DDL runs on both systems, and random changes are made in PostgreSQL. For each set of publications, the
+output of pgoutput must equal, row for row, the result of filtering the same changes with `Publications`.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ SETS = [
 
 Row = list[Any]
 Change = tuple[str, str, Row | None, Row | None]
-"""(operation, table, old row, new row); rows by attribute number - 1."""
+"""(operation, table, old row, new row). Rows are indexed by attribute number - 1."""
 
 
 @pytest.fixture(scope="module")
@@ -72,7 +72,7 @@ def catalog() -> Catalog:
 
 @pytest.fixture(scope="module")
 def publisher(oracle: Oracle) -> Iterator[psycopg.Connection[Any]]:
-    """A database of its own, since some publications have all tables."""
+    """Yield a connection to a separate database, because some publications are FOR ALL TABLES."""
     with psycopg.connect(oracle.dsn, autocommit=True) as connection:
         connection.execute("CREATE DATABASE published")
         with psycopg.connect(oracle.dsn, dbname="published", autocommit=True) as publisher:
@@ -82,7 +82,7 @@ def publisher(oracle: Oracle) -> Iterator[psycopg.Connection[Any]]:
 
 
 def random_changes(seed: int, count: int) -> list[Change]:
-    """Changes of both tables that can be made in this order."""
+    """Return random changes to both tables that are valid in the returned order."""
     random_ = random.Random(seed)
     rows: dict[str, dict[int, Row]] = {"wide": {}, "narrow": {}}
     changes: list[Change] = []
@@ -131,7 +131,10 @@ def text(row: Sequence[Any], columns: Sequence[int]) -> list[str | None]:
 
 
 def expected(change: Change, published: PublishedTable | None) -> tuple[object, ...] | None:
-    """What a subscriber gets: an update that leaves the filter is a delete, one that enters it an insert."""
+    """Return the change that a subscriber receives, or None if it receives nothing.
+
+    An update that moves a row out of the row filter becomes a delete, and one that moves it in becomes an insert.
+    """
     operation, table, old, new = change
     if published is None:
         return None
@@ -159,7 +162,7 @@ def expected(change: Change, published: PublishedTable | None) -> tuple[object, 
 
 
 def decode(messages: Sequence[bytes]) -> Iterator[tuple[object, ...]]:
-    """The changes in pgoutput's messages, as `expected` writes them."""
+    """Yield the changes in pgoutput messages, in the format that `expected` returns."""
     names: dict[int, str] = {}
     for message in messages:
         kind = chr(message[0])
@@ -238,7 +241,7 @@ def test_an_error_in_a_filter_is_raised() -> None:
     assert refused.value.sqlstate == "22012"
 
 
-def test_a_changed_table_is_looked_at_again() -> None:
+def test_cached_table_is_refreshed_after_alter_table() -> None:
     session = TestSession(Node())
     session.execute("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")
 
@@ -257,7 +260,7 @@ def test_a_changed_table_is_looked_at_again() -> None:
 
 
 def test_filters_are_fast(catalog: Catalog) -> None:
-    """Promised: about a microsecond a row. Compared with what the same test costs when it is written by hand."""
+    """The target is about a microsecond per row. The filter is compared with an equivalent hand-written predicate."""
     table = next(item for item in catalog.objects.values() if item.name == "wide" and isinstance(item, Table))
     published = Publications(catalog, ["large"]).table(table)
     assert published is not None

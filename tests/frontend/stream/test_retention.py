@@ -1,7 +1,10 @@
-"""What replication slots hold back, and when one is given up.
+"""The data that replication slots retain, and when a slot is invalidated.
 
-Goal: nothing is removed that a slot within the limit needs; one beyond it is lost, and says so to everybody. Method: slots at places of a real event log,
-whose LSNs and commit timestamps are the model; then a node that collects its garbage every few seconds, with a limit of some kilobytes.
+Goal: no data is removed that a slot within the limit still needs. A slot beyond the limit is marked as lost, and every
+interface reports this.
+
+Method: slots are placed at positions in a real event log, whose LSNs and commit timestamps serve as the model. A last
+test uses a node that collects garbage every few seconds and has a small size limit for slots.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ HOUR_US = 3_600_000_000
 
 
 class SomeSlots:
-    """Slots without a journal."""
+    """An in-memory stub for `Slots` that needs no journal."""
 
     def __init__(self, *slots: Slot) -> None:
         self.slots = list(slots)
@@ -40,7 +43,7 @@ class SomeSlots:
 
 
 def located(log: EventLog) -> list[Needed]:
-    """Where each event begins, and its commit timestamp."""
+    """Return the start LSN and the commit timestamp of each event."""
     found = [each for events, _ in log.located(1) for each in events]
     return [Needed(each.lsn, each.event.commit_ts) for each in found]
 
@@ -49,7 +52,7 @@ def retention(log: EventLog, slots: SomeSlots, bytes_max: int, retention_us: int
     return SlotRetention(cast("Slots", slots), log, bytes_max=bytes_max, retention_us=retention_us)
 
 
-def test_the_slot_that_is_furthest_behind_says_what_is_needed() -> None:
+def test_slot_furthest_behind_determines_what_is_retained() -> None:
     log = filled(SimulatedDisk())
     places = located(log)
     assert retention(log, SomeSlots(), 0).needed() is None
@@ -59,7 +62,7 @@ def test_the_slot_that_is_furthest_behind_says_what_is_needed() -> None:
     assert retention(log, slots, 0).needed() == places[2]
 
 
-def test_a_slot_is_given_up_beyond_the_limit_and_the_retention() -> None:
+def test_slot_is_invalidated_only_beyond_both_size_limit_and_retention() -> None:
     log = filled(SimulatedDisk())
     places = located(log)
     begin, commit_ts = places[1]
@@ -75,16 +78,16 @@ def test_a_slot_is_given_up_beyond_the_limit_and_the_retention() -> None:
         kept = retention(log, slots, bytes_max)
         assert kept.status(slots.slots[0], now_us) == status
         assert kept.safe_bytes(slots.slots[0]) == bytes_max - behind
-        kept.give_up(now_us)
+        kept.invalidate_lagging(now_us)
         assert bool(slots.slots[0].lost) == (bytes_max < behind and now_us == later)
     assert kept.status(slots.slots[0], later) == "lost"
 
 
-def test_nothing_is_given_up_where_everything_is_kept() -> None:
+def test_no_slot_is_invalidated_with_unlimited_retention() -> None:
     log = filled(SimulatedDisk())
     slots = SomeSlots(Slot("a", "", located(log)[0].lsn))
     kept = retention(log, slots, 0, retention_us=0)
-    kept.give_up(1 << 62)
+    kept.invalidate_lagging(1 << 62)
     assert kept.status(slots.slots[0], 1 << 62) == "reserved"
 
 
@@ -101,7 +104,7 @@ def test_a_node_keeps_old_rows_for_a_slot_up_to_the_limit() -> None:
         connection.execute("INSERT INTO t VALUES (1, 'first')")
         connection.execute("UPDATE t SET v = 'second'")
         wait_for_status(connection, "extended")
-        time.sleep(6)  # a collection
+        time.sleep(6)  # wait for a garbage collection run
         changes = "pg_logical_slot_peek_binary_changes('s', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
         updates = connection.execute(f"SELECT data FROM {changes} WHERE get_byte(data, 0) = ascii('U')").fetchall()
         assert [b"first" in data and b"second" in data for (data,) in updates] == [True]

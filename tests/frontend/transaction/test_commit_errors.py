@@ -1,6 +1,7 @@
-"""What clients are told of transactions that did not commit.
+"""Tests of the errors that clients receive for transactions that did not commit.
 
-Method: each outcome's SQLSTATE by PostgreSQL's list of error codes, Appendix A; DETAIL of conflicts at every kind of key, provoked on a running node.
+Method: check each outcome's SQLSTATE against Appendix A of the PostgreSQL manual. On a running node, provoke a conflict
+on every kind of key and check the DETAIL field.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import pytest
 from psycopg import errors
 
 from frontend.evaluation.context import Context
-from frontend.transaction.commit_errors import lost_key, verdict_error
+from frontend.transaction.commit_errors import resolve_conflict_key, verdict_error
 from journal.event import Outcome, Verdict
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.mvcc.store import VersionedStore
@@ -36,16 +37,16 @@ STATES = {
 
 
 @pytest.mark.parametrize("outcome", [outcome for outcome in Outcome if outcome != Outcome.COMMITTED])
-def test_every_outcome_has_its_state(outcome: Outcome) -> None:
+def test_every_outcome_has_its_sqlstate(outcome: Outcome) -> None:
     verdict = Verdict(outcome, winner=7, relation=99, reason="because")
-    lost = lost_key(verdict.key, bootstrap_catalog(), cast(VersionedStore, None), 1)
+    lost = resolve_conflict_key(verdict.key, bootstrap_catalog(), cast(VersionedStore, None), 1)
     error = verdict_error(verdict, bootstrap_catalog(), lost, cast(Context, FakeContext()), 17)
     assert error.sqlstate == STATES[outcome]
     assert error.message
 
 
 def test_an_unknown_outcome_names_the_transaction() -> None:
-    """It is all that a client needs to ask what became of it."""
+    """The transaction ID is all that a client needs to query the outcome."""
     verdict = Verdict(Outcome.UNKNOWN, reason="the leader was lost")
     error = verdict_error(verdict, bootstrap_catalog(), None, cast(Context, FakeContext()), 17)
     assert (error.sqlstate, error.detail) == ("40003", "Transaction 17: the leader was lost.")
@@ -117,7 +118,7 @@ def test_detail_names_the_key_and_the_winner(node: Server, name: str) -> None:
         assert raised.value.diag.table_name == expected.split('"')[1] or name == "odd"
 
 
-def test_detail_hides_the_key_from_who_may_not_see_it(node: Server) -> None:
+def test_detail_hides_the_key_from_a_role_that_cannot_read_it(node: Server) -> None:
     with node.connect() as owner, node.connect() as writer:
         for sql in (
             f"set search_path = {SCHEMA}",

@@ -1,7 +1,9 @@
-"""Transactions that write more than a node keeps in memory.
+"""Tests of transactions that write more than a node keeps in memory.
 
-Goal: nobody notices, but by the clock. Method: a transaction of five megabytes, where one may be in memory, on a real node and on PostgreSQL, with all that a block may do to what it has written
-itself; both must answer alike, statement by statement.
+Goal: spilling writes to disk changes nothing but latency.
+
+Method: run a 5 MB transaction on a real node with a 1 MB memory limit, and on PostgreSQL. The transaction reads,
+changes and rolls back its own writes in every way. Both servers must return the same result for each statement.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ select count(*) from t where body = 'small' and id > 1000
 """
 
 
-def test_a_large_transaction_answers_as_a_small_one() -> None:
+def test_a_spilled_transaction_returns_the_same_results_as_postgresql() -> None:
     with (
         Server(transaction_memory_bytes="1000000") as server,
         Oracle() as oracle,
@@ -62,7 +64,7 @@ def test_a_large_transaction_answers_as_a_small_one() -> None:
         for statement in STATEMENTS.strip().splitlines():
             assert (statement, _answer(connection, statement)) == (statement, _answer(other, statement))
         deadline = time.monotonic() + 60
-        while list((server.data / "transactions").iterdir()):  # a thread removes the files
+        while list((server.data / "transactions").iterdir()):  # A background thread removes the files.
             assert time.monotonic() < deadline
             time.sleep(0.05)
 

@@ -1,6 +1,6 @@
-"""Faults that READ COMMITTED invites, and that no comparison with PostgreSQL shows.
+"""Tests for READ COMMITTED bugs that a comparison with PostgreSQL cannot reveal.
 
-What else can go wrong is seen by tests/compat/test_interleavings.py, tests/cluster/test_lock_waits.py and the simulation.
+tests/compat/test_interleavings.py, tests/cluster/test_lock_waits.py and the simulation cover the rest.
 """
 
 from __future__ import annotations
@@ -15,7 +15,10 @@ from tests.server import Server
 
 
 def test_a_table_that_changes_between_bind_and_execute(boreal: Server) -> None:
-    """PostgreSQL has ALTER TABLE wait. Here the plan is of the old schema. Did the snapshot move behind it, what it writes would be committed, and be where nobody looks any more."""
+    """PostgreSQL makes ALTER TABLE wait. In Boreal the bound plan keeps the old schema.
+
+    If the snapshot advanced past the DDL, the INSERT would commit into storage that the table no longer uses.
+    """
     with closing_raw(RawClient.to(("127.0.0.1", boreal.port))) as client, boreal.connect() as other:
         other.execute("drop table if exists bound; create table bound (id int primary key, v int)")
         client.start()
@@ -30,8 +33,11 @@ def test_a_table_that_changes_between_bind_and_execute(boreal: Server) -> None:
         other.execute("drop table bound")
 
 
-def test_what_a_cursor_still_reads_is_kept(boreal: Server) -> None:
-    """Its block sees newer rows already. Collection removes what is older than the oldest snapshot that is told here."""
+def test_versions_that_a_cursor_reads_are_retained(boreal: Server) -> None:
+    """The cursor's transaction already sees newer rows.
+
+    Garbage collection removes only versions older than the oldest snapshot, which the metric reports.
+    """
     with boreal.connect() as reader, boreal.connect() as writer:
         writer.execute("drop table if exists kept; create table kept as select i from generate_series(1, 5000) i")
         reader.execute("begin; declare c cursor for select i from kept; fetch 1 from c")
@@ -44,8 +50,8 @@ def test_what_a_cursor_still_reads_is_kept(boreal: Server) -> None:
         writer.execute("drop table kept")
 
 
-def test_copy_meets_what_is_there_when_its_rows_come(boreal: Server) -> None:
-    """It may take hours, in which others delete what is in its way."""
+def test_copy_checks_constraints_against_the_state_when_each_row_arrives(boreal: Server) -> None:
+    """COPY may run for hours, during which other sessions can delete the conflicting rows."""
     with boreal.connect() as loader, boreal.connect() as other:
         other.execute("drop table if exists loaded; create table loaded (id int primary key, v int default 0)")
         other.execute("insert into loaded values (1), (2), (3)")

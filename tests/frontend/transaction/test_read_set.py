@@ -1,4 +1,4 @@
-"""What SERIALIZABLE transactions are remembered by never leaves out what they have read, and fits into a proposal."""
+"""Tests that the summarized read set of a SERIALIZABLE transaction covers every read and fits into a proposal."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ RANGES = st.tuples(KEYS, KEYS).map(sorted).map(lambda pair: (pair[0], pair[1] + 
 
 
 @given(st.lists(KEYS), st.lists(RANGES), KEYS)
-def test_stretches_cover_all_that_was_read(reads: list[bytes], ranges: list[tuple[bytes, bytes]], other: bytes) -> None:
-    stretches = read_set.stretches(reads, ranges)
+def test_key_ranges_cover_all_reads(reads: list[bytes], ranges: list[tuple[bytes, bytes]], other: bytes) -> None:
+    stretches = read_set.covering_ranges(reads, ranges)
     assert len(stretches) <= len(INDEXES)
     assert all(len(bound) <= read_set.BOUND_BYTES_MAX for stretch in stretches for bound in stretch)
     for key in reads:
@@ -28,7 +28,7 @@ def test_stretches_cover_all_that_was_read(reads: list[bytes], ranges: list[tupl
         assert any(low <= other < high for low, high in stretches)
 
 
-def test_stretches_leave_out_other_indexes() -> None:
+def test_key_ranges_exclude_other_indexes() -> None:
     between = [keys.prefix(20000, 0) + b"\xff" * 99, keys.prefix(20002, 0)]
-    (first, second) = read_set.stretches(between, [])
+    (first, second) = read_set.covering_ranges(between, [])
     assert not any(low <= keys.prefix(20001, 0) < high for low, high in (first, second))

@@ -1,7 +1,9 @@
-"""Temporary tables are a session's own, and no matter of the journal.
+"""Tests that temporary tables are private to their session and never reach the journal.
 
-Goal: nothing of them is ever proposed, stored or streamed; they end with their session, and with it their memory; together they have a bound; statements that
-go on in copies of the node read and write them. Method: a real node. What they answer is compared with PostgreSQL in compat/sql/temporary_tables.sql.
+Goal: their definitions and rows are never proposed, stored or streamed. They are dropped, and their memory is freed,
+when their session ends. Their total size is bounded. Statements offloaded to forked workers can read and write them.
+
+Method: a real node. compat/sql/temporary_tables.sql compares query results with PostgreSQL.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from psycopg import errors
 from storage.catalog.objects import FIRST_TEMPORARY_OID
 from tests.server import Server
 
-pytestmark = pytest.mark.xdist_group("temporary_tables")  # one node for all of them
+pytestmark = pytest.mark.xdist_group("temporary_tables")  # The tests share one node.
 
 BYTES_MAX = 8 << 20
 SECONDS_MAX = 30.0
@@ -42,7 +44,7 @@ def journal_end(connection: Connection) -> object:
     return value(connection, "select pg_current_wal_lsn()")
 
 
-def test_the_journal_hears_nothing(node: Server) -> None:
+def test_nothing_is_written_to_the_journal(node: Server) -> None:
     with node.connect() as connection:
         connection.execute("create table shared (a int primary key)")
         before = journal_end(connection)
@@ -64,7 +66,7 @@ def test_the_journal_hears_nothing(node: Server) -> None:
         connection.execute("grant select on t to public")
         connection.execute("discard temp")
         assert journal_end(connection) == before
-        # A transaction with both says of the shared table only.
+        # A transaction that writes both kinds of table journals only the changes to the permanent one.
         with connection.transaction():
             connection.execute("create temp table t (a int)")
             connection.execute("insert into t values (1)")
@@ -87,8 +89,8 @@ def test_the_journal_hears_nothing(node: Server) -> None:
         "create policy p on permanent using (a in (select a from t))",
     ],
 )
-def test_nothing_permanent_names_them(node: Server, statement: str) -> None:
-    """Other sessions, and a replay of the journal, would look for what they cannot find."""
+def test_permanent_objects_cannot_refer_to_temporary_ones(node: Server, statement: str) -> None:
+    """Other sessions, and a replay of the journal, could not resolve the reference."""
     with node.connect() as connection:
         connection.execute("create table if not exists permanent (a int)")
         connection.execute("create temp table t (a int)")
@@ -99,7 +101,7 @@ def test_nothing_permanent_names_them(node: Server, statement: str) -> None:
         assert journal_end(connection) == before
 
 
-def test_serializable_transactions_are_not_checked_for_them(node: Server) -> None:
+def test_temporary_tables_cause_no_serialization_conflicts(node: Server) -> None:
     with node.connect() as one, node.connect() as two:
         one.execute("create table if not exists judged (a int primary key)")
         for connection in (one, two):
@@ -115,7 +117,7 @@ def test_serializable_transactions_are_not_checked_for_them(node: Server) -> Non
         assert value(two, "select sum(a) from mine") == 36
 
 
-def test_a_lost_conflict_loses_both(node: Server) -> None:
+def test_a_conflict_also_rolls_back_temporary_changes(node: Server) -> None:
     with node.connect() as one, node.connect() as two:
         one.execute("create table if not exists contended (a int primary key, b int)")
         one.execute("insert into contended values (1, 0) on conflict do nothing")
@@ -132,7 +134,7 @@ def test_a_lost_conflict_loses_both(node: Server) -> None:
             one.execute("select * from other")
 
 
-def test_memory_has_a_bound_and_is_given_back(node: Server) -> None:
+def test_memory_is_bounded_and_freed(node: Server) -> None:
     fill = "insert into t select i, repeat('x', 100) from generate_series(1, 12000) i"
     with node.connect() as first:
         first.execute("create temp table t (a int, b text)")
@@ -152,7 +154,7 @@ def test_memory_has_a_bound_and_is_given_back(node: Server) -> None:
     with node.connect() as third:
         third.execute("create temp table t (a int, b text)")
         deadline = time.monotonic() + SECONDS_MAX
-        while True:  # the node hears of the end of the others when it gets to it
+        while True:  # The node processes the other sessions' disconnects asynchronously.
             try:
                 for _ in range(2):
                     third.execute(fill)
@@ -161,7 +163,7 @@ def test_memory_has_a_bound_and_is_given_back(node: Server) -> None:
                 assert time.monotonic() < deadline
 
 
-def test_the_right_to_make_them(node: Server) -> None:
+def test_creating_them_requires_the_temporary_privilege(node: Server) -> None:
     with node.connect() as admin:
         admin.execute("create role maker login")
         admin.execute("revoke temporary on database postgres from public")
@@ -183,8 +185,8 @@ def test_the_right_to_make_them(node: Server) -> None:
             admin.execute("drop role maker")
 
 
-def test_beside_the_past(node: Server) -> None:
-    """What they hold now can be joined with what others held then, and take it in."""
+def test_temporary_tables_in_historical_reads(node: Server) -> None:
+    """Their current rows can be joined with historical rows of permanent tables, and they can store such rows."""
     with node.connect() as connection:
         connection.execute("create table if not exists changing (a int primary key, b int)")
         connection.execute("insert into changing values (1, 10), (2, 20)")
@@ -200,8 +202,8 @@ def test_beside_the_past(node: Server) -> None:
         connection.execute("rollback")
 
 
-def test_prepared_statements_follow(node: Server) -> None:
-    """Segments and plans that were made for one table are not used for the next of its name."""
+def test_prepared_statements_use_the_recreated_table(node: Server) -> None:
+    """Batches and plans cached for one table are not reused for a later table of the same name."""
     with node.connect() as connection:
         connection.prepare_threshold = 0
         for number in range(3):
@@ -212,8 +214,8 @@ def test_prepared_statements_follow(node: Server) -> None:
             connection.execute("drop table t")
 
 
-def test_what_others_drop(node: Server) -> None:
-    """A temporary view goes with what it reads, whoever drops that."""
+def test_temporary_view_is_dropped_with_its_base_table(node: Server) -> None:
+    """A temporary view is dropped with the relations that it reads, even if another session drops them."""
     with node.connect() as connection, node.connect() as other:
         other.execute("create table base (a int)")
         connection.execute("create temp view over_base as select a from base")

@@ -1,8 +1,10 @@
-"""Transactions over a real store: composed kinds of writes, savepoints, scans over own writes.
+"""Tests of transactions over a real store: combined write kinds, savepoints, and scans over the write buffer.
 
-Goal: whatever a transaction puts, takes back to a savepoint and reads, it reads what a plain dictionary would say, and COMMIT
-submits the difference to its snapshot. Method: random histories against that dictionary (hypothesis), and the kinds of writes
-from first principles: they must tell the adjudicator what changed between the snapshot and the end.
+Goal: after any writes and rollbacks to savepoints, a transaction reads what a plain dictionary would return, and COMMIT
+submits the difference from its snapshot.
+
+Method: random histories (Hypothesis) are compared with that dictionary. The expected write kinds follow from first
+principles: they must describe to the adjudicator what changed between the snapshot and the end of the transaction.
 """
 
 from __future__ import annotations
@@ -49,14 +51,15 @@ def store() -> Iterator[VersionedStore]:
         database = Rdict(str(Path(directory) / "view"), Options(raw_mode=True))
         for key, value in STORED.items():
             database[key + struct.pack("!Q", 2**64 - 1 - SNAPSHOT)] = value
-        database[b"\xff" * 16] = b""  # views end with a key behind all others, so that damage is told from their end
+        # A storage view ends with a sentinel key, to distinguish corruption from the end of the data.
+        database[b"\xff" * 16] = b""
         yield VersionedStore(database)
         database.close()
 
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Threads remove files from it after their transactions have ended."""
+    """Return a module-scoped directory, because threads delete files in it after their transactions have ended."""
     return tmp_path_factory.mktemp("large")
 
 
@@ -70,11 +73,12 @@ def drain(scan: AnyScan | MergedScan, chunk: int = 256) -> Iterator[tuple[bytes,
 
 
 class Model:
-    """A transaction as a dictionary, with copies of it for savepoints."""
+    """A transaction modeled as a dictionary, which is copied for each savepoint."""
 
     def __init__(self) -> None:
         self.rows = dict(STORED)
-        self.views: list[tuple[StatementView, dict[bytes, bytes], set[bytes]]] = []  # with rows, and keys written since
+        # Each statement view, with its rows and the keys written since it was opened.
+        self.views: list[tuple[StatementView, dict[bytes, bytes], set[bytes]]] = []
         self.marks: list[tuple[str, dict[bytes, bytes], int, list[object]]] = []
 
     def find(self, name: str) -> int | None:
@@ -115,7 +119,9 @@ def test_random_histories_of_large_transactions(
 
 
 @pytest.mark.parametrize("in_a_copy", [False, True])
-def test_what_came_and_went_since_a_savepoint_is_gone(store: VersionedStore, directory: Path, in_a_copy: bool) -> None:
+def test_rollback_removes_rows_inserted_and_deleted_since_the_savepoint(
+    store: VersionedStore, directory: Path, in_a_copy: bool
+) -> None:
     transaction = large(store, directory, 0)
     transaction.put(b"k03", b"kept", INSERT)
     mark = transaction.mark()
@@ -124,37 +130,38 @@ def test_what_came_and_went_since_a_savepoint_is_gone(store: VersionedStore, dir
         assert transaction.overflow is not None
         assert isinstance(transaction.writes, SpilledWrites)
         transaction.overflow._process = 0
-        transaction.writes.become_copy()
+        transaction.writes.become_worker()
     transaction.put(b"k01", b"", DELETE)
     transaction.rollback_to(mark)
     assert [transaction.get(key) for key in (b"k01", b"k03", b"k05")] == [None, b"kept", None]
-    assert not in_a_copy or {b"k01", b"k05"} <= in_memory(transaction.writes).keys()  # the node is told of both
+    # The worker reports both keys to the node.
+    assert not in_a_copy or {b"k01", b"k05"} <= in_memory(transaction.writes).keys()
 
 
 @settings(max_examples=80, deadline=None)
 @given(before=STEPS, inside=STEPS)
-def test_random_histories_that_go_on_in_a_copy_of_the_node(
+def test_random_histories_that_continue_in_a_forked_worker(
     store: VersionedStore, directory: Path, before: list[tuple[object, ...]], inside: list[tuple[object, ...]]
 ) -> None:
     transaction, model = large(store, directory, 30), Model()
     run(transaction, model, before)
     assert transaction.overflow is not None
-    transaction.overflow._process = 0  # as if it were another's
+    transaction.overflow._process = 0  # Pretend that the spill files belong to another process.
     if isinstance(transaction.writes, SpilledWrites):
-        transaction.writes.become_copy()
+        transaction.writes.become_worker()
     run(transaction, model, inside)
     if isinstance(transaction.writes, SpilledWrites):
         transaction.writes.close()
 
 
-def test_copies_of_the_node_are_prepared_for_open_files_only(store: VersionedStore, directory: Path) -> None:
+def test_fork_preparation_creates_iterators_for_open_files_only(store: VersionedStore, directory: Path) -> None:
     transaction = large(store, directory, 0)
     transaction.put(b"k03", b"", INSERT)
     assert transaction.overflow is not None
     assert isinstance(transaction.writes, SpilledWrites)
-    assert [type(kept) for kept in transaction.overflow.prepare_copy()] == [SpilledWrites, RdictIter]
+    assert [type(kept) for kept in transaction.overflow.prepare_fork()] == [SpilledWrites, RdictIter]
     transaction.writes.close()
-    assert [type(kept) for kept in transaction.overflow.prepare_copy()] == [SpilledWrites]
+    assert [type(kept) for kept in transaction.overflow.prepare_fork()] == [SpilledWrites]
 
 
 def large(store: VersionedStore, directory: Path, memory_bytes_max: int) -> Transaction:
@@ -192,9 +199,11 @@ def run(transaction: Transaction, model: Model, steps: list[tuple[object, ...]])
                 if what == "rollback":
                     _, rows, mark, views = model.marks[place]
                     model.rows = dict(rows)
-                    model.views = [each for each in model.views if any(each is old for old in views)]  # as cursors
+                    # Like cursors, views opened after the savepoint are closed.
+                    model.views = [each for each in model.views if any(each is old for old in views)]
                     steps = 1
-                    while not transaction.rollback_to(mark, 1 + len(rows) % 3):  # as ROLLBACK TO does after much work
+                    # Undo in steps, as ROLLBACK TO does after many writes.
+                    while not transaction.rollback_to(mark, 1 + len(rows) % 3):
                         steps += 1
                         assert steps < 1000
                 del model.marks[place + (what == "rollback") :]
@@ -219,7 +228,7 @@ def run(transaction: Transaction, model: Model, steps: list[tuple[object, ...]])
 
 
 def check_difference(transaction: Transaction, model: Model) -> None:
-    """What would be submitted turns the snapshot into the model, and each kind says what happened to its key."""
+    """Assert that the writes turn the snapshot into the model, and that each has the right kind for its key."""
     result = dict(STORED)
     for key, (value, kind) in transaction.writes.items():
         if key in STORED:
@@ -252,7 +261,7 @@ def test_writes_made_while_scanning_are_not_seen(store: VersionedStore) -> None:
         ((INSERT, DELETE, INSERT), INSERT),
         ((UPDATE, UPDATE), UPDATE),
         ((UPDATE, DELETE), DELETE),
-        ((DELETE, INSERT), KEY_UPDATE),  # exclusive: others may have seen the row go
+        ((DELETE, INSERT), KEY_UPDATE),  # Exclusive, because other transactions may have seen the deletion.
         ((DELETE, INSERT, UPDATE), KEY_UPDATE),
         ((DELETE, INSERT, DELETE), DELETE),
         ((UPDATE, KEY_UPDATE), KEY_UPDATE),
@@ -304,14 +313,14 @@ def test_limits(store: VersionedStore) -> None:
     assert raised.value.sqlstate == "25006"
 
 
-def test_what_is_submitted(store: VersionedStore) -> None:
+def test_proposal_contents(store: VersionedStore) -> None:
     transaction = begin(store, serializable=True)
     transaction.get(b"k00")
     list(drain(transaction.scan(b"k10", b"k20")))
     transaction.put(b"k01", b"x", INSERT)
     transaction.lock(b"k02", KEY_SHARE)
     transaction.depend(((7, 3), (8, 1)))
-    transaction.depend(((7, 4),))  # the version first used counts
+    transaction.depend(((7, 4),))  # The version that was used first is kept.
     proposal = transaction.proposal((1, "u", "a"))
     assert proposal.snapshot == SNAPSHOT
     assert proposal.writes == [(b"k01", b"x", INSERT)]
@@ -321,7 +330,7 @@ def test_what_is_submitted(store: VersionedStore) -> None:
     assert dict(proposal.dependencies) == {7: 3, 8: 1}
 
 
-def test_chunks_carry_everything_once(store: VersionedStore) -> None:
+def test_chunks_contain_every_write_once(store: VersionedStore) -> None:
     transaction = begin(store)
     expected = {}
     for number in range(100):
@@ -335,8 +344,8 @@ def test_chunks_carry_everything_once(store: VersionedStore) -> None:
     assert sum(map(len, chunks)) == 100
 
 
-def test_large_writes_are_let_go_in_pieces(store: VersionedStore) -> None:
-    """Unless somebody still reads with the transaction."""
+def test_a_large_write_buffer_is_freed_incrementally(store: VersionedStore) -> None:
+    """The buffer is left alone while something else still refers to the transaction."""
 
     async def work() -> None:
         for holder in ([], [None]):
@@ -357,7 +366,7 @@ def test_large_writes_are_let_go_in_pieces(store: VersionedStore) -> None:
 
 
 def test_work_does_not_grow_with_the_write_buffer(store: VersionedStore) -> None:
-    """Savepoint, write, rollback, view and short scan allocate as little with 50,000 buffered rows as a few rows need."""
+    """Savepoint, write, rollback, statement view and short scan allocate little even with 50,000 buffered rows."""
     transaction = begin(store)
     transaction.put_new({b"m%06d" % number: (b"x", INSERT) for number in range(50_000)})
     assert len(transaction.scan(b"m", b"n").fetch(3)) == 3  # the first scan sorts the keys
@@ -375,4 +384,4 @@ def test_work_does_not_grow_with_the_write_buffer(store: VersionedStore) -> None
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak_bytes < 50_000  # one list of all keys takes 400,000
+    assert peak_bytes < 50_000  # A list of all keys would take 400,000 bytes.

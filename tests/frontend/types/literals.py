@@ -1,4 +1,4 @@
-"""The literals of `test_differential.py`, by type; and by setting and type."""
+"""Test literals for `test_differential.py`: `INPUTS` by type, and `STYLED` by setting and type."""
 
 from __future__ import annotations
 

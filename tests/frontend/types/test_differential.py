@@ -1,8 +1,9 @@
-"""Every type against PostgreSQL: literals, good and bad, must give the same text, the same binary form or the same error.
+"""For every type, valid and invalid literals give the same text, binary format or error as in PostgreSQL.
 
-Method: `INPUTS` lists literals by type (with modifiers as SQL writes them). Each goes to PostgreSQL as a cast and through our
-`input`, `apply_typmod`, `output` and `send`; results are compared byte by byte, errors by SQLSTATE, message and detail. What
-PostgreSQL sent back in binary is also fed to our decoder and must print the same. Nothing here was computed by our code.
+Method: `INPUTS` lists literals by type, with modifiers in SQL syntax. Each literal is cast by PostgreSQL and also
+passed through Boreal's `input`, `apply_typmod`, `output` and `send`. Results are compared byte for byte, and errors by
+SQLSTATE, message and detail. PostgreSQL's binary output is also fed to Boreal's decoder and must print the same text.
+No expected value is computed by Boreal.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def connection(oracle: Oracle) -> Iterator[psycopg.Connection[Any]]:
 
 
 def parse_type(name: str) -> tuple[TypeEntry, int]:
-    """An entry and modifier from SQL such as "numeric(10,2)" or "timestamp(3) with time zone"."""
+    """Return (type entry, typmod) for SQL such as "numeric(10,2)" or "timestamp(3) with time zone"."""
     match = re.match(r"([a-z0-9_\" ]+?)(?:\(([-0-9, ]+)\))?((?: with| without) time zone)?(\[\])?$", name)
     assert match, name
     base, modifiers, suffix, array = match.groups()
@@ -53,7 +54,7 @@ def ours(entry: TypeEntry, typmod: int, literal: str, context: FakeContext) -> t
             "bit",
             "varbit",
             "_bit",
-        ):  # a cast of a literal is an explicit one for these types
+        ):  # For these types, casting a literal applies the modifier as an explicit cast.
             value = entry.apply_typmod(entry.input(literal, -1, context), typmod, True)
         else:
             value = entry.input(literal, typmod, context)

@@ -1,7 +1,7 @@
-"""Clients that do not speak UTF-8: every character is converted as PostgreSQL converts it, and reaches every corner of the protocol.
+"""Client encodings other than UTF-8: conversion matches PostgreSQL and applies throughout the protocol.
 
-Method: all characters that Python's codec or the list of differences knows go to PostgreSQL in one text and come back from there; a client of another
-character set sends and reads the same on both servers.
+Method: all characters covered by Python's codec or Boreal's list of differences from it are converted by PostgreSQL as
+one string, in both directions. A client with another encoding must also send and receive the same data on both servers.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def test_every_character(oracle: Oracle, encoding: Encoding) -> None:
     refused = random.Random(1).sample(others, min(len(others), 40))
     with psycopg.connect(oracle.dsn, autocommit=True) as connection:
         assert connection.execute("SELECT convert_to(%s, %s)", (known, encoding.name)).fetchone() == (data,)
-        # PostgreSQL writes GBK's euro sign as a byte that it does not read.
+        # PostgreSQL encodes the euro sign in GBK as a byte that it cannot decode.
         data = data if encoding.name != "GBK" else encode(known.replace("€", ""), encoding)
         read = decode(data, encoding)
         assert connection.execute("SELECT convert_from(%s, %s)", (data, encoding.name)).fetchone() == (read,)
@@ -57,7 +57,7 @@ TEXTS = {
 
 @pytest.mark.parametrize("name", TEXTS)
 def test_protocol(oracle: Oracle, boreal: Server, name: str) -> None:
-    """Values in text and binary, arrays, column names, errors, COPY both ways, and SET in the middle."""
+    """Covers text and binary values, arrays, column names, errors, COPY in and out, and SET mid-session."""
     assert _conversation(boreal.dsn, name) == _conversation(oracle.dsn, name)
 
 
@@ -78,7 +78,7 @@ def _conversation(dsn: str, name: str) -> list[object]:
         connection.execute("DROP TABLE IF EXISTS spoken; CREATE TABLE spoken (a text)")
         with connection.cursor().copy("COPY spoken FROM STDIN") as copy:
             for octet in f"{text}\n".encode(connection.info.encoding):
-                copy.write(bytes([octet]))  # a character may come in pieces
+                copy.write(bytes([octet]))  # A character may be split across messages.
         with connection.cursor().copy("COPY spoken TO STDOUT") as copy:
             heard.append(b"".join(copy))
         with connection.cursor().copy("COPY spoken TO STDOUT (ENCODING 'utf8')") as copy:

@@ -1,4 +1,4 @@
-"""Keys of enum labels: in the labels' order, wherever a label is added, and short in the ways in which enums grow."""
+"""Sort keys of enum labels preserve label order for any insertion and stay short as enums typically grow."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_first_keys_are_in_order(count: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_any_place_has_room(seed: int) -> None:
+def test_a_key_can_be_inserted_anywhere(seed: int) -> None:
     chooser = random.Random(seed)
     keys = first_keys(chooser.randrange(1, 5))
     for _ in range(2000):
@@ -33,7 +33,7 @@ def test_any_place_has_room(seed: int) -> None:
         keys.insert(place, key)
 
 
-def test_labels_at_the_end_stay_short() -> None:
+def test_keys_of_appended_labels_stay_short() -> None:
     key = first_keys(1)[0]
     for _ in range(1000):
         key = key_after(key)

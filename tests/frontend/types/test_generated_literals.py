@@ -1,7 +1,8 @@
-"""Generated literals, mostly nonsense, against PostgreSQL: parsers must accept, refuse and print exactly what it does.
+"""Fuzzed literals, mostly invalid, are accepted, rejected and printed exactly as in PostgreSQL.
 
-Each type's literals are strung together at random (with a fixed seed) from pieces that mean something to its parser. Dates
-and times are left to the listed literals: there PostgreSQL's errors for nonsense depend on the order of its checks.
+Method: each type's literals are random concatenations (with a fixed seed) of tokens that are meaningful to its parser.
+Dates and times are covered only by the hand-written literals, because PostgreSQL's errors for invalid ones depend on
+the order of its checks.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Type names and modifiers against PostgreSQL: format_type, regtype input, and what a column's declaration stores."""
+"""Type names and modifiers match PostgreSQL: format_type, regtype input, and the stored typmod of a column."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ REFUSED: dict[str, tuple[str, list[str]]] = {
 }
 
 
-def test_every_type_is_written_as_postgresql_writes_it(oracle: Oracle) -> None:
+def test_format_type_matches_postgresql(oracle: Oracle) -> None:
     with psycopg.connect(oracle.dsn) as connection:
         rows = connection.execute(
             "select oid, format_type(oid, null), format_type(oid, -1) from pg_type where typnamespace = 'pg_catalog'::regnamespace"
@@ -54,7 +54,7 @@ def test_every_type_is_written_as_postgresql_writes_it(oracle: Oracle) -> None:
     assert [(oid, format_type(oid, None), format_type(oid, -1)) for oid, _, _ in known] == known
 
 
-def test_modifiers_are_stored_and_printed_alike(oracle: Oracle) -> None:
+def test_modifiers_are_stored_and_printed_as_in_postgresql(oracle: Oracle) -> None:
     with psycopg.connect(oracle.dsn) as connection:
         columns = ", ".join(f"c{place} {name}" for place, name in enumerate(DECLARED))
         connection.execute(f"create temp table declared ({columns})".encode())
@@ -68,7 +68,7 @@ def test_modifiers_are_stored_and_printed_alike(oracle: Oracle) -> None:
 
 
 @pytest.mark.parametrize("declaration", list(REFUSED))
-def test_impossible_modifiers_are_refused_alike(oracle: Oracle, declaration: str) -> None:
+def test_invalid_modifiers_are_rejected_as_in_postgresql(oracle: Oracle, declaration: str) -> None:
     name, modifiers = REFUSED[declaration]
     with psycopg.connect(oracle.dsn) as connection, pytest.raises(psycopg.Error) as expected:
         connection.execute(f"create temp table refused (c {declaration})".encode())
@@ -82,7 +82,7 @@ def test_impossible_modifiers_are_refused_alike(oracle: Oracle, declaration: str
     "name",
     ["int", "integer", "int8", "bigint", "smallint", "real", "float8", "double precision", "decimal", "numeric", "text", "varchar", "character varying", "char", "character", "bpchar", '"char"', "boolean", "bool", "date", "time", "timetz", "time with time zone", "timestamp", "timestamp without time zone", "timestamp with time zone", "timestamptz", "interval", "uuid", "json", "jsonb", "bytea", "int[]", "text[]", "character varying[]", "_int4", "oid", "name", "regclass", "float"],
 )  # fmt: skip
-def test_names_find_their_types(oracle: Oracle, name: str) -> None:
+def test_type_names_resolve_as_in_postgresql(oracle: Oracle, name: str) -> None:
     with psycopg.connect(oracle.dsn) as connection:
         row: Any = connection.execute("select %s::regtype::oid", [name]).fetchone()
     assert type_by_name(name).oid == row[0]

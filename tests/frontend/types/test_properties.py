@@ -1,7 +1,7 @@
-"""Properties of types that hold for every value, and the order and identity of values.
+"""Property-based tests of the data types, and tests of value ordering and equality.
 
-Round trips through text and binary form must give the value back; sort keys must order as PostgreSQL's ORDER BY does; hash
-keys must be equal exactly where PostgreSQL's = is true.
+A round trip through text or binary format must return the original value. Sort keys must order values as PostgreSQL's
+ORDER BY does. Hash keys must be equal exactly when PostgreSQL's = is true.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ VALUES: dict[int, st.SearchStrategy[Any]] = {
 
 
 @pytest.mark.parametrize("oid", list(VALUES), ids=lambda oid: type_by_oid(oid).name)
-def test_forms_give_the_value_back(oid: int) -> None:
+def test_text_and_binary_round_trip(oid: int) -> None:
     write, read = text_encoder(oid, CONTEXT), text_decoder(oid, -1, CONTEXT)
     send, receive = binary_encoder(oid, CONTEXT), binary_decoder(oid, -1, CONTEXT)
 
@@ -98,7 +98,7 @@ def test_forms_give_the_value_back(oid: int) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.integers(DATE_MIN, DATE_END - 1))
-def test_calendar_is_its_own_inverse(days: int) -> None:
+def test_calendar_conversion_round_trip(days: int) -> None:
     assert days_from_civil(*civil_from_days(days)) == days
 
 
@@ -111,7 +111,7 @@ def test_calendar_is_its_own_inverse(days: int) -> None:
     ),
     st.sampled_from(["UTC", "Europe/Berlin", "Asia/Kolkata", "Africa/Monrovia"]),
 )
-def test_rows_in_bulk_have_the_same_timestamps(value: int, name: str) -> None:
+def test_bulk_timestamp_encoders_match_format_timestamp(value: int, name: str) -> None:
     context = FakeContext(time_zone=name)
     assert timestamp_text_encoder(context)(value).decode() == format_timestamp(value)
     assert timestamptz_text_encoder(context)(value).decode() == format_timestamp(value, zone=session_zone(name))
@@ -137,8 +137,8 @@ ISO_TEXTS = st.builds(
 
 @given(ISO_TEXTS | st.builds("{:04}-{:02}-{:02}".format, st.integers(0, 9999), st.integers(0, 13), st.integers(0, 32)))
 @settings(max_examples=2000)
-def test_what_is_usual_is_read_quickly_and_alike(text: str) -> None:
-    """A blank before it has the text read by the rules for all others."""
+def test_fast_path_matches_the_general_parser(text: str) -> None:
+    """A leading space bypasses the fast path and forces the general parser."""
     for name in ("date", "timestamp", "timestamptz", "numeric"):
         assert _said(name, text) == _said(name, " " + text)
 
@@ -252,7 +252,7 @@ ORDERED: dict[str, list[str]] = {
 
 
 @pytest.mark.parametrize("name", list(ORDERED))
-def test_keys_order_and_identify_as_postgresql_does(oracle: Oracle, name: str) -> None:
+def test_sort_and_hash_keys_match_postgresql(oracle: Oracle, name: str) -> None:
     entry = type_by_name(name)
     values = [entry.input(literal, -1, CONTEXT) for literal in ORDERED[name]]
     order, identity = sort_key(entry.oid), hash_key(entry.oid)
@@ -268,7 +268,7 @@ def test_keys_order_and_identify_as_postgresql_does(oracle: Oracle, name: str) -
     found = {(one, two) for one, two in itertools.product(range(len(keys)), repeat=2) if keys[one] == keys[two]}
     assert found == {(row[0], row[1]) for row in equal}
     assert all(isinstance(hash(key), int) for key in keys)
-    # The same holds for the bytes that indexes are ordered by.
+    # The encoded index keys must have the same order and equality.
     encoded = [value_encoder(entry.oid)(value) for value in values]
     assert sorted(range(len(values)), key=lambda place: encoded[place]) == places
     assert found == {

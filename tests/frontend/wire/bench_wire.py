@@ -1,7 +1,7 @@
-"""Throughput of the wire by itself; run by hand: `python -m tests.frontend.wire.bench_wire`.
+"""Throughput benchmark of the wire protocol layer alone. Run it with `python -m tests.frontend.wire.bench_wire`.
 
-Prints queries per second of a trivial session (in process, without sockets, and over loopback), rows per second of the
-row encoder and of the COPY codecs. The figures in the module headers come from here.
+It prints queries per second for a trivial session (in process without sockets, and over loopback) and the row
+throughput of the row encoder and the COPY codecs. The figures in the module docstrings come from this benchmark.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ PREPARED = (
 
 
 class CountingTransport(asyncio.Transport):
-    """Takes bytes and counts the writes."""
+    """A transport that discards data and counts the writes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -54,7 +54,7 @@ class CountingTransport(asyncio.Transport):
 
 
 def best(work: Callable[[], object], count: int) -> float:
-    """Seconds per call: the best of five runs."""
+    """Return the seconds per call of `work` in the fastest of five runs."""
     return min(timeit.repeat(work, number=count, repeat=5)) / count
 
 
@@ -78,7 +78,10 @@ async def in_process() -> None:
 
 
 def drive(port: int, data: bytes, depth: int, client_count: int, seconds: float) -> int:
-    """A blocking client with `client_count` connections, each keeping `depth` requests in flight."""
+    """Send requests for `seconds` over blocking sockets and return the number completed.
+
+    Each of the `client_count` connections keeps `depth` requests in flight.
+    """
     clients = [socket.create_connection(("127.0.0.1", port)) for _ in range(client_count)]
     body = struct.pack("!I", messages.PROTOCOL_VERSION) + b"user\0postgres\0\0"
     for client in clients:

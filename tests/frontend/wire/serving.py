@@ -1,4 +1,4 @@
-"""A live listener in a thread of its own, for tests that use blocking clients; and a client of raw bytes."""
+"""Test helpers: a listener that runs in its own thread for use with blocking clients, and a raw protocol client."""
 
 from __future__ import annotations
 
@@ -27,17 +27,20 @@ from tests.frontend.wire.trivial_session import TrivialSession
 
 
 class Served:
-    """`with Served(...) as served:` runs a listener on loopback; `served.port` is where. `beside`: on the port of another one."""
+    """A context manager that runs a listener on the loopback interface, at port `self.port`.
 
-    def __init__(self, use_uvloop: bool = True, beside: int | None = None, **options: Any) -> None:
+    If `shared_port` is given, the listener shares that port with other listeners; 0 selects a free one.
+    """
+
+    def __init__(self, use_uvloop: bool = True, shared_port: int | None = None, **options: Any) -> None:
         self.options = options
         self.loop = uvloop.new_event_loop() if use_uvloop else asyncio.new_event_loop()
         self.loop_errors: list[dict[str, Any]] = []
         self.loop.set_exception_handler(lambda _, context: self.loop_errors.append(context))
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
         self.listener: Listener = None  # type: ignore[assignment]
-        self.port = beside or 0
-        self.shared = beside is not None
+        self.port = shared_port or 0
+        self.shared = shared_port is not None
 
     def __enter__(self) -> Served:
         self.thread.start()
@@ -74,14 +77,14 @@ class Served:
         return f"host=127.0.0.1 port={self.port} user=postgres dbname=postgres gssencmode=disable"
 
     def raw(self, **parameters: str) -> RawClient:
-        """A raw client that has started up."""
+        """Return a raw client that has completed the startup sequence."""
         client = RawClient(socket.create_connection(("127.0.0.1", self.port), 10))
         client.start(messages.PROTOCOL_VERSION, **parameters)
         return client
 
 
 class TestedRoles(NoRoles):
-    """Roles that a test has thought of."""
+    """A role lookup whose password verifiers and superusers are supplied by the test."""
 
     def __init__(self, verifier: Callable[[str], str | None], superusers: Collection[str]) -> None:
         self.verifier = verifier  # type: ignore[method-assign]
@@ -96,12 +99,12 @@ def admission(
     verifier: Callable[[str], str | None] = lambda role: None,
     superusers: Collection[str] = (),
 ) -> Admission:
-    """Rules as pg_hba.conf has them."""
+    """Build an Admission from `rules` in pg_hba.conf syntax."""
     return Admission(Access.of(rules), TestedRoles(verifier, superusers))
 
 
 class RawClient:
-    """Sends bytes and reads messages."""
+    """A blocking client that sends arbitrary bytes and reads protocol messages."""
 
     def __init__(self, connected: socket.socket) -> None:
         connected.settimeout(10)
@@ -118,18 +121,18 @@ class RawClient:
         return cls(connected)
 
     def start(self, version: int = messages.PROTOCOL_VERSION, **parameters: str) -> list[tuple[bytes, bytes]]:
-        """Send a StartupMessage and read up to ReadyForQuery (or the end)."""
+        """Send a StartupMessage and return the messages up to ReadyForQuery or the end of the stream."""
         self.send(startup_packet_of(version, {"user": "postgres", "database": "postgres", **parameters}))
         return self.read_until_ready()
 
     def send(self, *data: bytes) -> None:
-        """Send bytes as they are."""
-        # A server that has refused what came first may have closed already; what it said is still there to be read.
+        """Send the bytes unchanged."""
+        # The server may have rejected earlier data and closed the connection. Its response can still be read.
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             self.socket.sendall(b"".join(data))
 
     def read_exactly(self, count: int) -> bytes | None:
-        """So many bytes, or None at the end of the stream."""
+        """Read exactly `count` bytes, or return None at the end of the stream."""
         while len(self.buffer) < count:
             try:
                 chunk = self.socket.recv(1 << 16)
@@ -142,7 +145,7 @@ class RawClient:
         return result
 
     def read(self) -> tuple[bytes, bytes] | None:
-        """One message (type, body), or None at the end of the stream."""
+        """Read one message as (type, body), or return None at the end of the stream."""
         header = self.read_exactly(5)
         if header is None:
             return None
@@ -151,7 +154,7 @@ class RawClient:
         return header[:1], body
 
     def read_until_ready(self, count: int = 1) -> list[tuple[bytes, bytes]]:
-        """Messages up to and with the count-th ReadyForQuery, or the end of the stream."""
+        """Read messages up to and including the `count`-th ReadyForQuery, or to the end of the stream."""
         result = []
         while (received := self.read()) is not None:
             result.append(received)
@@ -162,12 +165,12 @@ class RawClient:
         return result
 
     def query(self, sql: str) -> list[tuple[bytes, bytes]]:
-        """A simple query's answer."""
+        """Send a simple query and return the response messages."""
         self.send(messages.message(b"Q", sql.encode() + b"\0"))
         return self.read_until_ready()
 
     def at_end(self) -> bool:
-        """The server has closed the connection without saying more."""
+        """Check whether the server has closed the connection without sending another message."""
         return self.read() is None
 
     def close(self) -> None:
@@ -176,28 +179,28 @@ class RawClient:
 
 
 def startup_packet(version: int = messages.PROTOCOL_VERSION, **parameters: str) -> bytes:
-    """A StartupMessage."""
+    """Build a StartupMessage."""
     return startup_packet_of(version, parameters)
 
 
 def startup_packet_of(version: int, parameters: dict[str, str]) -> bytes:
-    """A StartupMessage with parameters whose names are no Python names."""
+    """Build a StartupMessage from a dict, for parameter names that are not Python identifiers."""
     pairs = "".join(f"{name}\0{value}\0" for name, value in parameters.items()).encode()
     return struct.pack("!II", len(pairs) + 9, version) + pairs + b"\0"
 
 
 def error_fields(body: bytes) -> dict[str, str]:
-    """The fields of an ErrorResponse or NoticeResponse."""
+    """Return the fields of an ErrorResponse or NoticeResponse body, keyed by field type code."""
     return {field[:1].decode(): field[1:].decode() for field in body.split(b"\0") if field}
 
 
 def kinds(received: list[tuple[bytes, bytes]]) -> str:
-    """The types of messages as one string."""
+    """Return the type bytes of the messages as one string."""
     return b"".join(kind for kind, _ in received).decode()
 
 
 def make_certificate(directory: Path) -> tuple[Path, Path]:
-    """A self-signed certificate for localhost and 127.0.0.1: (certificate, key)."""
+    """Create a self-signed certificate for localhost and 127.0.0.1 and return (certificate file, key file)."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "localhost")])
     now = datetime.now(UTC)
@@ -226,7 +229,7 @@ def make_certificate(directory: Path) -> tuple[Path, Path]:
 
 @contextmanager
 def closing_raw(client: RawClient) -> Iterator[RawClient]:
-    """Close the client at the end."""
+    """Yield the client and close it on exit."""
     try:
         yield client
     finally:

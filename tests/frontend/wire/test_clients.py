@@ -1,7 +1,8 @@
-"""Real clients against the wire: psycopg, asyncpg and psql with a trivial session, over plaintext, TLS and direct TLS.
+"""Real clients (psycopg, asyncpg, psql) against the wire protocol layer, over plaintext, TLS and direct TLS.
 
-Goal: what drivers do at start-up, authentication, cancel, pipelining and COPY works end to end. The session answers canned
-texts (trivial_session.py); what is under test is everything below it.
+Goal: driver startup, authentication, cancellation, pipelining and COPY work end to end.
+
+Method: a stub session returns canned responses (trivial_session.py), so only the layers below the session are tested.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from frontend.wire.tls import load_server_tls
 from tests.frontend.wire.serving import Served, admission, make_certificate
 from tests.oracle import client
 
-PASSWORD = "pa\u00adss ⅷ"  # SASLprep drops the soft hyphen and makes "viii" of the numeral
+PASSWORD = "pa\u00adss ⅷ"  # SASLprep drops the soft hyphen and normalizes the numeral to "viii"
 VERIFIERS = {
     "alice": str(make_verifier(PASSWORD)),
     "postgres": str(make_verifier("secret")),
@@ -86,7 +87,7 @@ def test_scram_over_tls(served: Served, binding: str) -> None:
 def test_scram_plain(served: Served) -> None:
     with connect(served, user="alice", password="pass viii", sslmode="disable") as connection:
         assert connection.execute("select 1").fetchall() == [(1,)]
-    # Channel binding cannot be had without TLS.
+    # Channel binding requires TLS.
     with pytest.raises(psycopg.OperationalError, match="channel binding"):
         connect(served, user="alice", password=PASSWORD, sslmode="disable", channel_binding="require")
 
@@ -116,7 +117,7 @@ def test_rules(served: Served) -> None:
         connect(served, user="nobody")
 
 
-def test_oracle_accepts_our_verifier_and_we_its(oracle: object) -> None:
+def test_scram_verifiers_are_compatible_with_postgresql(oracle: object) -> None:
     from tests.oracle import Oracle
 
     assert isinstance(oracle, Oracle)
@@ -155,14 +156,14 @@ def test_errors_reach_the_client(served: Served) -> None:
 @pytest.mark.parametrize("mode", ["disable", "require"])
 def test_cancel(served: Served, mode: str) -> None:
     with connect(served, sslmode=mode) as connection:
-        timer = threading.Timer(0.2, connection.cancel_safe)  # PQcancel would keep the GIL that the server needs
+        timer = threading.Timer(0.2, connection.cancel_safe)  # PQcancel would hold the GIL, which the server needs
         timer.start()
         started = time.monotonic()
         with pytest.raises(psycopg.errors.QueryCanceled):
             connection.execute("later 100000")
         assert time.monotonic() - started < 60
         timer.join()
-        connection.cancel_safe()  # idle: hits nothing
+        connection.cancel_safe()  # has no effect on an idle session
         assert connection.execute("select 1").fetchall() == [(1,)]
 
 
@@ -225,4 +226,4 @@ def test_many_clients_and_no_leak(served: Served) -> None:
         time.sleep(0.01)
     assert not served.listener.connections
     assert not served.listener.registry._entries
-    assert not served.listener.strangers
+    assert not served.listener.pending_connections

@@ -1,8 +1,9 @@
-"""A slice of fuzzing: random bytes on a live listener.
+"""A short fuzz test that sends random bytes to a live listener.
 
-Goal: whatever a client sends, at start-up, as messages with a right frame and a wrong body, or as rubbish, the server neither
-crashes nor leaks a connection, and a neighbour's session goes on undisturbed. A seed makes a run repeatable; BOREAL_SOAK=1 runs
-it far longer.
+Goal: no client input crashes the server, leaks a connection or disturbs another session.
+
+Method: clients send garbage at startup, correctly framed messages with invalid bodies, and random bytes. A fixed seed
+makes runs repeatable; BOREAL_SOAK=1 runs many more rounds.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ def test_random_bytes(method: str) -> None:
     verifier = str(make_verifier("x"))
     before = len(live_sessions)
     with Served(admission=admission(rules, lambda role: verifier)) as served:
-        neighbour = served.raw(user="neighbour")
+        neighbor = served.raw(user="neighbour")
         for number in range(ROUNDS):
             client = RawClient.to(("127.0.0.1", served.port))
             client.socket.settimeout(0.005)
@@ -64,15 +65,15 @@ def test_random_bytes(method: str) -> None:
                 if rng.random() < 0.3:
                     client.read_until_ready()
             except (OSError, AssertionError):
-                pass  # the server has hung up, or its answer is cut
+                pass  # the server closed the connection, or its response is truncated
             client.close()
             if number % 20 == 0:
-                assert kinds(neighbour.query("select 1")) == "TDCZ"
-        neighbour.close()
+                assert kinds(neighbor.query("select 1")) == "TDCZ"
+        neighbor.close()
         deadline = time.monotonic() + 60
-        while (served.listener.connections or served.listener.strangers) and time.monotonic() < deadline:
+        while (served.listener.connections or served.listener.pending_connections) and time.monotonic() < deadline:
             time.sleep(0.01)
         assert not served.listener.connections
-        assert not served.listener.strangers
+        assert not served.listener.pending_connections
         assert not served.listener.registry._entries
         assert len(live_sessions) <= before

@@ -1,9 +1,11 @@
-"""The connection against PostgreSQL's own behaviour, byte by byte.
+"""The connection's behavior compared with PostgreSQL's, byte by byte.
 
-Goal: the same bytes get the same answer from us and from PostgreSQL: well-formed, malformed, out of order, at start-up and
-afterwards. Method: each scenario is sent to both; the transcripts must be equal, but for key data and the texts that
-carry values of the server. What PostgreSQL has no answer to compare with (limits, back-pressure, drain) is tested from first
-principles below.
+Goal: the same input gets the same response from Boreal and PostgreSQL, whether it is well formed, malformed or out of
+order, during startup or later.
+
+Method: each scenario is sent to both servers. The transcripts must be equal, except for key data and texts that contain
+server-specific values. Behavior with no PostgreSQL equivalent (limits, backpressure, draining) is tested directly in
+the later sections.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ Transcript = list[tuple[str, object]]
 
 
 def transcript(client: RawClient, end: bool) -> Transcript:
-    """What came back, in comparable form: up to ReadyForQuery, or (with `end`) to the end of the stream."""
+    """Read the response in comparable form, up to ReadyForQuery or, if `end` is set, to the end of the stream."""
     result: Transcript = []
     while (received := client.read()) is not None:
         kind, body = received
@@ -129,7 +131,7 @@ def test_same_as_postgresql(served: Served, oracle: Oracle, name: str, cut: str)
                 client.send(data)
             else:
                 client.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                with suppress(OSError):  # a FATAL answer may come before we are through
+                with suppress(OSError):  # the server may send FATAL and close before all bytes are sent
                     for byte in data:
                         client.send(bytes((byte,)))
             with suppress(OSError):
@@ -220,14 +222,14 @@ def test_encryption_requests_same_as_postgresql(served: Served, oracle: Oracle, 
         ("--x", "--x requires a value"),
     ],
 )
-def test_options_refused(served: Served, options: str, text: str) -> None:
+def test_invalid_startup_options_are_rejected(served: Served, options: str, text: str) -> None:
     with closing_raw(RawClient.to(("127.0.0.1", served.port))) as client:
         received = client.start(options=options)
         fields = error_fields(received[-1][1])
         assert (fields["S"], fields["C"], fields["M"]) == ("FATAL", "42601", text)
 
 
-def test_protocol_2_is_refused(served: Served) -> None:
+def test_protocol_2_is_rejected(served: Served) -> None:
     with closing_raw(RawClient.to(("127.0.0.1", served.port))) as client:
         received = client.start(2 << 16)
         assert error_fields(received[0][1])["M"] == "unsupported frontend protocol 2.0: server supports 3.0 to 3.0"
@@ -278,7 +280,7 @@ def test_copy_modes(served: Served) -> None:
         received = client.read_until_ready()
         assert kinds(received) == "GEZ"
         assert error_fields(received[1][1])["M"] == "unexpected message type 0x51 during COPY from stdin"
-        # Extended: the error waits for Sync, and everything before it is dropped.
+        # Extended protocol: after an error, messages are discarded until Sync.
         parse = message(b"P", b"\0copy in\0\0\0")
         client.send(parse, BIND, EXECUTE, SYNC, data, message(b"d", b"bad"), data, done, SYNC)
         assert kinds(client.read_until_ready()) == "12GEZ"
@@ -303,7 +305,7 @@ def test_cancel_while_waiting_for_copy_data(served: Served) -> None:
         assert error_fields(received[0][1])["C"] == "57014"
 
 
-def test_function_call_is_refused(served: Served) -> None:
+def test_function_call_is_rejected(served: Served) -> None:
     with closing_raw(served.raw()) as client:
         client.send(message(b"F", bytes(10)), Q)
         received = client.read_until_ready(2)
@@ -337,7 +339,7 @@ def wait_for(condition: object) -> None:
         time.sleep(0.005)
 
 
-def test_a_client_that_does_not_read_stops_its_session() -> None:
+def test_client_that_does_not_read_pauses_its_session() -> None:
     with Served() as served, closing_raw(served.raw()) as client, closing_raw(served.raw()) as other:
         client.send(message(b"Q", b"big 20000\0"))
         wait_for(lambda: any(session.rows_left and "pause" in session.log for session in live_sessions))
@@ -350,7 +352,7 @@ def test_a_client_that_does_not_read_stops_its_session() -> None:
         assert kinds(received) == "T" + "D" * 20000 + "CZ"
 
 
-def test_a_client_that_sends_ahead_is_not_read_without_bound() -> None:
+def test_pipelined_input_buffer_is_bounded() -> None:
     limits = WireLimits(pipeline_bytes_max=10_000)
     with Served(limits=limits) as served, closing_raw(served.raw()) as client:
         client.socket.settimeout(0.3)
@@ -362,7 +364,7 @@ def test_a_client_that_sends_ahead_is_not_read_without_bound() -> None:
         client.close()
 
 
-def test_pipelined_replies_nobody_reads_hold_the_connection() -> None:
+def test_unread_pipelined_replies_apply_backpressure() -> None:
     with Served() as served, closing_raw(served.raw()) as client, closing_raw(served.raw()) as other:
         client.socket.settimeout(0.3)
         with pytest.raises(TimeoutError):
@@ -375,21 +377,21 @@ def test_unauthenticated_connections_are_bounded_in_number_and_time() -> None:
     limits = WireLimits(authenticating_count_max=3, authentication_seconds_max=0.4)
     with Served(limits=limits, admission=admission("host all all all scram-sha-256")) as served:
         silent = [RawClient.to(("127.0.0.1", served.port)) for _ in range(3)]
-        wait_for(lambda: len(served.listener.strangers) == 3)
+        wait_for(lambda: len(served.listener.pending_connections) == 3)
         silent[0].send(startup_packet(user="postgres"))
         assert kinds([silent[0].read() or (b"", b"")]) == "R"
         with closing_raw(RawClient.to(("127.0.0.1", served.port))):
-            assert silent[1].at_end()  # the longest silent one has to go
+            assert silent[1].at_end()  # the connection that has been silent longest is closed
             received = silent[0].read()
             assert received is not None
             assert error_fields(received[1])["M"] == "canceling authentication due to timeout"
             assert silent[2].at_end()
-            wait_for(lambda: not served.listener.strangers)
+            wait_for(lambda: not served.listener.pending_connections)
         for client in silent:
             client.close()
 
 
-def test_long_messages_that_never_end_are_bounded_together() -> None:
+def test_partial_messages_share_one_memory_limit() -> None:
     with Served(limits=WireLimits(incomplete_bytes_max=12 << 20)) as served:
         begun = message(b"Q", b"select 1" + b" " * (6 << 20) + b"\0")
         clients = [served.raw() for _ in range(3)]
@@ -407,7 +409,7 @@ def test_long_messages_that_never_end_are_bounded_together() -> None:
             client.close()
 
 
-def test_connections_kept_for_superusers() -> None:
+def test_connection_slots_are_reserved_for_superusers() -> None:
     limits = WireLimits(connection_count_max=3, superuser_reserved_count=1)
     with Served(limits=limits, admission=admission(superusers=["chief"])) as served:
         clients = [served.raw(user="anna") for _ in range(2)]
@@ -432,7 +434,7 @@ def test_connections_kept_for_superusers() -> None:
             client.close()
 
 
-def test_sasl_messages_out_of_place() -> None:
+def test_invalid_sasl_messages_are_rejected() -> None:
     with Served(admission=admission("host all all all scram-sha-256")) as served:
         for bad, state in (
             (Q, "08P01"),
@@ -482,7 +484,7 @@ def test_a_transaction_may_end_during_drain() -> None:
         assert kinds(client.read_until_ready(2)) == "CZE"
 
 
-def test_what_was_sent_before_hanging_up_is_still_done(served: Served) -> None:
+def test_messages_sent_before_half_close_are_processed(served: Served) -> None:
     with closing_raw(served.raw()) as client:
         before = {session: len(session.log) for session in live_sessions}
         client.send(message(b"Q", b"later 50\0"), SYNC, SYNC)

@@ -1,6 +1,7 @@
-"""Strong reads at the connection: a message that needs a snapshot waits for the barrier, in order, and nothing else does.
+"""Strong reads in the connection: only messages that need a snapshot wait for the read barrier, in order.
 
-Method: a real connection and a session that answers trivially, a transport that collects, and barriers that the test answers.
+Method: a real connection with a stub session, a transport that collects the output, and read barriers that the test
+completes.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ SYNC = message(b"S", b"")
 
 
 class Barriers:
-    """Strong reads whose answers the test gives."""
+    """A StrongReads stub whose barriers are completed by the test."""
 
     path = "index"
     clock_trusted = False
@@ -76,9 +77,9 @@ class Transport(asyncio.Transport):
 
 
 class Segments(TrivialSession):
-    """Answers whole segments too."""
+    """A stub session that also executes whole extended-query batches on the fast path."""
 
-    def run_segment(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
+    def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
         if not permitted and self.transaction is None and self.reads.waits:
             return None
         self.log.append("segment")
@@ -86,9 +87,9 @@ class Segments(TrivialSession):
 
 
 class Committing(TrivialSession):
-    """Every segment waits for the journal."""
+    """A stub session in which every extended-query batch suspends, as if waiting for a commit."""
 
-    def run_segment(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
+    def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
         if not permitted:
             return None
         self.connection.suspend()
@@ -120,12 +121,12 @@ class Connected:
         self.connection.start(make, b"")
 
     async def send(self, data: bytes) -> str:
-        """The types of the messages that come back at once."""
+        """Send `data` and return the types of the messages that are received immediately."""
         self.connection.data_received(data)
         return await self.received()
 
     async def send_granted(self, data: bytes) -> str:
-        """What comes back when the one barrier that this asks for is answered."""
+        """Send `data`, complete the single barrier that it requests, and return the types of the messages received."""
         assert await self.send(data) == ""
         self.barriers.answer()
         received = await self.received()
@@ -147,8 +148,8 @@ def run(work: Callable[[], Any]) -> None:
     asyncio.run(work())
 
 
-def test_a_client_that_was_not_read_for_its_long_parameter_is_read_again() -> None:
-    """The parameter came while the barrier was asked for; then nothing was left, and the COMMIT's reply took the short way."""
+def test_reading_resumes_after_a_pause_for_a_long_parameter() -> None:
+    """The parameter arrives during a barrier wait. The buffer then empties, and the commit replies on the fast path."""
 
     async def work() -> None:
         client = Connected(Committing, WireLimits(pipeline_bytes_max=10))
@@ -156,7 +157,7 @@ def test_a_client_that_was_not_read_for_its_long_parameter_is_read_again() -> No
         assert await client.send(PARSE) == ""
         assert await client.send(BIND + DESCRIBE + EXECUTE + SYNC) == ""
         assert not client.transport.is_read
-        for _ in range(2):  # for the Parse, and for the Bind, which came later
+        for _ in range(2):  # one barrier for the Parse and one for the Bind, which arrived later
             client.barriers.answer()
             await client.received()
         client.connection.answer(message(b"C", b"INSERT 0 1\0"))
@@ -167,8 +168,8 @@ def test_a_client_that_was_not_read_for_its_long_parameter_is_read_again() -> No
 
 
 @pytest.mark.parametrize("statement", [QUERY, BIND + DESCRIBE + EXECUTE + SYNC], ids=["simple", "extended"])
-def test_a_grant_is_for_one_statement_even_if_nothing_had_to_be_asked_meanwhile(statement: bytes) -> None:
-    """By the clock, whether there is something to ask changes from one message to the next."""
+def test_completed_barrier_covers_one_statement_even_if_it_became_unnecessary(statement: bytes) -> None:
+    """On the `clock` read path, the need for a barrier can change from one message to the next."""
 
     async def work() -> None:
         client = Connected()
@@ -186,7 +187,7 @@ def test_a_grant_is_for_one_statement_even_if_nothing_had_to_be_asked_meanwhile(
     run(work)
 
 
-def test_a_query_waits_for_its_barrier_and_what_follows_waits_behind_it() -> None:
+def test_query_waits_for_its_barrier_and_blocks_later_messages() -> None:
     async def work() -> None:
         client = Connected()
         await client.received()
@@ -195,7 +196,7 @@ def test_a_query_waits_for_its_barrier_and_what_follows_waits_behind_it() -> Non
         assert len(client.barriers.asked) == 1
         client.barriers.answer()
         assert await client.received() == "TDCZ"
-        assert len(client.barriers.asked) == 1  # each query asks for itself
+        assert len(client.barriers.asked) == 1  # each query requests its own barrier
         client.barriers.answer()
         client.barriers.answer()
         assert await client.received() == "TDCZTDCZ"
@@ -205,7 +206,7 @@ def test_a_query_waits_for_its_barrier_and_what_follows_waits_behind_it() -> Non
     run(work)
 
 
-def test_a_refused_barrier_is_the_messages_error() -> None:
+def test_barrier_failure_is_reported_as_the_message_error() -> None:
     async def work() -> None:
         client = Connected()
         await client.received()
@@ -249,8 +250,8 @@ def test_one_barrier_serves_a_parse_and_the_statement_that_came_with_it() -> Non
 
 
 @pytest.mark.parametrize("end", [b"", FLUSH, SYNC], ids=["alone", "flushed", "synced"])
-def test_a_parse_that_came_before_its_bind_was_sent_grants_it_nothing(end: bytes) -> None:
-    """The client may have learned of a commit elsewhere between the two."""
+def test_parse_barrier_does_not_cover_a_bind_sent_later(end: bytes) -> None:
+    """The client may have learned of a commit on another node between the two messages."""
 
     async def work() -> None:
         client = Connected()
@@ -261,7 +262,7 @@ def test_a_parse_that_came_before_its_bind_was_sent_grants_it_nothing(end: bytes
     run(work)
 
 
-def test_what_comes_while_a_parse_asks_asks_for_itself() -> None:
+def test_messages_received_during_a_parse_barrier_need_their_own() -> None:
     async def work() -> None:
         client = Connected()
         await client.received()
@@ -276,7 +277,7 @@ def test_what_comes_while_a_parse_asks_asks_for_itself() -> None:
     run(work)
 
 
-def test_a_bind_whose_execute_comes_later_is_granted_alone() -> None:
+def test_bind_and_execute_sent_separately_need_separate_barriers() -> None:
     async def work() -> None:
         client = Connected()
         await client.received()
@@ -287,7 +288,7 @@ def test_a_bind_whose_execute_comes_later_is_granted_alone() -> None:
     run(work)
 
 
-def test_each_segment_asks() -> None:
+def test_each_extended_query_batch_requests_a_barrier() -> None:
     async def work() -> None:
         client = Connected(Segments)
         await client.received()
@@ -301,7 +302,7 @@ def test_each_segment_asks() -> None:
 
 
 @pytest.mark.parametrize("error", [None, SqlError("57P03", "too late")])
-def test_an_answer_after_the_end_is_ignored(error: SqlError | None) -> None:
+def test_barrier_result_after_disconnect_is_ignored(error: SqlError | None) -> None:
     async def work() -> None:
         client = Connected()
         await client.received()
@@ -313,7 +314,7 @@ def test_an_answer_after_the_end_is_ignored(error: SqlError | None) -> None:
     run(work)
 
 
-def test_a_segment_within_a_transaction_asks_nobody() -> None:
+def test_batch_inside_a_transaction_needs_no_barrier() -> None:
     async def work() -> None:
         client = Connected(Segments)
         await client.received()

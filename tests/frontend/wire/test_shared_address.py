@@ -1,7 +1,9 @@
-"""Nodes that clients reach at one address: several processes on one port, or whatever a balancer has behind it.
+"""Several nodes at one address: processes that share a port, or nodes behind a load balancer.
 
-Goal: clients are spread, a CancelRequest reaches its session although it comes on a connection of its own, and a node that drains
-gets nobody any more. Method: two listeners on one port, whose registries tell each other what is not theirs.
+Goal: connections are distributed across the nodes. A CancelRequest reaches its session although it arrives on a
+separate connection. A draining node receives no new connections.
+
+Method: two listeners share one port, and their cancel registries forward unknown keys to each other.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from frontend.wire.cancellation import NODE_SHIFT, CancelRegistry
 from tests.frontend.wire.serving import Served
 
 CLIENTS = 24
-"""That all of them meet one node of two: 1 in 8 million."""
+"""The probability that all of these clients reach the same one of two nodes is 1 in 8 million."""
 
 
 @pytest.fixture
@@ -33,8 +35,8 @@ def nodes() -> Iterator[list[Served]]:
     with ExitStack() as stack:
         for number in range(2):
             registry = CancelRegistry(number, partial(tell_others, number))
-            beside = made[0].port if made else 0
-            made.append(stack.enter_context(Served(beside=beside, registry=registry)))
+            port = made[0].port if made else 0
+            made.append(stack.enter_context(Served(shared_port=port, registry=registry)))
         yield made
 
 
@@ -54,14 +56,14 @@ def test_clients_are_spread_and_each_can_cancel(nodes: list[Served]) -> None:
             timer.join()
 
 
-def test_a_node_that_drains_gets_nobody_any_more(nodes: list[Served]) -> None:
+def test_draining_node_gets_no_new_connections(nodes: list[Served]) -> None:
     nodes[0].run(nodes[0].listener.drain(0))
     for _ in range(CLIENTS):
         with psycopg.connect(nodes[1].dsn, autocommit=True) as client:
             assert node_of(client) == 1
 
 
-def test_a_key_that_is_forwarded_goes_no_further() -> None:
+def test_forwarded_cancel_key_is_not_forwarded_again() -> None:
     told: list[bytes] = []
     registry = CancelRegistry(1, told.append)
     assert registry.cancel(2 << NODE_SHIFT | 7, 99)

@@ -1,6 +1,8 @@
-"""The loop's shared turn: replies are written together and none is forgotten; the loop stays awake a moment, no longer.
+"""Write batching per event loop iteration.
 
-Method: an event loop, connections that note when they are flushed.
+Goal: replies are flushed together and none is lost. The event loop busy-polls for a limited time only.
+
+Method: an event loop, and stub connections that record when they are flushed.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import cast
 
-from frontend.wire.write_batching import REPLIES_MAX, REST_TURNS, VAIN_MAX, LoopTurn
+from frontend.wire.write_batching import BACKOFF_ITERATIONS, EMPTY_POLLS_MAX, REPLIES_MAX, LoopTurn
 
 
 class Connection:
@@ -36,14 +38,14 @@ def test_replies_go_out_together_and_in_order() -> None:
         turn.add(Connection(99, log))
         await asyncio.sleep(0)
         assert log == [*range(REPLIES_MAX), 99]
-        turn.add(Connection(100, log))  # without a message: a verdict has come
+        turn.add(Connection(100, log))  # a reply without a client message, as when a verdict arrives
         await asyncio.sleep(0)
         assert log[-1] == 100
 
     asyncio.run(work())
 
 
-def test_a_connection_that_replies_alone_may_write_at_once() -> None:
+def test_sole_active_connection_may_write_immediately() -> None:
     async def work() -> None:
         log: list[int] = []
         turn = LoopTurn(asyncio.get_running_loop())
@@ -57,7 +59,7 @@ def test_a_connection_that_replies_alone_may_write_at_once() -> None:
         turn.flush()
         assert log[-1] == 2
         assert turn.only is None
-        for _ in range(40):  # in turns: never alone
+        for _ in range(40):  # alternating connections: neither becomes the sole one
             turn.add(one)
             turn.flush()
             turn.add(other)
@@ -81,7 +83,7 @@ def test_a_connection_that_replies_alone_may_write_at_once() -> None:
 
 
 class Loop:
-    """Runs what it is given when it is told to."""
+    """An event loop stub that queues callbacks for the test to run."""
 
     def __init__(self) -> None:
         self.ready: deque[Callable[[], None]] = deque()
@@ -90,7 +92,7 @@ class Loop:
         self.ready.append(callback)
 
 
-def test_polls_for_the_time_it_was_told() -> None:
+def test_polls_for_the_configured_time() -> None:
     def turns(poll_seconds: float) -> float:
         loop = Loop()
         turn = LoopTurn(cast(asyncio.AbstractEventLoop, loop), poll_seconds)
@@ -104,26 +106,26 @@ def test_polls_for_the_time_it_was_told() -> None:
     assert 0.05 <= turns(0.05) < 1.0
 
 
-def test_polling_in_vain_ends() -> None:
-    """A client that takes longer than the loop polls for: after some moments in vain the loop sleeps at once, and tries again later."""
+def test_polling_backs_off_when_no_messages_arrive() -> None:
+    """If a client is slower than the polling window, the loop stops polling after a few misses and retries later."""
     loop = Loop()
     turn = LoopTurn(cast(asyncio.AbstractEventLoop, loop), 0.0001)
     polled = []
-    for _ in range(VAIN_MAX + REST_TURNS + 1):
+    for _ in range(EMPTY_POLLS_MAX + BACKOFF_ITERATIONS + 1):
         turn.touch()
         count = 0
         while loop.ready:
             loop.ready.popleft()()
             count += 1
         polled.append(count > 1)
-    assert polled == [True] * VAIN_MAX + [False] * REST_TURNS + [True]
+    assert polled == [True] * EMPTY_POLLS_MAX + [False] * BACKOFF_ITERATIONS + [True]
 
 
-def test_polling_goes_on_where_messages_come() -> None:
+def test_polling_continues_while_messages_arrive() -> None:
     loop = Loop()
     turn = LoopTurn(cast(asyncio.AbstractEventLoop, loop), 60.0)
     turn.touch()
-    for _ in range(3 * VAIN_MAX):
+    for _ in range(3 * EMPTY_POLLS_MAX):
         loop.ready.popleft()()
         turn.touch()
     assert loop.ready

@@ -1,11 +1,11 @@
-"""A minimal session for the tests of the wire: answers `select 1` and a handful of other texts, in every way a session can.
+"""A minimal session for wire protocol tests. Its few commands cover every way in which a session can respond.
 
-    select 1                 one row, inline                 later N      N-millisecond work, suspended, then one row
-    begin / commit           transaction status              later fail   suspended, then 40001
+    select 1                 one row, inline                 later N      suspends for N milliseconds, then one row
+    begin / commit           transaction status              later fail   suspends, then 40001
     big N                    N rows of 1 KiB, in slices      copy in      COPY FROM STDIN, counts bytes
     fail, fatal, bug         an error of each kind           empty text   EmptyQueryResponse
 
-Statements are separated by ";" and run in order. `log` records the calls that a test wants to see.
+Statements are separated by ";" and run in order. `log` records the calls that tests check.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ live_sessions: set[TrivialSession] = set()
 
 
 class TrivialSession:
-    """See the module."""
+    """A stub session that implements the commands listed in the module docstring."""
 
     def __init__(self, connection: Connection) -> None:
         startup = connection.startup
@@ -78,7 +78,7 @@ class TrivialSession:
                 return
 
     def run(self, statement: str) -> bool:
-        """False: not done, something will call run_rest."""
+        """Run one statement. Return False if it has not finished yet and will complete asynchronously."""
         connection = self.connection
         if self.transaction_status == "E" and statement not in ("rollback", "commit"):
             raise SqlError("25P02", "current transaction is aborted, commands ignored until end of transaction block")
@@ -198,7 +198,7 @@ class TrivialSession:
         self.connection.send(messages.CLOSE_COMPLETE)
 
     def flush(self) -> None:
-        """Nothing is held back."""
+        """Do nothing: this session buffers no output."""
 
     def close_portal(self, name: str) -> None:
         self.portals.pop(name, None)
@@ -207,14 +207,14 @@ class TrivialSession:
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         return True
 
-    def run_segment(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
+    def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
         return None
 
     def take_prefix(self) -> bytes:
         return b""
 
     def report(self) -> None:
-        """Nothing changes here."""
+        """Do nothing: this session's reported parameters never change."""
 
     def sync(self) -> None:
         self.log.append("sync")

@@ -1,8 +1,11 @@
-"""A member that needs what all others have removed gets the base, whatever happens in between.
+"""Tests of base snapshot transfer to a member that needs events which all other members have removed.
 
-Goal: its event log begins where its source's did, with the same chain and LSNs behind, and the files of the base are the source's; a crash, a full or
-failing disk, the end of the source, and bytes that are not what was sent cost time only. Method: replicas over loopback with simulated disks. This test is
-the composition root: it lends files, and lets the log begin anew before a start.
+Goal: the member's event log starts where its source's does, with the same hash chain and LSNs, and its base snapshot
+files equal the source's. A crash, a full or failing disk, the loss of the source and corrupted bytes only delay the
+transfer.
+
+Method: replicas over loopback with simulated disks. The test acts as the composition root: it provides the base
+snapshot files and reinitializes the event log before a start.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ OPTIONS: dict[str, Any] = {"window_us": 1000, "event_segment_bytes": 256 << 10, 
 
 
 class Keeper:
-    """Lends the files above."""
+    """A base snapshot provider that serves `FILES`."""
 
     def __init__(self, disk: SimulatedDisk) -> None:
         for name, content in FILES.items():
@@ -57,7 +60,7 @@ def contents(disk: SimulatedDisk, directory: str) -> dict[str, bytes]:
 
 
 async def forgetful(cluster: Cluster) -> int:
-    """Three members that have removed what they could; the first position that is left everywhere."""
+    """Start three members, trim their event logs, and return the first position that all still retain."""
     for number in range(3):
         await cluster.start(number)
     leader = await cluster.leader()
@@ -75,13 +78,16 @@ async def forgetful(cluster: Cluster) -> int:
 
 
 def begin_with_received(disk: SimulatedDisk) -> bool:
-    """What `deploy.data.view_consumer` does."""
+    """Reinitialize the event log from a received base snapshot, as `deploy.data.view_consumer` does.
+
+    Return False if no base snapshot has been received.
+    """
     beginning = read_received(disk, "/d")
     if beginning is None:
         return False
     begin_log(disk, "/j/events", beginning)
     disk.remove(f"/d/{RECEIVED_NAME}")
-    disk.synchronize_directory("/d")
+    disk.fsync_directory("/d")
     return True
 
 
@@ -100,13 +106,13 @@ async def is_like_the_others(cluster: Cluster, replica: Replica) -> None:
 
 
 @pytest.mark.parametrize("is_witness", [False, True])
-def test_a_member_that_joins(is_witness: bool) -> None:
+def test_joining_member_receives_the_base_snapshot(is_witness: bool) -> None:
     async def work() -> None:
         cluster = Cluster(3, 4, **OPTIONS)
         cluster.witnesses |= {2, 3} if is_witness else {2}
         assert await forgetful(cluster) > 10
         joining = await cluster.start(3, joining=True)
-        with pytest.raises(BaseReceived, match="with the base of"):
+        with pytest.raises(BaseReceived, match="from the base snapshot of"):
             raise await asyncio.wait_for(joining.lifetime.failed, 30)
         await cluster.crash(3, Loss.EVERYTHING)
         assert contents(cluster.disks[3], f"/d/{RECEIVED_FILES_NAME}") == ({} if is_witness else FILES)
@@ -120,7 +126,7 @@ def test_a_member_that_joins(is_witness: bool) -> None:
 
 @soak
 @pytest.mark.long
-def test_everything_may_fail() -> None:
+def test_base_transfer_survives_disk_failures_and_crashes() -> None:
     async def work() -> None:
         cluster = Cluster(3, 4, **OPTIONS)
         await forgetful(cluster)
@@ -154,14 +160,14 @@ def test_everything_may_fail() -> None:
     run(work())
 
 
-def test_the_log_begins_anew_whenever_the_machine_stops() -> None:
+def test_log_reinitialization_survives_a_crash_at_any_point() -> None:
     source = SimulatedDisk()
     log = filled(source)
     log.remove_before(log.beginnings()[2])
     for loss in Loss:
         for operations in range(60):
             disk, chance = SimulatedDisk(), Random(operations)
-            filled(disk).synchronize()
+            filled(disk).fsync()
             found: list[SimulatedDisk] = []
             disk.stop_after(operations, lambda: found.append(disk.after_crash(chance, loss)))  # noqa: B023 - called in this round
             begin_log(disk, DIRECTORY, log.beginning)
@@ -178,7 +184,7 @@ def test_the_log_begins_anew_whenever_the_machine_stops() -> None:
         assert operations > 5
 
 
-def test_what_is_not_what_was_sent() -> None:
+def test_corrupt_or_incomplete_chunks_are_rejected() -> None:
     source, target = SimulatedDisk(), SimulatedDisk()
     Keeper(source)
     pieces = list(read_base(source, "/base"))
@@ -207,14 +213,14 @@ def test_what_is_not_what_was_sent() -> None:
     assert contents(target, "/d/base.received") == FILES
 
 
-def test_without_a_place_for_it_the_node_stops() -> None:
+def test_node_stops_without_a_base_directory() -> None:
     async def work() -> None:
         cluster = Cluster(3, 4, **{**OPTIONS, "base_directory": ""})
         await forgetful(cluster)
         joining = await cluster.start(3, joining=True)
         error = await asyncio.wait_for(joining.lifetime.failed, 30)
         assert isinstance(error, NodeFatal)
-        assert "there is no place for its base" in str(error)
+        assert "no directory is configured for a base snapshot" in str(error)
         await cluster.crash(3, Loss.EVERYTHING)
         await cluster.stop()
 

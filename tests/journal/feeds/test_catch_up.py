@@ -1,8 +1,10 @@
-"""Catching up by a feed, following one without a vote, and membership changes.
+"""Tests of catch-up through a feed, of non-voting feed consumers, and of membership changes.
 
-Goal: a member that lacks what the others have compacted, or comes with an empty disk, ends with the same event log, by a
-way that survives crashes; a feed that lies is refused; changes of membership come one at a time and are safe. Method:
-replicas over loopback with disks that crash, and logs compacted on purpose.
+Goal: a member that lacks entries the others have compacted, or that starts with an empty disk, ends up with the same
+event log, even if it crashes on the way. A feed with tampered records is rejected. Membership changes are safe and
+happen one at a time.
+
+Method: replicas over loopback with simulated disk crashes and forced log compaction.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ BIG = b"x" * 60_000
 
 
 async def fill(cluster: Cluster, first: int, count: int) -> Verdict:
-    """Commit events of 60 kB at the leader, and compact every log behind them."""
+    """Commit `count` events of 60 kB at the leader and return the last verdict."""
     leader = await cluster.leader()
     for txid in range(first, first + count):
         verdict = await leader.submit(put(txid, 0, b"%d" % txid, value=BIG))
@@ -57,7 +59,7 @@ async def compact(cluster: Cluster) -> None:
     for replica in cluster.replicas.values():
         await asyncio.wait_for(replica.applier.reached(leader.frontier.position), 10)
         replica.events.write_behind()
-        replica.events.synchronize()
+        replica.events.fsync()
         save_snapshot(replica.environment.disk, "/j", replica.keeper.snapshot())
         replica.log.compact(replica.applier.index)
         assert replica.log.first_index > 5
@@ -95,13 +97,13 @@ def test_a_member_behind_the_compacted_log_catches_up_from_a_feed(loss: Loss) ->
         view = cluster.views[number]
         assert view.position == last.position
         assert read_mark(cluster.disks[number], "/j") is Mark.NONE
-        # It judges like the others: an old snapshot meets what the feed brought.
+        # The member adjudicates like the others: an old snapshot conflicts with a newer event.
         while not again.consensus.has_committed_in_term:
             if await transfer_to(cluster, again):
                 break
         loser = await again.submit(put(1001, last.commit_ts - 1, b"1000", kind=1))
         assert (loser.outcome, loser.winner) == (Outcome.CONFLICT, 1000)
-        # And it restarts from what it has now.
+        # The member can also restart from its new on-disk state.
         await cluster.crash(number, Loss.EVERYTHING)
         await cluster.start(number)
         last = await cluster.commit(1002)
@@ -129,7 +131,7 @@ def test_catching_up_survives_crashes_anywhere() -> None:
         await compact(cluster)
         chance = Random(5)
         for round_number in range(12):
-            # The disk fails at some moment, with whatever was not synchronized half lost; then the node comes back.
+            # A disk operation fails at a random point and unsynced writes may be lost; then the node restarts.
             operation = ("synchronize", "write", "create", "rename", "synchronize_directory", "remove")[
                 round_number % 6
             ]
@@ -151,8 +153,8 @@ def test_catching_up_survives_crashes_anywhere() -> None:
     three(work)
 
 
-def test_a_member_that_joins_survives_the_end_of_its_source_and_its_own() -> None:
-    """The leader, though first by name, is spared; each crash comes in the middle of the feed."""
+def test_joining_member_survives_a_crash_of_its_source_and_of_itself() -> None:
+    """Check crashes in mid-feed, and that the leader is avoided as a source although its name sorts first."""
 
     async def work() -> None:
         cluster = Cluster(3, 4)
@@ -198,7 +200,7 @@ def test_a_member_that_joins_survives_the_end_of_its_source_and_its_own() -> Non
     run(work())
 
 
-def test_fragments_that_are_under_way_are_not_lost_by_the_cut() -> None:
+def test_staged_fragments_are_not_lost_at_the_feed_cut() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         number = cluster.number_of(follower)
@@ -257,13 +259,13 @@ def test_a_new_member_joins_is_promoted_and_the_old_one_removed(compacted: bool)
         assert isinstance(await asyncio.wait_for(asyncio.shield(removed.lifetime.failed), 5), MemberRemoved)
         last = await cluster.commit(101)
         await cluster.agree(last.position)
-        # The new member counts: with one of the old ones down, it makes the majority.
+        # The new member counts toward the quorum: with an old member down, it completes the majority.
         down = next(number for number in cluster.replicas if number < 3 and cluster.replicas[number] is not leader)
         await cluster.crash(down, Loss.EVERYTHING)
         last = await cluster.commit(102)
         await cluster.start(down)
         await cluster.agree(last.position)
-        # Everybody remembers after a restart, whatever they are started with.
+        # Every member keeps the configuration across a restart, regardless of the peers it is started with.
         for number in list(cluster.replicas):
             await cluster.crash(number, Loss.SOME)
             await cluster.start(number)
@@ -297,9 +299,9 @@ def test_from_one_voter_to_three() -> None:
     run(work())
 
 
-def test_a_single_voter_with_a_learner_commits_as_soon_as_its_disk_is_done() -> None:
+def test_single_voter_with_a_learner_commits_right_after_its_fsync() -> None:
     async def work() -> None:
-        # Between two ticks of the timer lie 125 ms.
+        # Timer ticks are 125 ms apart.
         cluster = Cluster(1, 2, heartbeat_seconds=0.5, election_seconds_min=2.0, election_seconds_max=2.5)
         first = await cluster.start(0)
         await fill(cluster, 1, 10)
@@ -318,7 +320,7 @@ def test_a_single_voter_with_a_learner_commits_as_soon_as_its_disk_is_done() -> 
     run(work())
 
 
-def test_changes_come_one_at_a_time_and_not_before_the_terms_first_commit() -> None:
+def test_membership_changes_are_serialized_and_need_a_commit_in_the_term() -> None:
     async def work(cluster: Cluster) -> None:
         followers = await cluster.followers()
         leader = await cluster.leader()
@@ -332,7 +334,7 @@ def test_changes_come_one_at_a_time_and_not_before_the_terms_first_commit() -> N
             change(leader, Change.ADD, stranger), change(leader, Change.ADD, Member("node-8", "127.0.0.1", 1))
         )
         assert sorted(verdict.committed for verdict in both) == [False, True]
-        # A learner that is not there costs nothing.
+        # An unreachable learner does not block commits.
         for txid in range(1, 50):
             assert (await leader.submit(put(txid, 0, b"%d" % txid))).committed
         assert (await change(leader, Change.REMOVE, stranger)).committed
@@ -340,7 +342,7 @@ def test_changes_come_one_at_a_time_and_not_before_the_terms_first_commit() -> N
     three(work)
 
 
-def test_an_uncommitted_change_is_given_up_with_its_entry() -> None:
+def test_uncommitted_membership_change_is_reverted_with_its_entry() -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.commit(1)
         leader = await cluster.leader()
@@ -362,7 +364,7 @@ def test_an_uncommitted_change_is_given_up_with_its_entry() -> None:
     three(work)
 
 
-def test_a_voter_that_lost_its_disk_may_not_simply_come_back() -> None:
+def test_voter_that_lost_its_disk_cannot_rejoin_directly() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         number = cluster.number_of(follower)
@@ -372,7 +374,7 @@ def test_a_voter_that_lost_its_disk_may_not_simply_come_back() -> None:
         again = await cluster.start(number, joining=True)
         error = await asyncio.wait_for(asyncio.shield(again.lifetime.failed), 10)
         assert "Remove it from the cluster and add it again" in str(error)
-        # That is what helps.
+        # Following the advice in the error message works.
         del cluster.replicas[number]
         leader = await cluster.leader()
         assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
@@ -388,7 +390,7 @@ def test_a_voter_that_lost_its_disk_may_not_simply_come_back() -> None:
     three(work)
 
 
-def test_configurations_as_data() -> None:
+def test_configuration_changes_and_encoding() -> None:
     one, two = Member("a", "h", 1), Member("b", "h", 2, False, True)
     configuration = configuration_of([two, one])
     assert (configuration.voters, configuration.learners) == (["a"], ["b"])
@@ -397,8 +399,8 @@ def test_configurations_as_data() -> None:
     assert isinstance(promoted, Configuration)
     assert promoted.voters == ["a", "b"]
     assert promoted.member("b") == Member("b", "h", 2, True, True, directory=77)
-    assert changed(configuration, Change.ADD, one, "a", (3, 4)) == "a is a member already"
-    assert changed(configuration, Change.PROMOTE, one, "a", (3, 4)) == "a votes already"
+    assert changed(configuration, Change.ADD, one, "a", (3, 4)) == "a is already a member"
+    assert changed(configuration, Change.PROMOTE, one, "a", (3, 4)) == "a is already a voter"
     assert changed(configuration, Change.REMOVE, Member("z", "h", 3), "a", (3, 4)) == "z is not a member"
     added = changed(promoted, Change.ADD, Member("c", "h", 3), "a", (3, 4))
     assert isinstance(added, Configuration)
@@ -451,7 +453,7 @@ def test_a_node_without_a_vote_follows_across_failures() -> None:
         assert max(closed) > 0
         task.cancel()
 
-        # From the middle, with the hash that belongs there; and from where nothing is.
+        # Start in the middle with the correct hash, then with a wrong hash, then at a position that is not retained.
         middle = original[10]
         stream = follow_remote(client, peers, middle[0] + 1, middle[2])
         batch = await anext(stream)
@@ -474,7 +476,7 @@ def copy_of(records: list[tuple[int, int, bytes]], tamper: Callable[[list[tuple[
     return log
 
 
-def test_records_are_taken_only_if_they_continue_the_chain() -> None:
+def test_records_are_accepted_only_if_they_continue_the_hash_chain() -> None:
     async def work() -> None:
         replica = await Cluster(1).start(0, event_segment_bytes=64 << 10, entry_bytes_max=4 << 10)
         for txid in range(1, 8):
@@ -511,11 +513,11 @@ def test_records_are_taken_only_if_they_continue_the_chain() -> None:
     run(work())
 
 
-# ---- the Raft log begins anew ----
+# ---- resetting the Raft log ----
 
 
 @pytest.mark.parametrize("loss", list(Loss))
-def test_a_log_that_begins_anew_is_the_old_or_the_new_one(loss: Loss) -> None:
+def test_raft_log_reset_is_atomic(loss: Loss) -> None:
     for after in range(12):
         for operation in ("create", "write", "synchronize", "synchronize_directory", "remove"):
             disk = SimulatedDisk()
@@ -523,13 +525,13 @@ def test_a_log_that_begins_anew_is_the_old_or_the_new_one(loss: Loss) -> None:
             for index in range(1, 60):
                 log.add(b"\x10" + b"x" * 200, index, 3)
             log.setCurrentTerm(7, "node-2")
-            log.synchronize()
+            log.fsync()
             disk.fail(operation, errno.EIO, after=after)
             try:
                 log.begin_after(1000, 6)
                 disk._failures.clear()
                 log.add(b"\x10next", 1001, 7)
-                log.synchronize()
+                log.fsync()
                 finished = True
             except (NodeFatal, OSError):
                 finished = False
@@ -545,16 +547,19 @@ def test_a_log_that_begins_anew_is_the_old_or_the_new_one(loss: Loss) -> None:
             else:
                 assert (again.first_index, again.last_index) == (1000, 1000)
                 assert again.entry(1000)[2] == 6
-            again.synchronize()
+            again.fsync()
             again.close()
 
 
 class StaleFeed:
-    """Every peer's feed ends at once, where the member has a vote until `heard` feeds were asked for. `is_newest`: whether the peers have
-    a leader who says so too."""
+    """A fake feed client whose feeds end immediately.
 
-    def __init__(self, heard: int, is_newest: bool = True) -> None:
-        self.heard = heard
+    The feeds report the joining member as a voter until `current_after` feeds have been opened. `is_newest` says
+    whether the peers have a leader that confirms their configuration.
+    """
+
+    def __init__(self, current_after: int, is_newest: bool = True) -> None:
+        self.current_after = current_after
         self.is_newest = is_newest
         self.asked: list[str] = []
         self.position = self.open_part = self.raft_index = 0
@@ -576,12 +581,12 @@ class StaleFeed:
         yield FeedCut(1, 1, 0, configuration_of([]), self.is_newest)
 
     async def continue_after(self, cut: object) -> None:
-        if len(self.asked) < self.heard:
+        if len(self.asked) < self.current_after:
             raise StillVoter("it has a vote")
 
 
 @pytest.mark.parametrize("heard", [1, 2, 6, 7])
-def test_a_member_that_joins_asks_others_before_it_believes_that_it_has_a_vote(
+def test_joining_member_asks_several_peers_before_concluding_it_is_a_voter(
     heard: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(catch_up, "RETRY_SECONDS", 0.0)
@@ -596,14 +601,14 @@ def test_a_member_that_joins_asks_others_before_it_believes_that_it_has_a_vote(
         assert len(feed.asked) == 6
 
 
-def test_the_word_of_peers_without_a_leader_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_configuration_from_peers_without_a_leader_is_not_conclusive(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catch_up, "RETRY_SECONDS", 0.0)
-    feed = StaleFeed(heard=50, is_newest=False)
+    feed = StaleFeed(current_after=50, is_newest=False)
     asyncio.run(CatchUp(cast(FeedClient, feed), feed, lambda: True).run())
     assert len(feed.asked) == 50
 
 
-def test_a_member_vouches_for_its_configuration_only_under_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_member_reports_its_configuration_as_newest_only_with_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.agree((await cluster.commit(1)).position)
         assert all(each.feeds.cut().is_newest for each in cluster.replicas.values())
@@ -614,7 +619,7 @@ def test_a_member_vouches_for_its_configuration_only_under_a_leader(monkeypatch:
         await cluster.start(2)
         await cluster.agree((await cluster.commit(2)).position)
         assert alone.feeds.cut().is_newest
-        # An open large transaction holds the cut back: here to before the removal.
+        # An open large transaction holds the feed cut back, in this case to before the removal.
         opened = alone.applier.index
         assert (await change(await cluster.leader(), Change.REMOVE, member_of(cluster, 0))).committed
         await cluster.agree((await cluster.commit(3)).position)

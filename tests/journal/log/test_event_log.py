@@ -1,8 +1,10 @@
-"""The event log: contiguous, chained, readable anywhere, honest about damage.
+"""Tests of the event log: contiguity, hash chain, reads from any position, and corruption detection.
 
-Goal: what was appended reads back the same from any position, also across segments, parts and restarts; after a crash
-the log is a prefix that says where to go on; damage anywhere is named; verify proves the chain. Method: a simulated
-disk, and a list of events as the model.
+Goal: appended events read back unchanged from any position, across segments, parts and restarts. After a crash, the log
+is a prefix of what was written and reports where to resume. Corruption anywhere is reported with its location. `verify`
+checks the hash chain.
+
+Method: a simulated disk, with a list of events as the model.
 """
 
 from __future__ import annotations
@@ -74,7 +76,7 @@ def test_reads_back_from_any_position_and_links_the_chain() -> None:
     assert list(log.read(log.position + 1)) == []
     assert max(log.verify()) == log.position
     assert len(disk.names(DIRECTORY)) > 5
-    log.synchronize()
+    log.fsync()
     disk.crash(Random(0), Loss.EVERYTHING)
     again = opened(disk)
     assert positions(again) == everything
@@ -102,9 +104,7 @@ def test_index_file_may_be_missing_or_damaged() -> None:
     names = [name for name in disk.names(DIRECTORY) if name.endswith(".index")]
     disk.remove(f"{DIRECTORY}/{names[0]}")
     disk.flip(f"{DIRECTORY}/{names[1]}", 9)
-    disk.open(f"{DIRECTORY}/{names[2]}").truncate(
-        0
-    )  # as a power loss leaves it that came before its content was durable
+    disk.open(f"{DIRECTORY}/{names[2]}").truncate(0)  # as after a power loss before the content was durable
     assert positions(opened(disk)) == everything
 
 
@@ -118,7 +118,7 @@ def test_reading_while_appending() -> None:
     assert positions(log, 3) == [(3, 0)]
 
 
-def test_large_event_without_its_end_is_cut_across_segments() -> None:
+def test_incomplete_large_event_is_truncated_across_segments() -> None:
     disk = SimulatedDisk()
     log = opened(disk)
     append(log, 1, 1, 2)
@@ -134,7 +134,7 @@ def test_large_event_without_its_end_is_cut_across_segments() -> None:
     list(opened(disk).verify())
 
 
-def test_the_index_of_a_finished_segment_goes_before_the_segment_is_appended_to_again() -> None:
+def test_segment_index_is_removed_before_the_segment_is_reopened_for_appends() -> None:
     disk = SimulatedDisk()
     log = opened(disk, 2048)
     append(log, 1, 1, 2)
@@ -143,7 +143,7 @@ def test_the_index_of_a_finished_segment_goes_before_the_segment_is_appended_to_
         log.append_part(2, piece, encode_writes(piece.writes))
     assert f"{SEGMENT[:-4]}.index".rsplit("/", 1)[1] in disk.names(DIRECTORY)
     disk.crash(Random(1), Loss.NOTHING)
-    cut = opened(disk, 2048)  # of the event no end is there: its parts go, and all segments but the first
+    cut = opened(disk, 2048)  # drops the incomplete event's parts and all segments but the first
     disk.crash(Random(1), Loss.EVERYTHING)
     assert disk.names(DIRECTORY) == ["events-0000000001.log"]
     assert cut.position == 2
@@ -163,12 +163,12 @@ def test_position_not_retained() -> None:
 
 
 @pytest.mark.parametrize("offset", range(0, 9000, 211))
-def test_a_flipped_bit_anywhere_is_named(offset: int) -> None:
+def test_flipped_bit_anywhere_is_reported_with_its_location(offset: int) -> None:
     disk = SimulatedDisk()
     log = opened(disk, 10_000)
     while log.position < 60:
         append(log, log.position + 1, log.position + 1, size=100)
-    log.synchronize()
+    log.fsync()
     disk.flip(SEGMENT, offset, offset % 8)
     with pytest.raises(CorruptData, match=r"events-\d+\.log at offset \d+"):
         list(opened(disk, 10_000).verify())
@@ -202,10 +202,10 @@ def test_full_disk_and_io_errors() -> None:
         append(log, 1, log.position + 1)
     disk.fail("synchronize", errno.EIO)
     with pytest.raises(NodeFatal, match="cannot synchronize"):
-        log.synchronize()
+        log.fsync()
 
 
-def test_what_cannot_be_written_goes_on_waiting() -> None:
+def test_events_stay_queued_after_a_failed_write() -> None:
     disk = SimulatedDisk()
     log = opened(disk)
     for number in (1, 2, 3):
@@ -218,14 +218,14 @@ def test_what_cannot_be_written_goes_on_waiting() -> None:
     assert [each.position for each in log.read(1)] == [1, 2, 3, 4]
 
 
-def test_nobody_waits_for_all_of_a_large_event() -> None:
+def test_reserve_does_not_wait_for_a_whole_large_event() -> None:
     disk = SimulatedDisk()
     log = opened(disk)
     parts = [event(1, 200, part=part, more=part < 99) for part in range(100)]
     log.append_parts_later(1, ((each, encode_writes(each.writes)) for each in parts))
     while log.reserve(400) and log.open_part == 0:
         pass
-    assert log.open_part == 1  # the segment was full, and one part was written for it
+    assert log.open_part == 1  # the segment was full, so one part was written
     disk.capacity_bytes = 0
     log._has_spare = False
     disk.remove(log._spare)
@@ -237,9 +237,9 @@ def test_nobody_waits_for_all_of_a_large_event() -> None:
     assert positions(opened(disk))[-1] == (2, 0)
 
 
-def test_what_waits_to_be_written_has_its_room() -> None:
+def test_space_is_reserved_for_queued_events() -> None:
     def fill(at_once: bool) -> tuple[int, int]:
-        """Until the disk is full: (events, the most that waited)."""
+        """Append until the disk is full and return (number of events, largest number queued)."""
         log = opened(SimulatedDisk(capacity_bytes=12288))
         count = waited = 0
         while log.reserve(400):
@@ -248,7 +248,7 @@ def test_what_waits_to_be_written_has_its_room() -> None:
             if at_once:
                 log.write_behind()
             waited = max(waited, len(log._behind))
-        log.write_behind()  # NodeFatal if one of them did not fit
+        log.write_behind()  # raises NodeFatal if an event does not fit
         assert log.position == count
         return count, waited
 
@@ -275,7 +275,7 @@ def test_on_a_real_directory(tmp_path: object) -> None:
     st.sampled_from(list(Loss)),
     st.integers(0, 2**16),
 )
-@example(  # a segment was finished, cut, and finished again, and the first index was what the crash left
+@example(  # a segment is finished, truncated and finished again, and the crash leaves its first index
     [
         *[("small", 4), ("large", 2), ("large", 1), ("small", 3), ("small", 5), ("large", 2)],
         *[("crash", 1), ("crash", 1), ("crash", 1), ("crash", 1)],
@@ -301,7 +301,7 @@ def test_a_crash_leaves_a_prefix(steps: list[tuple[str, int]], loss: Loss, seed:
             append_large(log, raft_index, count, chance.randrange(1500))
             ends[raft_index] = log.position
         elif step == "synchronize":
-            assert log.synchronize() == log.raft_index
+            assert log.fsync() == log.raft_index
             durable = log.position
         else:
             disk.crash(chance, loss)
@@ -313,11 +313,11 @@ def test_a_crash_leaves_a_prefix(steps: list[tuple[str, int]], loss: Loss, seed:
         assert sorted({position for position, _ in positions(log)}) == list(range(1, log.position + 1))
 
 
-# ---- compressed records ------------------------------------------------------------------------------------------------
+# ---- compressed records ----
 
 
 def _of_both_kinds(disk: SimulatedDisk, *, compressed: bool) -> EventLog:
-    """Small records and large ones, parts of large events among them."""
+    """Return a log with small records, large records, and parts of large events."""
     log = EventLog(disk, DIRECTORY, segment_bytes=50_000, compressed=compressed)
     for raft_index in range(1, 40):
         if raft_index % 5 == 0:
@@ -327,8 +327,8 @@ def _of_both_kinds(disk: SimulatedDisk, *, compressed: bool) -> EventLog:
     return log
 
 
-def test_compressed_records_say_the_same_in_less_space() -> None:
-    """Positions, LSNs and the hash chain are those of what was compressed, whoever reads it, and whoever goes on writing."""
+def test_compressed_records_have_the_same_content_in_less_space() -> None:
+    """Check that positions, LSNs and hashes do not depend on the compression setting of reader or writer."""
     disks = SimulatedDisk(), SimulatedDisk()
     plain, packed = [_of_both_kinds(disk, compressed=place == 1) for place, disk in enumerate(disks)]
     for log in (plain, packed):
@@ -342,7 +342,7 @@ def test_compressed_records_say_the_same_in_less_space() -> None:
     assert packed.position_near(packed.lsn - 1) <= packed.position
     assert len(disks[1].names(DIRECTORY)) < len(disks[0].names(DIRECTORY)) / 2
     packed.close()
-    for compressed in (False, True):  # either goes on with what the other has left
+    for compressed in (False, True):  # each setting continues a log written with the other
         log = EventLog(disks[1], DIRECTORY, segment_bytes=50_000, compressed=compressed)
         assert (log.position, log.hash) == (plain.position, plain.hash)
         for target in (log, plain):
@@ -353,12 +353,12 @@ def test_compressed_records_say_the_same_in_less_space() -> None:
         log.close()
 
 
-def test_damage_of_a_compressed_record_is_named() -> None:
+def test_corrupt_compressed_record_is_reported() -> None:
     disk = SimulatedDisk()
     log = EventLog(disk, DIRECTORY, segment_bytes=50_000, compressed=True)
     append(log, 1, 1, size=9_000)
     append(log, 2, 2, size=9_000)
-    log.synchronize()
+    log.fsync()
     start = next(iter(log.records(1))).place.offset - 20
     file = disk.open(SEGMENT)
     file.write(bytes([file.read(1, start)[0] ^ 1]), start)
@@ -374,7 +374,7 @@ def test_a_crash_leaves_whole_compressed_records() -> None:
         for raft_index in range(1, 8):
             append(log, raft_index, raft_index, size=chance.randint(10, 20_000))
             if raft_index == 3:
-                log.synchronize()
+                log.fsync()
         disk.crash(chance, Loss.SOME)
         again = EventLog(disk, DIRECTORY, segment_bytes=200_000)
         assert 3 <= again.position <= 7

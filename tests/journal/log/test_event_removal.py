@@ -1,9 +1,11 @@
-"""Old events go, and nothing else does.
+"""Tests of removing old events from the event log.
 
-Goal: the log begins where it was told to, or at an earlier place after a crash, whatever of the removal had reached the disk; what is retained is as
-it was, with the same LSNs; who reads what goes gets that, or IndexError. The journal keeps what it needs itself, and judges as if it had everything.
-Method: a simulated disk that stops the machine before every single operation, with all kinds of losses; a real directory for readers, where
-descriptors are used again.
+Goal: the log starts at the requested place, or at an earlier one after a crash, whichever steps of the removal reached
+the disk. Retained events and their LSNs are unchanged. A reader of events that are being removed gets either those
+events or IndexError. The journal keeps the events it needs, and adjudicates as if it had all of them.
+
+Method: a simulated disk crashes before each single operation, with every kind of data loss. Reader tests use a real
+directory, where file descriptors are reused.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ import pytest
 from journal.errors import NodeFatal
 from journal.event import Outcome
 from journal.log.event_log import EventLog
-from journal.log.lookup import lsn_of, position_after, position_behind
+from journal.log.lookup import lsn_of, position_after, position_at_lsn
 from journal.runtime.host import SystemDisk
 from journal.runtime.replica import TransactionStatus
 from journal.runtime.simulated import Loss, SimulatedDisk
@@ -27,7 +29,7 @@ from tests.journal.log.test_event_log import DIRECTORY, append, append_large, fi
 from tests.journal.runtime.test_replica import started
 
 
-def test_the_log_begins_elsewhere_and_is_the_same_from_there() -> None:
+def test_removal_moves_the_log_start_and_leaves_the_rest_unchanged() -> None:
     disk = SimulatedDisk()
     log = filled(disk)
     everything = positions(log)
@@ -53,7 +55,7 @@ def test_the_log_begins_elsewhere_and_is_the_same_from_there() -> None:
                 ):
                     next(iter(ask(place.position)))  # type: ignore[call-overload]
             with pytest.raises(IndexError):
-                position_behind(found, place.lsn - 1)
+                position_at_lsn(found, place.lsn - 1)
             with pytest.raises(IndexError):
                 position_after(found, place.commit_ts - 1)
             assert position_after(found, place.commit_ts) == place.position + 1
@@ -77,12 +79,12 @@ def test_the_log_begins_with_a_whole_event() -> None:
 
 
 @pytest.mark.parametrize("loss", list(Loss))
-def test_the_machine_stops_before_any_operation(loss: Loss) -> None:
+def test_removal_survives_a_crash_before_any_operation(loss: Loss) -> None:
     chance = Random(7)
     for operations in range(100):
         disk = SimulatedDisk()
         log = filled(disk)
-        log.synchronize()
+        log.fsync()
         everything = positions(log)
         before, place = log.first_position, log.beginnings()[3]
         found: list[SimulatedDisk] = []
@@ -115,14 +117,14 @@ def test_a_disk_that_fails_stops_the_node_and_leaves_no_gap() -> None:
         list(opened(disk).verify())
 
 
-def test_who_reads_what_is_removed(tmp_path: Path) -> None:
+def test_reader_of_removed_events_gets_index_error(tmp_path: Path) -> None:
     log = EventLog(SystemDisk(), str(tmp_path), segment_bytes=4096)
     for position in range(1, 400):
         append(log, position, position, size=100)
     reader = log.read(1)
     assert next(reader).position == 1
     log.remove_before(log.beginnings()[-1])
-    others = [(tmp_path / f"other-{number}").open("wb") for number in range(30)]  # descriptors are given out again
+    others = [(tmp_path / f"other-{number}").open("wb") for number in range(30)]  # reuses the file descriptors
     read = [1]
     with pytest.raises(IndexError, match="is not retained any more"):
         read += [each.position for each in reader]
@@ -133,7 +135,7 @@ def test_who_reads_what_is_removed(tmp_path: Path) -> None:
 
 
 def test_more_readers_than_open_files(tmp_path: Path) -> None:
-    """A file that was not read lately is not closed under somebody's hands."""
+    """Check that the least recently used file is not closed while a reader still uses it."""
     log = EventLog(SystemDisk(), str(tmp_path), segment_bytes=4096)
     for position in range(1, 1200):
         append(log, position, position, size=100)
@@ -146,7 +148,7 @@ def test_more_readers_than_open_files(tmp_path: Path) -> None:
 
 
 def test_the_journal_keeps_what_it_needs() -> None:
-    """After the removal, and after a crash behind it, a proposal on an old snapshot is refused as before."""
+    """Check that a proposal with an old snapshot is still rejected after a removal and a crash."""
     disk = SimulatedDisk()
     settings = dataclasses.replace(SMALL, window_us=100_000, event_segment_bytes=4096)
 
@@ -171,7 +173,7 @@ def test_the_journal_keeps_what_it_needs() -> None:
         replica.lifetime.running = False
         again, _ = await started(simulated(disk), settings)
         assert again.frontier.position == 299
-        # Whether the event behind the snapshot was removed or not, it has left the window.
+        # The first event after each snapshot has left the window, whether or not it was removed.
         for position in (1, 50, place.position - 1, place.position, place.position + 1):
             verdict = await again.submit(put(1000 + position, snapshots[position], b"new"))
             assert verdict.outcome is Outcome.TOO_OLD, position

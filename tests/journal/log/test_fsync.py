@@ -1,6 +1,6 @@
-"""Synchronizers: each reports the end once, in the loop, with the error if there was one.
+"""Tests of the fsync strategies: each reports completion once, on the event loop, with the error if there was one.
 
-Method: the real ones on real files.
+Method: the real implementations on real files.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def test_on_a_simulated_file() -> None:
 
 
 class Counted:
-    """Takes a millisecond's tenth by the test's clock and counts."""
+    """A fake background synchronizer that counts its calls, each of which takes 0.1 ms on the test's clock."""
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
@@ -84,7 +84,7 @@ class Counted:
         return False
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing; there are no resources to release."""
 
 
 class Clock:
@@ -95,28 +95,28 @@ class Clock:
 
 
 class TimedFile:
-    """A file whose synchronization in place takes time."""
+    """A fake file whose inline fsync advances the test's clock."""
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
         self.count = 0
 
-    def synchronize(self) -> None:
+    def fsync(self) -> None:
         self.count += 1
         self.clock.wall += self.clock.synchronize_seconds
 
 
-def test_an_idle_loop_waits_in_place_and_a_busy_one_does_not() -> None:
+def test_idle_loop_fsyncs_inline_and_busy_loop_in_the_background() -> None:
     async def work() -> None:
         clock = Clock()
         background, file = Counted(clock), TimedFile(clock)
         adaptive = AdaptiveSynchronizer(
-            asyncio.get_running_loop(), background, wall=lambda: clock.wall, processor=lambda: clock.processor
+            asyncio.get_running_loop(), background, wall=lambda: clock.wall, cpu_time=lambda: clock.processor
         )
         for _ in range(4 + 64 + 4):
             assert await synchronize(adaptive, file) is None
         assert (background.count, file.count) == (8, 64)
-        # Other work comes: at the next look it is seen, and from then on the disk works in the background.
+        # The loop gets busy. The next probe detects this, and from then on fsync runs in the background.
         clock.busy_share = 0.9
         for _ in range(64 + 20):
             await synchronize(adaptive, file)
@@ -125,27 +125,27 @@ def test_an_idle_loop_waits_in_place_and_a_busy_one_does_not() -> None:
     asyncio.run(work())
 
 
-def test_nobody_waits_in_place_for_a_slow_disk() -> None:
+def test_slow_disk_is_not_fsynced_inline() -> None:
     async def work() -> None:
         clock = Clock()
         clock.synchronize_seconds = 0.005
         background, file = Counted(clock), TimedFile(clock)
         adaptive = AdaptiveSynchronizer(
-            asyncio.get_running_loop(), background, wall=lambda: clock.wall, processor=lambda: clock.processor
+            asyncio.get_running_loop(), background, wall=lambda: clock.wall, cpu_time=lambda: clock.processor
         )
         for _ in range(10):
             await synchronize(adaptive, file)
-        assert file.count == 2  # one after four idle ones, each time
+        assert file.count == 2  # one inline attempt after every four idle background fsyncs
 
     asyncio.run(work())
 
 
-def test_a_failure_in_place_is_told_like_any_other() -> None:
+def test_inline_fsync_failure_is_reported_like_any_other() -> None:
     async def work() -> None:
         clock = Clock()
         file = TimedFile(clock)
         adaptive = AdaptiveSynchronizer(
-            asyncio.get_running_loop(), Counted(clock), wall=lambda: clock.wall, processor=lambda: clock.processor
+            asyncio.get_running_loop(), Counted(clock), wall=lambda: clock.wall, cpu_time=lambda: clock.processor
         )
         for _ in range(5):
             assert await synchronize(adaptive, file) is None
@@ -154,25 +154,25 @@ def test_a_failure_in_place_is_told_like_any_other() -> None:
         def fail() -> None:
             raise failure
 
-        file.synchronize = fail  # type: ignore[method-assign]
+        file.fsync = fail  # type: ignore[method-assign]
         assert await synchronize(adaptive, file) is failure
 
     asyncio.run(work())
 
 
-def test_where_nobody_comes_the_loop_waits_in_place_unless_the_disk_is_slow() -> None:
+def test_fsync_that_may_block_runs_inline_unless_the_disk_is_slow() -> None:
     async def work() -> None:
         clock = Clock()
         clock.busy_share = 0.9
         background, file = Counted(clock), TimedFile(clock)
         adaptive = AdaptiveSynchronizer(
-            asyncio.get_running_loop(), background, wall=lambda: clock.wall, processor=lambda: clock.processor
+            asyncio.get_running_loop(), background, wall=lambda: clock.wall, cpu_time=lambda: clock.processor
         )
         clock.synchronize_seconds = 0.005
         for _ in range(10):
             assert await synchronize(adaptive, file, may_block=True) is None
         assert (background.count, file.count) == (0, 10)
-        assert await synchronize(adaptive, file) is None  # somebody has come
+        assert await synchronize(adaptive, file) is None  # other work has arrived, so it must not block
         assert (background.count, file.count) == (1, 10)
         clock.synchronize_seconds = 0.05
         for _ in range(1 + 64 + 1):

@@ -1,7 +1,9 @@
-"""Places in the event log by LSN and by time.
+"""Tests of event log lookup by LSN and by timestamp.
 
-Goal: an event's LSN is the same wherever and however its log was written; each LSN leads back to its event. Method: the same events in logs that
-differ in their records, their segments and their restarts; the sums of what was encoded are the model.
+Goal: an event's LSN does not depend on where or how its log was written, and each LSN maps back to its event.
+
+Method: the same events are written to logs that differ in records, segments and restarts. The model is the running sum
+of the encoded event sizes.
 """
 
 from __future__ import annotations
@@ -13,13 +15,13 @@ from journal.event import decode_event_head
 from journal.log import event_log, event_segments
 from journal.log.event_log import FIRST_LSN, EventLog, Located
 from journal.log.event_records import EVENT_PREFIX_BYTES, bodies_of
-from journal.log.lookup import lsn_of, position_after, position_behind
+from journal.log.lookup import lsn_of, position_after, position_at_lsn
 from journal.runtime.simulated import SimulatedDisk
 from tests.journal.log.test_event_log import DIRECTORY, append, event, filled, opened
 
 
 def starts(log: EventLog) -> dict[int, int]:
-    """LSNs by position, counted from the encoded events."""
+    """Return the expected LSN of each position, computed from the sizes of the encoded events."""
     lsn, found = FIRST_LSN, {}
     for record in log.records(1):
         for _, body in bodies_of("", record.record):
@@ -32,14 +34,14 @@ def test_each_position_has_an_lsn_that_leads_back_to_it() -> None:
     disk = SimulatedDisk()
     log = filled(disk)
     expected = starts(log)
-    log.synchronize()
+    log.fsync()
     for each in (log, opened(disk)):
         assert {position: lsn_of(each, position) for position in expected} == expected
         assert each.lsn == expected[each.position + 1]
         for position in range(1, each.position + 1):
-            assert position_behind(each, expected[position]) == position
-            assert position_behind(each, expected[position + 1] - 1) == position
-        assert position_behind(each, each.lsn) == position_behind(each, each.lsn + 99) == each.position + 1
+            assert position_at_lsn(each, expected[position]) == position
+            assert position_at_lsn(each, expected[position + 1] - 1) == position
+        assert position_at_lsn(each, each.lsn) == position_at_lsn(each, each.lsn + 99) == each.position + 1
 
 
 def test_lsns_do_not_depend_on_how_the_log_was_written() -> None:
@@ -58,7 +60,7 @@ def test_lsns_do_not_depend_on_how_the_log_was_written() -> None:
     assert starts(one_by_one) == starts(together)
 
 
-def test_a_log_of_before_there_were_lsns_gets_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_without_lsns_in_segment_headers_gets_the_same_lsns(monkeypatch: pytest.MonkeyPatch) -> None:
     disk = SimulatedDisk()
     encode = msgspec.msgpack.encode
 
@@ -71,7 +73,7 @@ def test_a_log_of_before_there_were_lsns_gets_the_same(monkeypatch: pytest.Monke
         patch.setattr(event_log.msgspec.msgpack, "encode", encode_without_lsn)
         log = filled(disk)
     expected = starts(log)
-    log.synchronize()
+    log.fsync()
     for name in disk.names(DIRECTORY):
         if name.endswith(".index"):
             disk.remove(f"{DIRECTORY}/{name}")
@@ -81,7 +83,7 @@ def test_a_log_of_before_there_were_lsns_gets_the_same(monkeypatch: pytest.Monke
     assert lsn_of(again, again.position) == expected[again.position]
 
 
-def test_a_cut_event_leaves_no_trace_in_the_lsns() -> None:
+def test_truncated_event_does_not_affect_lsns() -> None:
     disk = SimulatedDisk()
     log = opened(disk)
     append(log, 1, 1, 2)
@@ -92,7 +94,7 @@ def test_a_cut_event_leaves_no_trace_in_the_lsns() -> None:
     assert opened(disk).lsn == before
 
 
-def test_appended_events_are_told_with_their_lsns() -> None:
+def test_append_callback_receives_events_with_their_lsns() -> None:
     log = opened(SimulatedDisk())
     told: list[Located] = []
     log.on_append = told.extend
@@ -101,7 +103,7 @@ def test_appended_events_are_told_with_their_lsns() -> None:
     assert {item.event.position: item.lsn for item in told} | {5: told[-1].end_lsn} == starts(log)
 
 
-def test_places_by_time() -> None:
+def test_lookup_by_timestamp() -> None:
     log = filled(SimulatedDisk())
     assert [position_after(log, stamp) for stamp in (0, 10, 15, 1999, 2000, 10**9)] == [
         1,

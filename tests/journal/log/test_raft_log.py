@@ -1,8 +1,10 @@
-"""The Raft log on a disk that lies within its rights, and on one that does not.
+"""Tests of the Raft log on a disk that loses unsynced writes, and on one that corrupts data or fails.
 
-Goal: nothing durable is ever lost or changed unnoticed; repetition of appends changes nothing; what is torn is cut and
-what is damaged is named. Method: a simulated disk (`journal.runtime.simulated`) that loses un-synchronized sectors, flips bits
-and refuses writes; a list as the model of the log, with crashes at random points.
+Goal: durable data is never lost or changed undetected. Repeated appends are idempotent. A torn tail is truncated, and
+corruption is reported with its location.
+
+Method: a simulated disk (`journal.runtime.simulated`) loses unsynced sectors, flips bits and fails writes. A list
+serves as the model of the log, with crashes at random points.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ def test_survives_reopening_with_term_and_vote() -> None:
     for index in range(1, 100):
         log.add(b"\x10" + b"x" * index, index, 3)
     log.setCurrentTerm(4, "node-2")
-    log.synchronize()
+    log.fsync()
     assert log.durable_index == 99
     disk.crash(Random(1), Loss.EVERYTHING)
     again = opened(disk)
@@ -53,7 +55,7 @@ def test_entry_larger_than_a_segment() -> None:
     log = opened(disk)
     log.add(b"a" * 20_000, 1, 1)
     log.add(b"b", 2, 1)
-    log.synchronize()
+    log.fsync()
     assert contents(opened(disk)) == [(b"a" * 20_000, 1, 1), (b"b", 2, 1)]
 
 
@@ -63,7 +65,7 @@ def test_on_a_real_directory(tmp_path: object) -> None:
     for index in range(1, 300):
         log.add(b"e%d" % index, index, 1)
         if index % 50 == 0:
-            log.synchronize()
+            log.fsync()
             log.prepare()
     log.close()
     again = RaftLog(SystemDisk(), directory, segment_bytes=8192)
@@ -75,16 +77,16 @@ def test_repeated_append_keeps_acknowledged_entries() -> None:
     log = opened(SimulatedDisk())
     for index in range(1, 11):
         log.add(b"%d" % index, index, 1)
-    log.synchronize()
+    log.fsync()
     before = contents(log)
-    # A repeated message with entries 4 and 5, after which pysyncobj believes the log to end at 5.
+    # Repeat a message with entries 4 and 5, after which pysyncobj believes that the log ends at 5.
     log.deleteEntriesFrom(3)
     assert log[-1][1] == 3
     log.add(b"4", 4, 1)
     log.add(b"5", 5, 1)
     assert log[-1] == (b"5", 5, 1)
     assert len(log) == 5
-    log.settle()
+    log.restore_hidden()
     assert contents(log) == before
     assert not log.dirty
 
@@ -94,14 +96,14 @@ def test_conflicting_append_truncates_also_across_segments_and_restarts() -> Non
     log = opened(disk)
     for index in range(1, 41):
         log.add(b"old%d" % index + b"." * 200, index, 1)
-    log.synchronize()
+    log.fsync()
     log.deleteEntriesFrom(9)
     log.add(b"new10", 10, 2)
-    log.settle()
+    log.restore_hidden()
     expected = [(b"old%d" % index + b"." * 200, index, 1) for index in range(1, 10)] + [(b"new10", 10, 2)]
     assert contents(log) == expected
     log.add(b"new11", 11, 2)
-    log.synchronize()
+    log.fsync()
     disk.crash(Random(1), Loss.EVERYTHING)
     again = opened(disk)
     assert contents(again) == [*expected, (b"new11", 11, 2)]
@@ -114,7 +116,7 @@ def test_compaction_drops_whole_segments_and_keeps_the_rest() -> None:
     for index in range(1, 101):
         log.add(b"x" * 100, index, 1)
     log.setCurrentTerm(7, None)
-    log.synchronize()
+    log.fsync()
     log.compact(60)
     assert 1 < log.first_index <= 60
     first = log.first_index
@@ -141,19 +143,19 @@ def damaged_log() -> SimulatedDisk:
     log = opened(disk, segment_bytes=16384)
     for index in range(1, 21):
         log.add(bytes([index]) * 90, index, 1)
-        log.synchronize()
+        log.fsync()
     return disk
 
 
 @pytest.mark.parametrize("offset", range(0, 2500, 37))
-def test_a_flipped_bit_anywhere_is_named(offset: int) -> None:
+def test_flipped_bit_anywhere_is_reported_with_its_location(offset: int) -> None:
     disk = damaged_log()
     disk.flip(SEGMENT, offset, offset % 8)
     with pytest.raises(CorruptData, match=r"raft-0000000001\.log at offset \d+"):
         opened(disk, segment_bytes=16384)
 
 
-def test_a_bit_flipped_after_opening_is_named_on_reading() -> None:
+def test_bit_flipped_after_opening_is_reported_on_reading() -> None:
     disk = damaged_log()
     log = opened(disk, segment_bytes=16384)
     disk.flip(SEGMENT, 1000)
@@ -161,12 +163,12 @@ def test_a_bit_flipped_after_opening_is_named_on_reading() -> None:
         contents(log)
 
 
-def test_a_missing_segment_is_named() -> None:
+def test_missing_segment_is_reported() -> None:
     disk = SimulatedDisk()
     log = opened(disk)
     for index in range(1, 101):
         log.add(b"x" * 100, index, 1)
-    log.synchronize()
+    log.fsync()
     disk.remove(f"{DIRECTORY}/raft-0000000002.log")
     with pytest.raises(CorruptData, match="is missing"):
         opened(disk)
@@ -183,26 +185,26 @@ def test_newer_format_is_refused() -> None:
     disk = SimulatedDisk()
     log = opened(disk)
     log._write(9, 1, 1, b"from the future")
-    log.synchronize()
+    log.fsync()
     with pytest.raises(UnknownFormat, match="unknown kind 9"):
         opened(disk)
 
 
-def test_full_disk_is_told_beforehand_and_costs_nothing() -> None:
+def test_reserve_reports_a_full_disk_without_losing_data() -> None:
     disk = SimulatedDisk(capacity_bytes=4096 * 2)
     log = opened(disk)
     index = 0
     while log.reserve(100):
         index += 1
         log.add(b"x" * 100, index, 1)
-        log.synchronize()
+        log.fsync()
     assert index >= 30
     assert not log.reserve(100)
     assert len(contents(opened(disk))) == index
     disk.capacity_bytes = None
     assert log.reserve(100)
     log.add(b"more", index + 1, 1)
-    log.synchronize()
+    log.fsync()
 
 
 @pytest.mark.parametrize(("operation", "code"), [("write", errno.EIO), ("write", errno.ENOSPC)])
@@ -215,13 +217,13 @@ def test_failed_write_stops_the_node(operation: str, code: int) -> None:
         log.flush()
 
 
-def test_failed_synchronization_stops_the_node() -> None:
+def test_failed_fsync_stops_the_node() -> None:
     disk = SimulatedDisk()
     log = opened(disk)
     log.add(b"1", 1, 1)
     disk.fail("synchronize", errno.EIO)
     with pytest.raises(NodeFatal, match="cannot synchronize"):
-        log.synchronize()
+        log.fsync()
 
 
 def test_zeros_are_written_ahead_once_for_many_entries() -> None:
@@ -238,7 +240,7 @@ def test_zeros_are_written_ahead_once_for_many_entries() -> None:
         patch.setattr(type(log.file), "write", noted)
         for index in range(1, 601):
             log.add(b"x" * 1000, index, 1)
-            log.synchronize()
+            log.fsync()
     ahead = [length for _, length in written if length > 2000]
     assert [length // 1024 for length in ahead] == [257, 257, 257]  # 600 entries are 600 kB, in three steps of 256 KiB
     assert len(written) == 600
@@ -252,7 +254,7 @@ def test_zeros_ahead_end_with_the_segment() -> None:
     log = opened(disk, segment_bytes=10_000)
     for index in range(1, 30):
         log.add(b"x" * 1000, index, 1)
-        log.synchronize()
+        log.fsync()
     assert [disk.open(f"{DIRECTORY}/raft-{number:010d}.log").size() for number in (1, 2, 3, 4)] == [10_000] * 4
 
 
@@ -261,7 +263,7 @@ def test_spare_segment_is_used() -> None:
     log = opened(disk)
     for index in range(1, 60):
         log.add(b"x" * 100, index, 1)
-        log.synchronize()
+        log.fsync()
         log.prepare()
     assert len(contents(opened(disk))) == 59
 
@@ -310,15 +312,15 @@ def test_against_a_list_with_crashes(given: list[tuple[str, int]], loss: Loss) -
                 log.add(*model[-1])
             else:
                 log.add(*model[start])
-            log.settle()
+            log.restore_hidden()
         elif operation == "synchronize":
-            log.synchronize()
+            log.fsync()
             durable = len(model)
         elif operation == "vote":
             term += argument
             vote = f"node-{argument}"
             log.setCurrentTerm(term, vote)
-            log.synchronize()
+            log.fsync()
             durable = len(model)
         elif operation == "compact":
             log.compact(min(durable, len(model) - argument))
@@ -330,7 +332,7 @@ def test_against_a_list_with_crashes(given: list[tuple[str, int]], loss: Loss) -
             log = opened(disk, segment_bytes=2048)
             survived = contents(log)
             first = log.first_index
-            # What a crash leaves is a state that the log went through since the last synchronization.
+            # A crash leaves one of the states that the log has been in since the last fsync.
             found = (model[: first - 1] + survived, log.getCurrentTerm(), log.getVotedForNodeId())
             assert found in states
             model, _, vote = found
@@ -347,13 +349,13 @@ def test_against_a_list_with_crashes(given: list[tuple[str, int]], loss: Loss) -
 
 @pytest.mark.parametrize("restarts", [0, 1, 3])
 def test_the_first_records_after_a_restart_may_be_torn(restarts: int) -> None:
-    """Also so that a later sector of them survives and the first does not."""
+    """Check torn writes, including those where a later sector survives and the first does not."""
     for seed in range(60):
         disk = SimulatedDisk()
         log = opened(disk)
         for index in range(1, 11):
             log.add(b"a" * 60, index, 1)
-            log.synchronize()
+            log.fsync()
         for _ in range(restarts):
             log = opened(disk)
         for index in range(11, 31):

@@ -1,7 +1,11 @@
-"""journal.proposals.fairness: the leader's own proposals for contended rows wait until they are as old as the others'.
+"""Tests of `journal.proposals.fairness`, which delays the leader's own proposals for contended rows.
 
-Goal: what is contended, for how long and what is held is as the module says, and nothing is lost or answered twice whatever happens to
-the leader meanwhile. Method: a loop whose time is set by hand; replicas over loopback, the leader's fairness made to hold.
+Such a proposal is held until its snapshot is as old as those of proposals forwarded by other members.
+
+Goal: keys count as contended, and proposals are held, under the conditions and for the times that the module documents.
+No proposal is lost or answered twice, whatever happens to the leader in the meantime.
+
+Method: an event loop with a manual clock; and replicas over loopback, with the leader forced to hold a proposal.
 """
 
 from __future__ import annotations
@@ -16,11 +20,11 @@ from journal.proposals.fairness import CONTENDED_SECONDS, HELD_MAX, HOLD_SECONDS
 from journal.proposals.pending import Waiting
 from tests.journal.cluster import PREFIX, Cluster, put, three
 
-HOT = PREFIX + b"hot"
+CONTENDED_KEY = PREFIX + b"hot"
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """Time passes by hand."""
+    """An event loop whose clock is advanced manually."""
 
     def __init__(self) -> None:
         self.seconds = 100.0
@@ -48,23 +52,23 @@ def proposal(loop: Loop, age_ms: float, name: bytes = b"hot", txid: int = 1) -> 
 
 
 def holds(each: Fairness, asked: Proposal) -> bool:
-    return bool(each.contended) and each.holds(Waiting(encode_proposal(asked), asked, None), asked)
+    return bool(each.contended) and each.try_delay(Waiting(encode_proposal(asked), asked, None), asked)
 
 
 def contended(loop: Loop, released: list[Waiting], *ages_ms: float) -> Fairness:
     each = Fairness(loop, loop.now_us, released.append)
-    each.decided(Verdict(Outcome.CONFLICT, key=HOT))
+    each.decided(Verdict(Outcome.CONFLICT, key=CONTENDED_KEY))
     for age_ms in ages_ms:
         each.forwarded(proposal(loop, age_ms))
     return each
 
 
-def test_held_until_as_old_as_the_others(loop: Loop) -> None:
+def test_proposal_is_held_until_as_old_as_forwarded_ones(loop: Loop) -> None:
     released: list[Waiting] = []
     each = contended(loop, released, 20, 30, 40, 5000, 25)
     assert not holds(each, proposal(loop, 10, b"cold"))
     assert not holds(each, proposal(loop, 30))
-    assert not holds(each, Proposal(9, loop.now_us(), [(HOT, b"", 0)], fragments=2))
+    assert not holds(each, Proposal(9, loop.now_us(), [(CONTENDED_KEY, b"", 0)], fragments=2))
     assert holds(each, proposal(loop, 10))
     loop.pass_time(0.019)
     assert not released
@@ -74,21 +78,21 @@ def test_held_until_as_old_as_the_others(loop: Loop) -> None:
     loop.close()
 
 
-def test_nothing_is_held_without_a_loss_of_others(loop: Loop) -> None:
+def test_nothing_is_held_unless_forwarded_proposals_conflict(loop: Loop) -> None:
     each = Fairness(loop, loop.now_us, lambda waiting: None)
     for outcome in Outcome:
         if outcome is not Outcome.CONFLICT:
-            each.decided(Verdict(outcome, key=HOT))
+            each.decided(Verdict(outcome, key=CONTENDED_KEY))
     assert not each.contended
     each = contended(loop, [], 30, 30)
-    assert not holds(each, proposal(loop, 0))  # too few to tell
+    assert not holds(each, proposal(loop, 0))  # too few samples
     each = contended(loop, [], 30, 30, 30)
     assert holds(each, proposal(loop, 0))
     loop.pass_time(CONTENDED_SECONDS)
     assert not holds(each, proposal(loop, 0))
     assert not each.contended
-    each.decided(Verdict(Outcome.CONFLICT, key=HOT))
-    assert not holds(each, proposal(loop, 0))  # what was long ago does not count
+    each.decided(Verdict(Outcome.CONFLICT, key=CONTENDED_KEY))
+    assert not holds(each, proposal(loop, 0))  # old samples do not count
     loop.close()
 
 
@@ -100,8 +104,8 @@ def test_bounds(loop: Loop, monkeypatch: pytest.MonkeyPatch) -> None:
         each.decided(Verdict(Outcome.CONFLICT, key=b"%d" % number))
     assert list(each.contended) == [b"0", b"1", b"2"]
     each.decided(Verdict(Outcome.CONFLICT, key=b"0"))
-    each.decided(Verdict(Outcome.CONFLICT, key=HOT))
-    assert list(each.contended) == [b"2", b"0", HOT]
+    each.decided(Verdict(Outcome.CONFLICT, key=CONTENDED_KEY))
+    assert list(each.contended) == [b"2", b"0", CONTENDED_KEY]
     held = [holds(each, proposal(loop, 0, txid=number)) for number in range(HELD_MAX + 1)]
     assert held == [True] * HELD_MAX + [False]
     loop.pass_time(HOLD_SECONDS_MAX + 0.001)
@@ -123,7 +127,7 @@ def test_release_keeps_the_order(loop: Loop) -> None:
     loop.close()
 
 
-def test_what_waits_at_a_deposed_leader_waits_for_the_next_one_however_briefly_it_led() -> None:
+def test_queued_proposal_survives_a_brief_leadership() -> None:
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
         answers: list[Verdict] = []
@@ -131,7 +135,7 @@ def test_what_waits_at_a_deposed_leader_waits_for_the_next_one_however_briefly_i
         leader.propose(put(leader.transaction_ids.next(), leader.frontier.commit_ts, b"one"), answers.append)
         leader.consensus._step_down()
         assert leader.leader_name is None
-        leader.queue.redirect()  # as its timer does, which may not have seen it lead
+        leader.queue.redirect()  # as its timer does, possibly without having seen it lead
         assert len(leader.queue.waiting) == 1
         for _ in range(400):
             if answers:
@@ -143,7 +147,7 @@ def test_what_waits_at_a_deposed_leader_waits_for_the_next_one_however_briefly_i
 
 
 @pytest.mark.parametrize("ending", ["stop", "deposed"])
-def test_what_is_held_is_answered_once(ending: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_held_proposal_is_answered_once(ending: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fairness, "HOLD_SECONDS_MAX", 30.0)
 
     async def work(cluster: Cluster) -> None:
@@ -155,7 +159,7 @@ def test_what_is_held_is_answered_once(ending: str, monkeypatch: pytest.MonkeyPa
         assert not leader.queue.fairness.contended
         lost = await follower.submit(put(follower.transaction_ids.next(), begun, b"hot"))
         assert lost.outcome is Outcome.CONFLICT
-        assert list(leader.queue.fairness.contended) == [HOT]
+        assert list(leader.queue.fairness.contended) == [CONTENDED_KEY]
         answers: list[Verdict] = []
         proposed = put(leader.transaction_ids.next(), leader.frontier.commit_ts, b"hot")
         old = put(1, leader.clock.present_us - 100_000_000, b"hot")

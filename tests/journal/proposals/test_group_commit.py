@@ -1,4 +1,4 @@
-"""journal.proposals.group_commit: when a block waits for more proposals."""
+"""Tests of `journal.proposals.group_commit`, which decides when a batch waits for more proposals."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.journal.cluster import SMALL, put, run, simulated
 
 
 class Seconds:
-    """A clock that is set by hand."""
+    """A manually advanced clock."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -21,18 +21,18 @@ class Seconds:
         return self.now
 
     def work(self, seconds: float) -> None:
-        """The loop does something else."""
+        """Simulate the event loop doing other work for `seconds`."""
         self.now += seconds
 
 
 def seen(gathering: GroupCommit, committing: int) -> None:
-    """A block went to the disk and is durable."""
+    """Record that a batch was written and is durable."""
     gathering.ordered()
     gathering.synchronized(committing)
 
 
 def waits(gathering: GroupCommit, count: int) -> bool:
-    """At a node that is alone, where nothing is ever in flight between two synchronizations."""
+    """Check whether a batch waits on a single node, where nothing is in flight between two fsyncs."""
     return bool(gathering.waits(count, False))
 
 
@@ -44,7 +44,7 @@ def test_a_single_client_never_waits() -> None:
     assert gathering.concurrent == 1
 
 
-def test_a_block_waits_for_most_of_those_who_commit() -> None:
+def test_batch_waits_for_most_concurrent_committers() -> None:
     seconds = Seconds()
     gathering = GroupCommit(seconds)
     seen(gathering, 8)
@@ -54,7 +54,7 @@ def test_a_block_waits_for_most_of_those_who_commit() -> None:
     assert not waits(gathering, 6)
 
 
-def test_it_goes_when_the_loop_has_nothing_else_to_do() -> None:
+def test_batch_is_sent_when_the_loop_is_idle() -> None:
     seconds = Seconds()
     gathering = GroupCommit(seconds)
     seen(gathering, 8)
@@ -63,7 +63,7 @@ def test_it_goes_when_the_loop_has_nothing_else_to_do() -> None:
     assert not waits(gathering, 2)
 
 
-def test_it_goes_after_a_bounded_time() -> None:
+def test_batch_is_sent_after_a_bounded_time() -> None:
     seconds = Seconds()
     gathering = GroupCommit(seconds)
     seen(gathering, 8)
@@ -75,7 +75,7 @@ def test_it_goes_after_a_bounded_time() -> None:
     assert turns == 20
 
 
-def test_each_block_waits_anew() -> None:
+def test_wait_restarts_for_each_batch() -> None:
     seconds = Seconds()
     gathering = GroupCommit(seconds)
     seen(gathering, 8)
@@ -85,7 +85,7 @@ def test_each_block_waits_anew() -> None:
     assert waits(gathering, 2)
 
 
-def test_it_forgets_clients_that_have_left() -> None:
+def test_concurrency_estimate_decays_after_clients_leave() -> None:
     gathering = GroupCommit(Seconds())
     seen(gathering, 32)
     for _ in range(100):
@@ -93,7 +93,7 @@ def test_it_forgets_clients_that_have_left() -> None:
     assert not waits(gathering, 1)
 
 
-def test_with_other_members_near_it_waits_for_the_block_on_its_way() -> None:
+def test_batch_waits_for_the_one_in_flight_when_peer_latency_is_low() -> None:
     seconds = Seconds()
     gathering = GroupCommit(seconds)
     for _ in range(50):
@@ -111,7 +111,7 @@ def test_with_other_members_near_it_waits_for_the_block_on_its_way() -> None:
     assert gathering.waits(3, True) == Wait.NO
 
 
-def test_with_other_members_far_away_it_does_not() -> None:
+def test_batch_does_not_wait_for_the_one_in_flight_when_peer_latency_is_high() -> None:
     seconds = Seconds()
     gathering = GroupCommit(seconds)
     for _ in range(50):
@@ -122,8 +122,8 @@ def test_with_other_members_far_away_it_does_not() -> None:
     assert gathering.waits(2, True) == Wait.NO
 
 
-class Patient(GroupCommit):
-    """Lets one block go, and waits for ever with the next."""
+class StallingGroupCommit(GroupCommit):
+    """A policy that sends the first batch immediately and delays the next one forever."""
 
     def waits(self, count: int, in_flight: bool) -> Wait:
         return Wait.REST if self.blocks else Wait.NO
@@ -134,16 +134,16 @@ class Patient(GroupCommit):
     blocks = 0
 
 
-def test_who_gathers_does_not_keep_those_waiting_whose_block_is_durable() -> None:
+def test_waiting_batch_does_not_delay_verdicts_of_a_durable_batch() -> None:
     async def work() -> None:
         replica = Replica(simulated(SimulatedDisk()), SMALL)
         await replica.start()
-        replica.queue.group_commit = Patient()
+        replica.queue.group_commit = StallingGroupCommit()
         loop = asyncio.get_running_loop()
         first: asyncio.Future[Verdict] = loop.create_future()
         second: asyncio.Future[Verdict] = loop.create_future()
         replica.propose(put(1, 0, b"a"), first.set_result)
-        loop.call_soon(replica.propose, put(2, 0, b"b"), second.set_result)  # while the disk works on the first
+        loop.call_soon(replica.propose, put(2, 0, b"b"), second.set_result)  # while the first is being fsynced
         assert (await asyncio.wait_for(first, 5)).committed
         assert not second.done()
         replica.queue.group_commit = None
@@ -153,7 +153,7 @@ def test_who_gathers_does_not_keep_those_waiting_whose_block_is_durable() -> Non
     run(work())
 
 
-def test_a_simulated_disk_has_none() -> None:
+def test_simulated_disk_has_no_group_commit_policy() -> None:
     disk = SimulatedDisk()
     disk.make_directory("d")
     assert group_commit_for(disk.open("d/f", create=True)) is None

@@ -1,7 +1,10 @@
-"""The proposal queue, without anything that drives it.
+"""Tests of the proposal queue in isolation from the Raft driver.
 
-Goal: its count of bytes, by which it is bounded, is that of what waits, whatever has happened; and each proposal is either ordered once or
-refused once. Method: random steps on the queue of a replica whose driver believes that the disk works, against a list of what was added.
+Goal: the byte count that bounds the queue always equals the size of the waiting proposals. Each proposal is either
+ordered once or rejected once.
+
+Method: random operations on the queue of a replica whose driver believes that an fsync is in progress, compared with a
+list of the added proposals.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ def test_bytes_and_verdicts(seed: int) -> None:
             queue.add(Waiting(encode_proposal(proposal), proposal, lambda verdict: refused.append(txid), origin))
 
         def order() -> None:
-            queue.turn_bytes = 0
+            queue.iteration_bytes = 0
             if queue.next_entry() is not None:
                 index = replica.log.last_index + len(ordered) + 1
                 queue.on_ordered(index, 1)

@@ -1,6 +1,7 @@
-"""Ids of transactions: never the same twice, whatever becomes of the clock, the journal and the disk.
+"""Tests that transaction ids are never reused, whatever happens to the clock, the journal and the disk.
 
-Method: the mark's file on a simulated disk, torn and damaged; lives of a node with a clock that goes back between them.
+Method: the high-water mark file on a simulated disk, torn and corrupted; and node restarts between which the clock goes
+backward.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ def test_ids_increase_and_fit_63_bits() -> None:
     st.integers(0, 2**32),
 )
 def test_no_id_is_used_again_after_a_crash(lives: list[tuple[int, list[int], Loss]], seed: int) -> None:
-    """Single ids (0), and blocks of so many, of which the first and the last stand for all: ids only increase."""
+    """Check that single ids (count 0) and blocks of ids, represented by their first and last, only increase."""
     disk, wall, chance = disk_with_directory(), Wall(), Random(seed)
     used: list[int] = []
     for clock_us, counts, loss in lives:
@@ -68,7 +69,7 @@ def test_no_id_is_used_again_after_a_crash(lives: list[tuple[int, list[int], Los
     assert used == sorted(set(used))
 
 
-def test_a_torn_mark_leaves_the_one_before() -> None:
+def test_torn_mark_falls_back_to_the_previous_one() -> None:
     disk = disk_with_directory()
     mark = IdMark(disk, "/j")
     mark.write(1_000)

@@ -1,7 +1,10 @@
-"""`Replica.resolve`: what became of a transaction, asked of any member.
+"""Tests of `Replica.resolve`, which returns the status of a transaction on any member.
 
-Goal: COMMITTED and ABORTED are never wrong, whatever is still on its way; who cannot know says UNKNOWN. Method: single replicas on a
-simulated disk, with restarts, short windows and a removed past; three over loopback, one of which is cut off.
+Goal: COMMITTED and ABORTED are never wrong, whatever proposals are still in flight. A member that cannot determine the
+status returns UNKNOWN.
+
+Method: single replicas on a simulated disk, with restarts, short windows and removed events; and three replicas over
+loopback, one of which is partitioned.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ MINUTE_US = 60_000_000
 
 
 class MovableClock(SystemClock):
-    """The host's clock, set forward by hand."""
+    """The host's clock plus a manually set offset."""
 
     def __init__(self) -> None:
         self.ahead_us = 0
@@ -51,14 +54,14 @@ async def commit(replica: Replica, txid: int, key: bytes = b"k") -> int:
     return verdict.commit_ts
 
 
-def test_what_has_committed_and_what_has_not() -> None:
+def test_status_of_committed_unused_and_invalid_ids() -> None:
     async def work() -> None:
         replica = await alone(SimulatedDisk())
         committed, never = replica.transaction_ids.next(), replica.transaction_ids.next()
         await commit(replica, committed)
         position = replica.frontier.position
         assert await replica.resolve(committed) is COMMITTED
-        assert replica.frontier.position == position  # to ask for what is known changes nothing
+        assert replica.frontier.position == position  # resolving a known transaction writes no event
         assert await replica.resolve(never) is ABORTED
         assert await replica.resolve(0) is UNKNOWN
         assert await replica.resolve(-5) is UNKNOWN
@@ -70,7 +73,7 @@ def test_what_has_committed_and_what_has_not() -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
-def test_what_was_said_to_have_aborted_never_commits(restarts: bool) -> None:
+def test_transaction_reported_as_aborted_never_commits(restarts: bool) -> None:
     async def work() -> None:
         disk = SimulatedDisk()
         replica = await alone(disk)
@@ -89,7 +92,7 @@ def test_what_was_said_to_have_aborted_never_commits(restarts: bool) -> None:
     run(work())
 
 
-def test_a_large_transaction_that_was_given_up() -> None:
+def test_large_transaction_reported_as_aborted_never_commits() -> None:
     async def work() -> None:
         replica = await alone(SimulatedDisk(), entry_bytes_max=4 << 10)
         late = put(replica.transaction_ids.next(), replica.frontier.commit_ts, *[b"%d" % each for each in range(900)])
@@ -100,7 +103,7 @@ def test_a_large_transaction_that_was_given_up() -> None:
     run(work())
 
 
-def test_what_waits_here_is_in_progress() -> None:
+def test_locally_queued_transaction_is_pending() -> None:
     async def work() -> None:
         replica = await alone(SimulatedDisk())
         txid = replica.transaction_ids.next()
@@ -114,8 +117,12 @@ def test_what_waits_here_is_in_progress() -> None:
     run(work())
 
 
-def test_beyond_the_window_the_event_log_knows() -> None:
-    """Long after, and after a restart. A transaction whose snapshot has moved on may commit as late as it likes, unless somebody was told that it has not."""
+def test_status_beyond_the_window_comes_from_the_event_log() -> None:
+    """Check the status long after the commit and after a restart.
+
+    A transaction whose snapshot has advanced may commit arbitrarily late, unless it has already been reported as
+    aborted.
+    """
 
     async def work() -> None:
         disk, clock = SimulatedDisk(), MovableClock()
@@ -133,7 +140,7 @@ def test_beyond_the_window_the_event_log_knows() -> None:
         position, snapshot = replica.frontier.position, replica.frontier.commit_ts
         assert await replica.resolve(committed) is COMMITTED
         assert await replica.resolve(late) is COMMITTED
-        assert replica.frontier.position == position  # to ask for what is known changes nothing
+        assert replica.frontier.position == position  # resolving a known transaction writes no event
         assert await replica.resolve(never) is ABORTED
         assert (await replica.submit(put(never, snapshot, b"x"))).outcome is Outcome.GIVEN_UP
         assert (await replica.submit(put(never, 0, b"x"))).outcome is Outcome.TOO_OLD
@@ -142,7 +149,7 @@ def test_beyond_the_window_the_event_log_knows() -> None:
     run(work())
 
 
-def test_what_is_not_retained_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_is_unknown_if_events_are_not_retained(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
         replica = await alone(SimulatedDisk())
         txid = replica.transaction_ids.next()
@@ -154,7 +161,7 @@ def test_what_is_not_retained_is_unknown(monkeypatch: pytest.MonkeyPatch) -> Non
     run(work())
 
 
-def test_every_member_can_be_asked_and_a_minority_does_not_know() -> None:
+def test_any_member_resolves_and_a_minority_returns_unknown() -> None:
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
         follower, cut_off = await cluster.followers()
@@ -166,7 +173,7 @@ def test_every_member_can_be_asked_and_a_minority_does_not_know() -> None:
         undecided, late = (put(leader.transaction_ids.next(), leader.frontier.commit_ts, name) for name in (b"a", b"b"))
         cluster.partition(cluster.number_of(cut_off))
         assert await cut_off.resolve(undecided.txid) is UNKNOWN
-        assert await cut_off.resolve(committed) is COMMITTED  # what is here has committed
+        assert await cut_off.resolve(committed) is COMMITTED  # a locally applied commit is final
         assert (await leader.submit(undecided)).committed
         assert await follower.resolve(undecided.txid) is COMMITTED
         assert await follower.resolve(late.txid) is ABORTED
@@ -185,9 +192,12 @@ def test_every_member_can_be_asked_and_a_minority_does_not_know() -> None:
     three(work, read_timeout_seconds=0.5)
 
 
-def test_a_proposal_that_a_paused_leader_still_has() -> None:
-    """The leader has ordered it and is cut off before anybody else has it: whoever asks the others hears that it has aborted, and
-    so it is when the old leader is back, whose entry is replaced."""
+def test_proposal_held_by_a_partitioned_leader_is_aborted() -> None:
+    """Check a proposal that the leader orders but cannot replicate because it is partitioned.
+
+    The other members report it as aborted. That remains true when the old leader returns, because its entry is
+    replaced.
+    """
 
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
@@ -208,8 +218,8 @@ def test_a_proposal_that_a_paused_leader_still_has() -> None:
     three(work)
 
 
-def test_what_was_given_up_elsewhere_is_not_in_progress_where_it_was_proposed() -> None:
-    """Its proposal is lost on the way to the leader, so its own node waits for a verdict; another one was asked meanwhile."""
+def test_transaction_aborted_elsewhere_is_not_pending_at_its_proposer() -> None:
+    """Lose the proposal on its way to the leader, and resolve it there while the proposer still waits."""
 
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
@@ -225,11 +235,11 @@ def test_what_was_given_up_elsewhere_is_not_in_progress_where_it_was_proposed() 
         assert await leader.resolve(lost.txid) is ABORTED
         assert follower.queue.is_pending(lost.txid)
         assert await follower.resolve(lost.txid) is ABORTED
-        # Who cannot ask the others knows what it has, and that it waits for the rest.
+        # A partitioned member still reports its own undecided proposals as pending.
         cluster.partition(cluster.number_of(follower))
         other = put(follower.transaction_ids.next(), follower.frontier.commit_ts, b"other")
         follower.forwarder.propose(other.txid, b"", lambda verdict: None)
-        follower.forwarder._parcels.clear()
+        follower.forwarder._outbox.clear()
         assert await follower.resolve(other.txid) is PENDING
         cluster.heal()
         await follower.stop()
@@ -239,8 +249,8 @@ def test_what_was_given_up_elsewhere_is_not_in_progress_where_it_was_proposed() 
     three(work, drain_seconds=0.1, read_timeout_seconds=0.2)
 
 
-def test_many_questions_read_the_log_once() -> None:
-    """After a restart, when the adjudicator has forgotten all."""
+def test_many_lookups_read_the_log_once() -> None:
+    """Resolve transactions after a restart, when the adjudicator's state is empty."""
 
     async def work() -> None:
         disk = SimulatedDisk()
@@ -260,10 +270,10 @@ def test_many_questions_read_the_log_once() -> None:
 
         ids._read = counted
         assert await replica.resolve(never) is ABORTED
-        assert len(spans) == 2  # in slices
+        assert len(spans) == 2  # read in slices
         answers = await asyncio.gather(*[replica.resolve(txid) for txid in reversed(committed)])
         assert set(answers) == {COMMITTED}
-        assert len(spans) <= 3  # the question that was decided is an event of its own
+        assert len(spans) <= 3  # the abort decided above is an event of its own
         await replica.stop()
 
     run(work())

@@ -1,6 +1,7 @@
-"""Who hears of a commit at once, who soon, and who with the next heartbeat.
+"""Tests of when the leader notifies a follower of a commit: immediately, after a short delay, or with a heartbeat.
 
-Method: the decision by itself; then three replicas over loopback, in which a follower's clients must not wait for a heartbeat.
+Method: first the decision logic alone; then three replicas over loopback, where a follower's clients must not wait for
+a heartbeat.
 """
 
 from __future__ import annotations
@@ -25,35 +26,37 @@ from tests.simulation.loop import SimulatedLoop
 from tests.stopwatch import stopwatch
 
 
-class Told:
-    """A leader's consensus, as far as news go: whom it has told until where."""
+class FakeConsensus:
+    """A fake of the leader's consensus that records the commit index last sent to each peer."""
 
     def __init__(self) -> None:
         self.committed_index = 1
         self.witnesses = {"witness"}
         self.told = {"idle": 0, "busy": 0}
 
-    def lacks_news(self, index: int) -> bool:
+    def has_unsent_updates(self, index: int) -> bool:
         return min(self.told.values()) < index
 
 
-def test_each_is_waited_for_as_long_as_it_may_take() -> None:
-    """A witness's blocks wait longer than an idle follower's news; neither costs the leader a turn before its time."""
+def test_notification_is_sent_at_the_earliest_deadline() -> None:
+    """Check that a witness's longer delay does not postpone a follower's, and that no timer fires early."""
 
     async def work() -> None:
         announced: list[float] = []
-        news = CommitNotification(asyncio.get_running_loop(), Told(), lambda: announced.append(time.monotonic()))
+        news = CommitNotification(
+            asyncio.get_running_loop(), FakeConsensus(), lambda: announced.append(time.monotonic())
+        )
         began = time.monotonic()
-        news.waits(0.05)
-        news.waits(0.04)
-        news.waits(0.08)
+        news.schedule(0.05)
+        news.schedule(0.04)
+        news.schedule(0.08)
         await asyncio.sleep(0.02)
         assert not announced
         while not announced:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         assert announced[0] - began >= 0.039
-        news.told()
-        news.waits(1.0)
+        news.end_round()
+        news.schedule(1.0)
         assert not news.is_awaited_by("idle", 0)
         while len(announced) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
@@ -62,15 +65,15 @@ def test_each_is_waited_for_as_long_as_it_may_take() -> None:
     run(work())
 
 
-def test_a_wait_that_is_nearly_over_when_it_begins() -> None:
-    """uvloop makes no timer of it, but a callback for its next turn."""
+def test_very_short_delay_notifies_once() -> None:
+    """Check a delay so short that uvloop schedules a callback for its next iteration instead of a timer."""
 
     async def work() -> None:
         announced: list[int] = []
-        news = CommitNotification(asyncio.get_running_loop(), Told(), lambda: announced.append(1))
-        news.waits(0.0001)
-        news.waits(0.05)
-        news.waits(0.00005)
+        news = CommitNotification(asyncio.get_running_loop(), FakeConsensus(), lambda: announced.append(1))
+        news.schedule(0.0001)
+        news.schedule(0.05)
+        news.schedule(0.00005)
         for _ in range(3):
             await asyncio.sleep(0.001)
         assert announced == [1]
@@ -78,17 +81,17 @@ def test_a_wait_that_is_nearly_over_when_it_begins() -> None:
     uvloop.run(work())
 
 
-def test_at_once_soon_or_with_a_heartbeat() -> None:
+def test_notification_is_immediate_delayed_or_left_to_the_heartbeat() -> None:
     async def work() -> None:
         announced: list[float] = []
-        consensus = Told()
+        consensus = FakeConsensus()
         news = CommitNotification(asyncio.get_running_loop(), consensus, lambda: announced.append(time.monotonic()))
         began = time.monotonic()
         assert not news.is_awaited_by("witness", 0)
         assert not news.is_awaited_by("idle", 0)
         assert not news.is_awaited_by("idle", 0)
-        news.works("busy")
-        news.works("busy")
+        news.mark_active("busy")
+        news.mark_active("busy")
         assert len(announced) == 1
         assert news.is_awaited_by("busy", 0)
         while len(announced) < 2:  # noqa: ASYNC110
@@ -97,7 +100,7 @@ def test_at_once_soon_or_with_a_heartbeat() -> None:
         assert news.is_awaited_by("idle", 0)
         assert not news.is_awaited_by("idle", 1)
         assert not news.is_awaited_by("witness", 0)
-        news.told()
+        news.end_round()
         assert not news.is_awaited_by("idle", 0)
         news.stop()
         await asyncio.sleep(0.02)
@@ -106,12 +109,12 @@ def test_at_once_soon_or_with_a_heartbeat() -> None:
     run(work())
 
 
-def test_who_has_heard_meanwhile_is_not_told_again() -> None:
-    """What goes out with the next entries costs no message of its own; what comes after them has as long again."""
+def test_peer_that_already_has_the_commit_index_is_not_notified_again() -> None:
+    """Check that a commit index sent with entries needs no extra message and restarts the delay."""
 
     async def work() -> None:
         announced: list[float] = []
-        consensus = Told()
+        consensus = FakeConsensus()
         consensus.told = {"idle": 0}
         news = CommitNotification(loop, consensus, lambda: announced.append(loop.time()))
         assert not news.is_awaited_by("idle", 0)
@@ -123,7 +126,7 @@ def test_who_has_heard_meanwhile_is_not_told_again() -> None:
         assert announced == [pytest.approx(0.010)]
         assert news.is_awaited_by("idle", 1)
         consensus.told = {"idle": 2}
-        news.told()
+        news.end_round()
         await asyncio.sleep(0.02)
         assert len(announced) == 1
 
@@ -132,8 +135,8 @@ def test_who_has_heard_meanwhile_is_not_told_again() -> None:
     loop.close()
 
 
-def test_nobody_waits_for_a_heartbeat() -> None:
-    """Heartbeats are half a second apart, and everything is there long before."""
+def test_commits_and_reads_do_not_wait_for_a_heartbeat() -> None:
+    """Check that commits and reads finish well within the heartbeat interval of half a second."""
 
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
@@ -142,10 +145,10 @@ def test_nobody_waits_for_a_heartbeat() -> None:
         await asyncio.sleep(1.2)
         elapsed = stopwatch()
         for txid in range(2, 12):
-            # Of the leader's own clients a follower hears without being asked, ...
+            # A follower learns of commits by the leader's clients without asking.
             last = await leader.submit(put(txid, leader.frontier.commit_ts, b"%d" % txid))
             await followers[0].applier.reached(last.position)
-            # ... and its own clients hear of theirs, and read what is newest.
+            # A follower's own clients receive their verdicts and read the newest data.
             last = await followers[1].submit(put(txid + 100, followers[1].frontier.commit_ts, b"a%d" % txid))
             assert last.committed
             assert await barrier(followers[0]) is None
@@ -156,14 +159,14 @@ def test_nobody_waits_for_a_heartbeat() -> None:
     three(work, heartbeat_seconds=0.5, election_seconds_min=1.6, election_seconds_max=2.0)
 
 
-def test_who_only_asks_whether_there_is_a_majority_is_not_told_of_every_commit() -> None:
-    """A node asks twice a second for itself. The news wait for it, like for any other at which nobody works."""
+def test_quorum_probes_do_not_cause_a_notification_per_commit() -> None:
+    """Check that a node's own quorum probes (two per second) leave it classified as an idle follower."""
 
     async def work(cluster: Cluster) -> None:
         await cluster.commit(1)
         leader = await cluster.leader()
         follower = (await cluster.followers())[0]
-        await asyncio.sleep(1.1)  # what the test has done so far is forgotten
+        await asyncio.sleep(1.1)  # let the followers count as idle again
         counts, answers = news_sent(leader), list[Verdict | None]()
         began = time.monotonic()
         for txid in range(2, 102):
@@ -183,12 +186,12 @@ def test_who_only_asks_whether_there_is_a_majority_is_not_told_of_every_commit()
 
 
 def news_sent(replica: Replica) -> Counter[str]:
-    """From now on, how many messages with nothing but news go to each peer."""
+    """Return a live count, per peer, of the messages sent from now on that carry no entries."""
     return sent(replica, lambda message: message["type"] == "append_entries" and not message["entries"])
 
 
 def entries_sent(replica: Replica) -> Counter[str]:
-    """From now on, how many messages with entries go to each peer."""
+    """Return a live count, per peer, of the messages sent from now on that carry entries."""
     return sent(replica, lambda message: bool(message.get("entries")))
 
 
@@ -205,7 +208,7 @@ def sent(replica: Replica, counts_it: Callable[[Message], bool]) -> Counter[str]
     return counts
 
 
-def test_a_witness_gets_blocks_together_and_is_there_when_it_is_needed() -> None:
+def test_witness_gets_entries_in_bulk_unless_it_is_needed_for_quorum() -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.commit(1)
         leader = await cluster.leader()
@@ -217,7 +220,7 @@ def test_a_witness_gets_blocks_together_and_is_there_when_it_is_needed() -> None
         assert counts[other.name] == 100
         assert counts["node-2"] <= 10 + (time.monotonic() - began) / WITNESS_SECONDS
         await cluster.agree(last)
-        # Without the other one, every block needs the witness.
+        # With the other follower partitioned, every batch needs the witness.
         cluster.partition(cluster.number_of(other))
         counts.clear()
         for txid in range(102, 152):

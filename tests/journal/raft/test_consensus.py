@@ -1,7 +1,9 @@
-"""Raft's rules where pysyncobj does not keep them by itself.
+"""Tests of the Raft rules that pysyncobj does not enforce by itself.
 
-Goal: each deviation of `journal.raft.consensus` does what its table says. Method: members in one process without a network: what
-one releases is put into the others' inboxes by hand, time is a number, and logs are on simulated disks.
+Goal: each deviation from pysyncobj listed in `journal.raft.consensus` behaves as described there.
+
+Method: members run in one process without a network. Outgoing messages are put directly into the recipients' inboxes,
+the clock is advanced manually, and the logs are on simulated disks.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ NAMES = ("a", "b", "c")
 
 
 class Wire(PeerTransport):
-    """Hands what is released to the other members' inboxes."""
+    """A transport that puts released messages directly into the other members' inboxes."""
 
     members: dict[str, Member]
 
@@ -46,7 +48,7 @@ class Wire(PeerTransport):
 
 
 class Member:
-    """One member, ticked by hand."""
+    """One Raft member, ticked manually."""
 
     def __init__(self, name: str, clock: ManualClock, members: dict[str, Member], log: RaftLog | None = None) -> None:
         self.environment = Environment(clock, Random(name), SimulatedDisk(), SystemNetwork())
@@ -78,14 +80,14 @@ class Member:
         members[name] = self
 
     def turn(self) -> None:
-        self.transport.deliver(self.log.settle)
+        self.transport.deliver(self.log.restore_hidden)
         self.consensus.tick()
-        self.log.synchronize()
+        self.log.fsync()
         self.transport.release()
 
 
 class Group:
-    """Three members and their time."""
+    """Three members with a shared manual clock."""
 
     def __init__(self, **logs: RaftLog) -> None:
         self.clock = ManualClock()
@@ -136,7 +138,7 @@ def test_terms_do_not_grow_in_a_partition() -> None:
     assert leader.consensus.raftCurrentTerm == term
 
 
-def test_a_leader_of_an_older_term_is_told_and_steps_down() -> None:
+def test_leader_of_an_older_term_learns_the_new_term_and_steps_down() -> None:
     group = Group()
     group.run(3)
     leader, other = group.leader(), group.others()[0]
@@ -158,7 +160,7 @@ def test_a_vote_request_passes_stickiness_only_if_it_is_forced() -> None:
     assert voter.consensus._admit(rival.consensus._own_name, {**request, "forced": True})
 
 
-def test_handing_over_gives_up_the_lease_first_and_takes_no_election_timeout() -> None:
+def test_leadership_transfer_drops_the_lease_first_and_needs_no_election_timeout() -> None:
     group = Group()
     group.run(3)
     leader, other = group.leader(), group.others()[0]
@@ -183,20 +185,20 @@ def test_a_vote_counts_once_and_only_from_a_voter() -> None:
         candidate.consensus._SyncObj__onMessageReceived(node, {"type": "response_vote", "term": 9, "closed": 0})
     assert candidate.consensus._SyncObj__votesCount == 1
     candidate.consensus.voters = frozenset({"a", "b"})
-    stranger = candidate.transport.nodes["c"]
-    candidate.consensus._SyncObj__onMessageReceived(stranger, {"type": "response_vote", "term": 9, "closed": 0})
+    non_voter = candidate.transport.nodes["c"]
+    candidate.consensus._SyncObj__onMessageReceived(non_voter, {"type": "response_vote", "term": 9, "closed": 0})
     assert candidate.consensus._SyncObj__votesCount == 1
     assert not candidate.consensus.is_leader
 
 
-def test_a_differing_log_is_found_by_terms_not_by_entries() -> None:
+def test_log_divergence_is_found_term_by_term() -> None:
     disk = SimulatedDisk()
     divergent = RaftLog(disk, "/r", segment_bytes=64 << 10)
     divergent.add(b"\x01", 1, 0)
     for index in range(2, 400):
         divergent.add(b"\x10old", index, 1 + index // 200)
     divergent.setCurrentTerm(3, None)
-    divergent.synchronize()
+    divergent.fsync()
     group = Group(c=divergent)
     group.members["c"].cut.update(NAMES)
     for name in ("a", "b"):
@@ -215,13 +217,13 @@ def test_a_differing_log_is_found_by_terms_not_by_entries() -> None:
     assert 1 <= len(resets) <= 6
 
 
-def test_no_more_is_committed_than_a_message_vouches_for() -> None:
-    """What lies behind its entries may be another leader's, never committed and never asked for until now (Raft §5.3)."""
+def test_commit_index_does_not_pass_the_last_entry_of_the_message() -> None:
+    """Check Raft §5.3: entries after those of the message may be uncommitted entries of another leader."""
     log = RaftLog(SimulatedDisk(), "/r", segment_bytes=64 << 10)
     for index in range(1, 10):
-        log.add(b"\x10%d" % index, index, 1 if index < 7 else 2)  # 7 to 9 were lost elsewhere
+        log.add(b"\x10%d" % index, index, 1 if index < 7 else 2)  # the other members lost entries 7 to 9
     log.setCurrentTerm(2, None)
-    log.synchronize()
+    log.fsync()
     member = Group(b=log).members["b"]
     heard = {"type": "append_entries", "term": 3, "prevLogTerm": 1}
     for previous, entries, vouched_for in ((3, [], 3), (4, [(b"\x105", 5, 1)], 5), (5, [(b"\x106", 6, 1)], 6)):
@@ -263,7 +265,7 @@ def test_a_peer_behind_the_compacted_log_gets_heartbeats_and_a_hint() -> None:
     assert away.consensus.leader_name == leader.consensus._own_name
 
 
-def test_what_is_in_flight_to_a_peer_is_bounded() -> None:
+def test_bytes_in_flight_to_a_peer_are_bounded() -> None:
     group = Group()
     group.run(3)
     leader, slow = group.leader(), group.others()[0]
@@ -290,8 +292,11 @@ def test_a_leader_without_a_majority_steps_down_within_the_election_timeout() ->
     assert not leader.consensus.is_leader
 
 
-def test_a_machine_that_stands_still_deposes_nobody() -> None:
-    """Everybody at once, or the leader alone, for less than an election's time: what was said meanwhile is read first."""
+def test_host_pause_does_not_depose_the_leader() -> None:
+    """Check that messages received during a pause are read before the leader's timeout is evaluated.
+
+    Either all members pause together, or the leader alone pauses for less than an election timeout.
+    """
     for standing_still in (NAMES, ()):
         group = Group()
         group.run(3)
@@ -310,7 +315,7 @@ def test_a_machine_that_stands_still_deposes_nobody() -> None:
         assert leader.consensus.raftCurrentTerm == term
 
 
-def test_a_leader_that_stood_still_and_then_hears_nobody_steps_down_in_its_own_time() -> None:
+def test_partitioned_leader_steps_down_one_timeout_after_a_pause() -> None:
     group = Group()
     group.run(3)
     leader = group.leader()
@@ -325,8 +330,8 @@ def test_a_leader_that_stood_still_and_then_hears_nobody_steps_down_in_its_own_t
     assert group.leader() is not leader
 
 
-def test_a_leader_that_is_cut_off_and_waits_for_its_disk_again_and_again_steps_down_in_its_own_time() -> None:
-    """Each turn takes longer than a heartbeat. One that long is no reason to step down; to hear nobody in between is."""
+def test_partitioned_leader_with_repeated_disk_stalls_steps_down() -> None:
+    """Check that ticks slower than a heartbeat depose the leader only if it receives no replies."""
     group = Group()
     group.run(3)
     leader = group.leader()
@@ -342,7 +347,7 @@ def test_a_leader_that_is_cut_off_and_waits_for_its_disk_again_and_again_steps_d
     assert not leader.consensus.is_leader
 
 
-def test_a_vote_for_somebody_who_is_gone_does_not_shut_out_the_longer_log() -> None:
+def test_vote_for_a_lost_candidate_does_not_block_the_longer_log() -> None:
     group = Group()
     group.run(3)
     leader = group.leader()
@@ -351,7 +356,7 @@ def test_a_vote_for_somebody_who_is_gone_does_not_shut_out_the_longer_log() -> N
     leader.waiting.append(b"\x10only two have it")
     group.run(0.05)
     assert longer.log.last_index == voter.log.last_index + 1
-    # The leader stands again, gets this vote, and is lost before the other one hears of the term.
+    # The leader stands for election again, gets this vote, and fails before the other member sees the term.
     gone = leader.transport._own.name
     voter.consensus._SyncObj__setCurrentTerm(voter.consensus.raftCurrentTerm + 1, gone)
     leader.cut.update(NAMES)
@@ -372,9 +377,12 @@ STEPS = st.one_of(
 @pytest.mark.long
 @given(st.lists(STEPS, max_size=30))
 @settings(max_examples=60, deadline=None)
-def test_the_short_ways_lead_where_pysyncobj_does(steps: list[tuple[str, int]]) -> None:
-    """One follower at a time is cut off (a leader would see a little later that it is alone); both groups send the same messages, word for
-    word."""
+def test_fast_paths_match_pysyncobj(steps: list[tuple[str, int]]) -> None:
+    """Check that a group sends exactly the same messages with and without the fast paths.
+
+    Only one follower is partitioned at a time, because with the fast paths a leader would notice slightly later that it
+    is alone.
+    """
 
     def states(shortened: bool) -> Iterator[object]:
         group = Group()
@@ -424,7 +432,7 @@ def test_the_short_ways_lead_where_pysyncobj_does(steps: list[tuple[str, int]]) 
 
 
 def test_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
-    """However many have it (Raft §5.4.2, figure 8); one of this term commits it."""
+    """Check that only an entry of the current term commits it, however many have it (Raft §5.4.2, figure 8)."""
     group = Group()
     group.run(3)
     leader = group.leader()

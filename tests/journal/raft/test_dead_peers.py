@@ -1,7 +1,9 @@
-"""A peer that vanishes without a FIN is noticed within a bound, also by who only listens.
+"""Tests that a peer which vanishes without a FIN is detected in bounded time, even on a connection that only receives.
 
-Goal: `journal.environment` promises 3 s of silence, on both ends. Method: a network namespace whose link goes down, so that nothing
-arrives and nobody says so; without the right to make one, the sockets' options alone.
+Goal: both ends give up after 3 s of silence, as `journal.environment` promises.
+
+Method: the link to a network namespace goes down, so packets are dropped silently. Without the privilege to create a
+namespace, only the socket options are checked.
 """
 
 from __future__ import annotations
@@ -21,10 +23,10 @@ from journal.runtime.host import SystemNetwork
 NAMESPACE = f"boreal{os.getpid()}"
 OUTSIDE, INSIDE = "10.213.77.1", "10.213.77.2"
 SILENCE_SECONDS_MAX = 6.0
-"""3 s, an interval of keep-alives, and a slow machine."""
+"""The 3 s timeout, plus one keepalive interval and a margin for slow machines."""
 
 
-def test_every_connection_is_watched() -> None:
+def test_both_ends_have_keepalive_and_user_timeout() -> None:
     async def work() -> None:
         network, accepted = SystemNetwork(), asyncio.get_running_loop().create_future()
 
@@ -65,14 +67,14 @@ def namespace() -> Iterator[str]:
     except subprocess.CalledProcessError:
         pytest.skip("no right to make a link")
     finally:
-        # At once; with its namespace it would go later, and meanwhile take the next one's packets.
+        # Delete the link now. With its namespace it would go later, and capture the next test's packets until then.
         subprocess.run(["ip", "link", "del", link], check=False, capture_output=True)
         ip("netns", "del", NAMESPACE)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("speaks", [False, True], ids=["listens", "sends"])
-def test_a_peer_that_vanishes(namespace: str, speaks: bool) -> None:
+def test_vanished_peer_is_detected_in_time(namespace: str, speaks: bool) -> None:
     async def work() -> None:
         accepted: asyncio.Future[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = (
             asyncio.get_running_loop().create_future()

@@ -1,6 +1,7 @@
-"""What members tell of their disks, also between two versions.
+"""Tests of the disk latency that members report to each other.
 
-Goal: what is not known, or old, is neither slow nor quick; a member of the version before, which does not tell, understands and is understood.
+Goal: an unknown or stale latency counts as neither slow nor fast. Messages are compatible in both directions with
+members of an older version, which do not report latency.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from journal.raft.messages import ClockAnswer, decode_message, encode_message
 
 
 class OldAnswer(msgspec.Struct, array_like=True, tag=8):
-    """`ClockAnswer` as it was before it told of disks."""
+    """`ClockAnswer` in the older format, without disk latency."""
 
     number: int
     wall_us: int
@@ -29,7 +30,7 @@ class Time(asyncio.BaseEventLoop):
         return self.now
 
 
-def test_two_versions() -> None:
+def test_clock_answer_is_compatible_with_the_older_format() -> None:
     assert msgspec.msgpack.decode(encode_message(ClockAnswer(1, 2, 3, 4)), type=OldAnswer) == OldAnswer(1, 2, 3)
     assert decode_message(msgspec.msgpack.encode(OldAnswer(1, 2, 3))) == ClockAnswer(1, 2, 3, -1)
 
@@ -38,10 +39,10 @@ def test_two_versions() -> None:
     ("own_ms", "other_ms", "is_slower"),
     [(0.3, 0.1, False), (49, 1, False), (100, 1, True), (100, 40, False), (400, 100, True), (100, None, False)],
 )
-def test_clearly_slower(own_ms: float, other_ms: float | None, is_slower: bool) -> None:
+def test_disk_is_slower_only_by_a_clear_margin(own_ms: float, other_ms: float | None, is_slower: bool) -> None:
     time = Time()
     disks = Disks(time, "n1", lambda: own_ms / 1000)
-    disks.told("n2", -1 if other_ms is None else int(other_ms * 1000))
+    disks.record("n2", -1 if other_ms is None else int(other_ms * 1000))
     assert disks.is_slower("n1", than="n2") == is_slower
     assert not disks.is_slower("n2", than="n1")
     time.now += FRESH_SECONDS

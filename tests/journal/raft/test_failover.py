@@ -1,7 +1,9 @@
-"""Leaders that die, that are cut off, that hand over; peers that are slow.
+"""Tests of leader crashes, partitions, leadership transfer, and slow peers.
 
-Goal: commits resume quickly, a returning member disturbs nobody, planned transfers fail no proposal. Method: replicas over
-loopback with a network that can be cut, and the default timing where time is what is tested.
+Goal: commits resume quickly after a failure, a returning member does not disrupt the cluster, and planned transfers do
+not fail proposals.
+
+Method: replicas over a loopback network that can be partitioned. Tests that measure time use the default timing.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ async def transfer(leader: Replica, name: str | None) -> Verdict | None:
 
 
 @pytest.mark.parametrize("round_number", range(3))
-def test_commits_resume_within_a_second_and_a_half_of_a_leaders_death(round_number: int) -> None:
+def test_commits_resume_within_a_second_and_a_half_of_a_leader_crash(round_number: int) -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.followers()
         await cluster.commit(1)
@@ -42,7 +44,7 @@ def test_commits_resume_within_a_second_and_a_half_of_a_leaders_death(round_numb
     three(work, **DEFAULT_TIMING)
 
 
-def test_a_followers_death_is_not_noticed() -> None:
+def test_follower_crash_does_not_delay_commits() -> None:
     async def work(cluster: Cluster) -> None:
         followers = await cluster.followers()
         leader = await cluster.leader()
@@ -50,7 +52,8 @@ def test_a_followers_death_is_not_noticed() -> None:
             if txid == 50:
                 await cluster.crash(cluster.number_of(followers[0]), Loss.EVERYTHING)
             verdict = asyncio.ensure_future(leader.submit(put(txid, 0, b"%d" % txid)))
-            # Nobody waits for a heartbeat, let alone for an election. Pauses are counted, so that a machine that stands still uses up only one.
+            # No commit waits for a heartbeat or an election. Count short waits instead of measuring time, so that a
+            # pause of the host uses up only one.
             for _ in range(50):
                 await asyncio.wait([verdict], timeout=0.01)
                 if verdict.done():
@@ -71,7 +74,7 @@ def test_a_member_that_was_cut_off_returns_without_an_election() -> None:
         await follower.applier.reached(1)
         cluster.partition(number)
         await asyncio.sleep(1.5)
-        # Without anybody to vote for it, it does not even raise its term (pre-vote).
+        # Because of pre-vote, a member that cannot get votes does not raise its term.
         assert follower.consensus.raftCurrentTerm == term
         last = await cluster.commit(2)
         assert follower.frontier.position == 1
@@ -88,7 +91,7 @@ def test_a_member_with_a_higher_term_is_taken_back() -> None:
         await cluster.commit(1)
         follower = (await cluster.followers())[0]
         leader = await cluster.leader()
-        # As if it had been a candidate that nobody heard of.
+        # Simulate a candidacy whose vote requests reached no other member.
         follower.consensus._SyncObj__setCurrentTerm(leader.consensus.raftCurrentTerm + 7, None)
         last = await cluster.commit(2)
         await asyncio.wait_for(follower.applier.reached(last.position), 5)
@@ -129,7 +132,7 @@ def test_a_leader_that_is_cut_off_steps_down_in_time_and_follows_again() -> None
 # ---- transfer ----
 
 
-def test_leadership_is_transferred_without_failing_anybody() -> None:
+def test_leadership_transfer_under_load_leaves_no_outcome_unknown() -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.followers()
         verdicts: list[Verdict] = []
@@ -150,27 +153,27 @@ def test_leadership_is_transferred_without_failing_anybody() -> None:
             assert await transfer(leader, f"node-{target}") is None
             assert not leader.is_leader
             async with asyncio.timeout(10):
-                while not cluster.replicas[target].is_leader:  # noqa: ASYNC110 - nobody tells
+                while not cluster.replicas[target].is_leader:  # noqa: ASYNC110 - no event to wait for
                     await asyncio.sleep(0.02)
             wanted = sum(verdict.committed for verdict in verdicts) + 50
-            async with asyncio.timeout(60):  # under each leader they go on
-                while sum(verdict.committed for verdict in verdicts) < wanted:  # noqa: ASYNC110 - nobody tells
+            async with asyncio.timeout(60):  # commits continue under each leader
+                while sum(verdict.committed for verdict in verdicts) < wanted:  # noqa: ASYNC110 - no event to wait for
                     await asyncio.sleep(0.02)
         stopping = True
         await asyncio.gather(*clients)
         refused = [verdict for verdict in verdicts if not verdict.committed]
-        # Whoever asks a leader that has just been deposed may be refused; nobody is left in doubt.
+        # A proposal sent to a leader that has just been deposed may be rejected, but no outcome is UNKNOWN.
         assert all(verdict.outcome is Outcome.NOT_LEADER for verdict in refused)
         assert len(refused) <= 12
 
     three(work)
 
 
-def test_a_transfer_that_cannot_be_is_refused_or_given_up() -> None:
+def test_impossible_transfer_is_rejected_or_times_out() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         leader = await cluster.leader()
-        for name, reason in ((leader.name, "leads already"), ("stranger", "no vote")):
+        for name, reason in ((leader.name, "already the leader"), ("stranger", "no vote")):
             refused = await transfer(leader, name)
             assert refused is not None
             assert reason in refused.reason
@@ -193,7 +196,7 @@ def test_a_transfer_that_cannot_be_is_refused_or_given_up() -> None:
         pending = asyncio.ensure_future(leader.submit(put(2, 0, b"held")))
         assert (await given_up) is not None
         assert count < 400, "what is held keeps the driver spinning"
-        # What was held meanwhile goes on.
+        # The proposal that was held during the transfer now commits.
         assert (await pending).committed
         assert leader.reads.has_lease
 
@@ -211,7 +214,7 @@ def test_the_preferred_member_leads_when_it_can() -> None:
     three(work, leader_preferred="node-2")
 
 
-def test_draining_hands_over() -> None:
+def test_draining_transfers_leadership() -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.commit(1)
         leader = await cluster.leader()
@@ -220,7 +223,7 @@ def test_draining_hands_over() -> None:
         await leader.stop()
         del cluster.replicas[number]
         await cluster.commit(2)
-        # No election timeout had to pass.
+        # Commits resumed without waiting for an election timeout.
         assert elapsed() < 0.6
 
     three(work, **DEFAULT_TIMING)
@@ -229,7 +232,7 @@ def test_draining_hands_over() -> None:
 # ---- slow peers ----
 
 
-def test_a_peer_that_does_not_read_costs_bounded_memory_and_no_time() -> None:
+def test_peer_that_does_not_read_costs_bounded_memory_and_no_latency() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         leader = await cluster.leader()
@@ -253,7 +256,7 @@ def test_a_peer_that_does_not_read_costs_bounded_memory_and_no_time() -> None:
     three(work, peer_bytes_in_flight_max=1 << 20)
 
 
-def test_a_witness_hands_over_as_soon_as_it_can() -> None:
+def test_witness_transfers_leadership_as_soon_as_it_can() -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.followers()
         await cluster.commit(1)
@@ -270,7 +273,7 @@ def test_a_witness_hands_over_as_soon_as_it_can() -> None:
 
 
 def test_a_leader_whose_successor_does_not_take_over_has_a_lease_again() -> None:
-    """It had given up the lease for good in its term: so it has itself elected for the next one, and nothing is lost on the way."""
+    """Check that the leader, having given up its lease for this term, is reelected and loses nothing."""
 
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
@@ -296,14 +299,14 @@ def test_a_leader_whose_successor_does_not_take_over_has_a_lease_again() -> None
     three(work, transfer_seconds=0.3)
 
 
-def test_who_is_cut_off_says_soon_that_nobody_knows() -> None:
-    """Not after `unknown_after_seconds`, which is for members that hear a leader."""
+def test_member_without_a_leader_reports_unknown_outcome_early() -> None:
+    """Check that UNKNOWN comes before `unknown_after_seconds`, which applies only while there is a leader."""
 
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
         follower, other = await cluster.followers()
         assert (await follower.submit(put(1, 0, b"a"))).committed
-        # Disks that never answer: both take what is sent to them, and say nothing more.
+        # Simulate hung disks: both followers receive messages but send nothing more.
         follower.driver.is_synchronizing = other.driver.is_synchronizing = True
         began = asyncio.get_running_loop().time()
         found = await asyncio.wait_for(
@@ -312,7 +315,7 @@ def test_who_is_cut_off_says_soon_that_nobody_knows() -> None:
         took = asyncio.get_running_loop().time() - began
         assert [verdict.outcome for verdict in found] == [Outcome.UNKNOWN] * 2
         assert found[0].outcome is Outcome.UNKNOWN
-        assert took > 1.2  # an election's time is left for a new leader, who would know
+        assert took > 1.2  # allows one election, since a new leader could resolve the outcome
         later = await asyncio.wait_for(follower.submit(put(4, 0, b"d")), 1)
         assert later.outcome is Outcome.NOT_LEADER
         follower.driver.is_synchronizing = other.driver.is_synchronizing = False

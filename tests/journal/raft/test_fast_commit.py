@@ -1,8 +1,9 @@
-"""Two-of-three fast commit: earlier for the follower, no less safe, and no read misses it.
+"""Tests of two-of-three fast commit, which lets a follower acknowledge a commit before the leader does.
 
-Goal: what a follower acknowledged survives every minority, and a strong read that begins after the acknowledgement, on any
-member, sees it, also while the leader does not know yet. Method: three replicas over loopback whose acknowledgements to
-the leader are held back.
+Goal: a commit that a follower acknowledged survives the failure of any minority. A strong read that starts after the
+acknowledgment sees the commit on any member, even before the leader knows that it is committed.
+
+Method: three replicas over loopback, with the followers' acknowledgments to the leader held back.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from tests.journal.reads.test_strong_reads import barrier
 
 
 def hold_acknowledgements(replica: Replica) -> list[bool]:
-    """From now on the replica's acknowledgements stay in its outbox, until the returned list is emptied."""
+    """Hold the replica's acknowledgments in its outbox until the caller clears the returned list."""
     held = [True]
     transport = replica.transport
     release = transport.release
@@ -43,7 +44,7 @@ def test_a_read_at_the_leader_waits_for_what_a_follower_has_acknowledged() -> No
         holds = [hold_acknowledgements(follower) for follower in followers]
         verdict = await asyncio.wait_for(followers[0].submit(put(2, 0, b"early")), 1)
         assert verdict.committed
-        # The leader does not know that it is committed; it could answer from its lease, and would be wrong.
+        # The leader does not know of the commit yet, so a read based only on its lease would be stale.
         assert leader.frontier.position == 1
         assert leader.reads.has_lease
         answers: list[Verdict | None] = []
@@ -63,13 +64,13 @@ def test_a_read_at_the_leader_waits_for_what_a_follower_has_acknowledged() -> No
     three(work, fast_commit=True, read_timeout_seconds=2.0)
 
 
-def test_what_a_follower_acknowledged_survives_the_leader() -> None:
+def test_commit_acknowledged_by_a_follower_survives_a_leader_crash() -> None:
     async def work(cluster: Cluster) -> None:
         followers = await cluster.followers()
         leader = await cluster.leader()
         await cluster.commit(1)
         hold_acknowledgements(followers[0])
-        # The third member has nothing of it.
+        # The third member does not receive the entry.
         cluster.partition(cluster.number_of(followers[1]))
         verdict = await asyncio.wait_for(followers[0].submit(put(2, 0, b"early")), 1)
         assert verdict.committed
@@ -135,20 +136,20 @@ def test_with_a_lead_the_acknowledgement_waits_until_its_timestamp_has_passed() 
         verdict = await follower.submit(put(1, 0, b"a"))
         assert verdict.commit_ts >= began + 50_000
         assert clock.wall_us() >= verdict.commit_ts
-        # Closed time leads, too: "now" is closed without any wait.
+        # The closed timestamp also leads the clock, so the current time is closed without waiting.
         await asyncio.sleep(0.1)
         assert follower.reads.closed_us >= clock.wall_us()
 
     three(work, fast_commit=True, commit_lead_ms=50.0, closed_seconds=0.005)
 
 
-def test_an_entry_of_an_older_term_is_not_taken_for_committed() -> None:
+def test_entry_of_an_older_term_is_not_fast_committed() -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.commit(1)
         follower = (await cluster.followers())[0]
         consensus, log = follower.consensus, follower.log
         consensus.matched_in_term = 0
-        consensus._SyncObj__raftCurrentTerm += 1  # as if what the log ends with were of the term before
+        consensus._SyncObj__raftCurrentTerm += 1  # as if the last entry were from the previous term
         consensus._SyncObj__sendNextNodeIdx(
             consensus._peers.nodes["node-0" if follower.name != "node-0" else "node-1"],
             nextNodeIdx=log.last_index + 1,

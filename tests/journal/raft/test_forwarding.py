@@ -1,8 +1,13 @@
-"""Proposals from any member: ordered by the leader, decided everywhere, answered from the proposer's own log.
+"""Tests of proposal forwarding.
 
-Goal: verdicts at a follower are right, come after its own subscribers have the event, and are never invented: what may
-have been ordered is resolved from the log or UNKNOWN, what was refused is NOT_LEADER or OVERLOADED. Method: replicas over
-loopback; leaders that crash, that are stopped in the middle, and that refuse.
+Any member can propose. The leader orders the proposal, every member adjudicates it, and the proposer answers from its
+own log.
+
+Goal: verdicts at a follower are correct, arrive after its own subscribers have the event, and are never guessed. A
+proposal that may have been ordered is resolved from the log or reported as UNKNOWN. A rejected proposal is NOT_LEADER
+or OVERLOADED.
+
+Method: replicas over loopback, with leaders that crash, are stopped midway, or reject proposals.
 """
 
 from __future__ import annotations
@@ -23,7 +28,7 @@ from journal.settings import ReplicaSettings
 from tests.journal.cluster import PREFIX, Cluster, put, run, three
 
 
-def test_a_follower_commits_and_its_own_subscribers_come_first() -> None:
+def test_follower_delivers_events_to_subscribers_before_verdicts() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         view = cluster.views[cluster.number_of(follower)]
@@ -40,7 +45,7 @@ def test_a_follower_commits_and_its_own_subscribers_come_first() -> None:
         await asyncio.wait_for(done.wait(), 10)
         assert sorted(position for position, _, _ in seen) == list(range(1, 201))
         assert all(position <= viewed for position, viewed, _ in seen)
-        # Conflicts come back the same way, with their details.
+        # Conflicts are reported the same way, with their details.
         loser = await follower.submit(put(300, 0, b"7", kind=1))
         assert (loser.outcome, loser.winner) == (Outcome.CONFLICT, 7)
         assert not follower.forwarder.undecided
@@ -81,7 +86,7 @@ def test_a_large_transaction_from_a_follower() -> None:
         assert verdict.committed
         assert len(cluster.views[cluster.number_of(follower)].rows) == 30_000
         assert follower.forwarder.fragment_bytes == 0
-        # One that is larger than an entry by itself, and one that is given up.
+        # A single proposal larger than an entry, then an abandoned transaction.
         verdict = await follower.submit(Proposal(2, verdict.commit_ts, [(k, b"y" * 100, 1) for k, _, _ in writes]))
         assert verdict.committed
         large = follower.begin_large(3, verdict.commit_ts)
@@ -91,14 +96,14 @@ def test_a_large_transaction_from_a_follower() -> None:
         await cluster.agree(last.position)
         assert all(len(replica.machine.staging) == 0 for replica in cluster.replicas.values())
 
-    # All three share this loop, which encodes, judges and applies for as long as a leader may be silent elsewhere.
+    # All three replicas share one event loop, which can be busy for longer than the usual election timeout.
     three(work, waiting_bytes_max=1 << 20, entry_bytes_max=64 << 10, election_seconds_min=2.0, election_seconds_max=2.5)
 
 
 @pytest.mark.parametrize("loss", [Loss.NOTHING, Loss.EVERYTHING])
 def test_verdicts_across_the_loss_of_the_leader_are_never_wrong(loss: Loss) -> None:
     async def lose_the_leader(cluster: Cluster, first: int) -> tuple[int, int]:
-        """How many of two followers' proposals were committed, of how many."""
+        """Crash the leader while two followers propose, and return (committed count, proposed count)."""
         verdicts: dict[int, Verdict] = {}
         followers = await cluster.followers()
         number = cluster.number_of(await cluster.leader())
@@ -126,12 +131,12 @@ def test_verdicts_across_the_loss_of_the_leader_are_never_wrong(loss: Loss) -> N
                 assert txid not in found
             else:
                 assert verdict.outcome is Outcome.UNKNOWN
-        # Commits went on at the followers after the crash.
+        # Commits continued at the followers after the crash.
         assert all(verdicts[begin + 59].committed for begin in begins)
         return sum(verdict.committed for verdict in verdicts.values()), len(verdicts)
 
     async def work(cluster: Cluster) -> None:
-        # Now and then a crash meets nothing that is under way, and proves nothing.
+        # Sometimes no proposal is in flight during the crash, which proves nothing, so retry.
         for attempt in range(6):
             committed, proposed = await lose_the_leader(cluster, 10_000 * (attempt + 1))
             assert committed > 20
@@ -142,7 +147,7 @@ def test_verdicts_across_the_loss_of_the_leader_are_never_wrong(loss: Loss) -> N
     three(work, unknown_after_seconds=2.0)
 
 
-def test_a_follower_without_a_leader_refuses_at_once() -> None:
+def test_follower_without_a_leader_rejects_immediately() -> None:
     async def work() -> None:
         cluster = Cluster()
         alone = await cluster.start(0)
@@ -153,7 +158,7 @@ def test_a_follower_without_a_leader_refuses_at_once() -> None:
     run(work())
 
 
-def test_the_leader_refuses_what_is_too_much_and_the_proposer_learns_it() -> None:
+def test_leader_overload_is_reported_to_the_proposer() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         verdicts = await asyncio.gather(*(follower.submit(put(n, 0, b"%d" % n)) for n in range(1, 101)))
@@ -168,7 +173,7 @@ def test_the_leader_refuses_what_is_too_much_and_the_proposer_learns_it() -> Non
         for number in range(3):
             await cluster.start(number)
         leader = await cluster.leader()
-        # Only the leader's queue is short; the proposer's own bound is not what refuses.
+        # Shorten only the leader's queue, so that the rejections do not come from the proposer's own limit.
         object.__setattr__(leader.settings, "waiting_proposals_max", 10)
         await work(cluster)
         await cluster.stop()
@@ -176,11 +181,11 @@ def test_the_leader_refuses_what_is_too_much_and_the_proposer_learns_it() -> Non
     run(main())
 
 
-# ---- the proposer's half alone ----
+# ---- the forwarder in isolation ----
 
 
 class Sent:
-    """A forwarder whose network is a list."""
+    """A forwarder whose outgoing messages are collected in a list."""
 
     def __init__(self, **options: object) -> None:
         self.frames: list[tuple[str, SideMessage]] = []
@@ -202,7 +207,7 @@ def collect(into: list[Verdict]) -> Callable[[Verdict], None]:
     return into.append
 
 
-def test_one_frame_for_each_turn_and_bounded_ones() -> None:
+def test_proposals_of_one_loop_iteration_share_frames_of_bounded_size() -> None:
     async def work() -> None:
         sent = Sent()
         answers: list[Verdict] = []
@@ -222,7 +227,7 @@ def test_one_frame_for_each_turn_and_bounded_ones() -> None:
     run(work())
 
 
-def test_bounds_refusals_and_what_is_never_answered() -> None:
+def test_queue_limit_rejections_and_timeouts() -> None:
     async def work() -> None:
         began = asyncio.get_running_loop().time()
         sent = Sent(waiting_proposals_max=3)
@@ -242,12 +247,12 @@ def test_bounds_refusals_and_what_is_never_answered() -> None:
         await asyncio.sleep(0)
         assert answers[3].outcome is Outcome.UNKNOWN
         assert sent.forwarder.undecided == {}
-        # What cannot be sent was certainly not ordered.
+        # A proposal that could not be sent was certainly not ordered.
         sent.works = False
         sent.forwarder.propose(8, b"x", collect(answers))
         await asyncio.sleep(0.01)
         assert answers[4].outcome is Outcome.NOT_LEADER
-        # The same transaction twice is sent once and answered twice.
+        # A transaction proposed twice is sent once, and both callbacks are answered.
         sent.works = True
         for _ in range(2):
             sent.forwarder.propose(9, b"x", collect(answers))
@@ -256,7 +261,7 @@ def test_bounds_refusals_and_what_is_never_answered() -> None:
     run(work())
 
 
-def test_an_entry_of_a_later_term_decides_what_was_sent_before() -> None:
+def test_entry_of_a_later_term_resolves_proposals_sent_earlier() -> None:
     async def work() -> None:
         sent = Sent()
         answers: list[Verdict] = []
@@ -276,8 +281,8 @@ def test_an_entry_of_a_later_term_decides_what_was_sent_before() -> None:
 
 
 @pytest.mark.parametrize("has_come", [True, False])
-def test_a_later_term_says_nothing_of_a_proposal_that_was_sent_in_it(has_come: bool) -> None:
-    """Its fragments were sent before, and the leader of the later term may order it: a leader that is elected again, say."""
+def test_new_term_does_not_resolve_a_proposal_sent_in_that_term(has_come: bool) -> None:
+    """Check a proposal whose fragments were sent in an earlier term; a reelected leader may still order it."""
 
     async def work() -> None:
         sent = Sent()
@@ -299,7 +304,7 @@ def test_a_later_term_says_nothing_of_a_proposal_that_was_sent_in_it(has_come: b
     run(work())
 
 
-def test_fragments_that_an_earlier_leader_has_lost_are_given_up() -> None:
+def test_fragments_lost_by_an_earlier_leader_are_abandoned() -> None:
     async def work() -> None:
         sent = Sent()
         refusals: list[Verdict] = []
@@ -315,7 +320,7 @@ def test_fragments_that_an_earlier_leader_has_lost_are_given_up() -> None:
     run(work())
 
 
-def test_a_leader_takes_only_what_a_proposer_may_make() -> None:
+def test_leader_rejects_malformed_forwarded_data() -> None:
     proposal = put(5, 0, b"a")
     assert unpack(5, True, encode_proposal(proposal)) == proposal
     for txid, is_proposal, data in [
@@ -332,8 +337,8 @@ def test_a_leader_takes_only_what_a_proposer_may_make() -> None:
     assert Refusal([1], 6, "x").txids == [1]
 
 
-def test_what_was_forwarded_for_an_earlier_term_is_not_ordered_in_a_later_one() -> None:
-    """Found by the simulation (seed 161): a leader that lost its office and won it again still had it in its queue."""
+def test_proposal_forwarded_for_an_earlier_term_is_not_ordered_in_a_later_one() -> None:
+    """Check a deposed and reelected leader that still has the proposal queued (simulation seed 161)."""
 
     async def work(cluster: Cluster) -> None:
         await cluster.followers()
@@ -343,7 +348,7 @@ def test_what_was_forwarded_for_an_earlier_term_is_not_ordered_in_a_later_one() 
         proposal = put(2, 0, b"late")
         waiting = Waiting(encode_proposal(proposal), proposal, verdicts.append, "node-9")
         leader.queue.add(waiting)
-        leader.queue.term -= 1  # as if the queue were from the term before
+        leader.queue.term -= 1  # as if the queue were from the previous term
         await cluster.commit(3)
         assert [verdict.outcome for verdict in verdicts] == [Outcome.NOT_LEADER]
         assert leader.queue.bytes_count == 0

@@ -1,7 +1,10 @@
-"""Who is not welcome learns it: a member that was removed while it was away, and a founder whose directory is another one.
+"""Tests of rejecting a member that was removed while it was down, or that returns with a different data directory.
 
-Goal: both stop with a reason that names what to do, and disturb nobody; whoever merely has old news turns nobody out. Method: the
-file on a simulated disk; replicas over loopback, one of which is down while things change.
+Goal: in both cases the member stops with an error that says what to do, and does not disrupt the cluster. A peer with
+an outdated configuration cannot make a member stop.
+
+Method: the identity file on a simulated disk; and replicas over loopback, one of which is down while the membership
+changes.
 """
 
 from __future__ import annotations
@@ -41,14 +44,14 @@ def test_identities_are_remembered_until_they_are_forgotten() -> None:
     assert third.refusal("b", 3, FOUNDER) != ""
 
 
-def test_who_was_added_later_is_believed_and_the_former_no_more() -> None:
+def test_later_added_member_supersedes_the_earlier_one() -> None:
     disk = SimulatedDisk()
     disk.make_directory("/j")
     known = Identities(disk, "/j", 10)
     assert known.refusal("a", 1, FOUNDER) == ""
     assert known.refusal("a", 2, FOUNDER) != ""
     assert known.refusal("a", 2, (1, 7)) == ""
-    assert known.refusal("a", 2, FOUNDER) == ""  # it connected before it knew
+    assert known.refusal("a", 2, FOUNDER) == ""  # it connected before learning of its addition
     disk.crash(Random(1), Loss.EVERYTHING)
     known = Identities(disk, "/j", 10)
     assert known.refusal("a", 1, FOUNDER) != ""
@@ -59,7 +62,7 @@ def test_who_was_added_later_is_believed_and_the_former_no_more() -> None:
     assert known.refusal("a", 2, (1, 7)) == ""
 
 
-def test_a_file_of_before_additions_were_remembered_is_read() -> None:
+def test_identity_file_without_addition_records_is_readable() -> None:
     disk = SimulatedDisk()
     disk.make_directory("/j")
     data = msgspec.msgpack.encode([10, {"a": 1}])
@@ -72,7 +75,7 @@ def test_a_file_of_before_additions_were_remembered_is_read() -> None:
     assert known.refusal("a", 2, (1, 7)) == ""
 
 
-def test_a_damaged_file_is_found() -> None:
+def test_corrupt_identity_file_is_detected() -> None:
     disk = SimulatedDisk()
     disk.make_directory("/j")
     Identities(disk, "/j", 10)
@@ -82,7 +85,7 @@ def test_a_damaged_file_is_found() -> None:
         Identities(disk, "/j", 11)
 
 
-def test_a_member_that_was_removed_while_it_was_away() -> None:
+def test_member_removed_while_down_stops_on_return() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         number = cluster.number_of(follower)
@@ -92,7 +95,7 @@ def test_a_member_that_was_removed_while_it_was_away() -> None:
         assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
         await cluster.commit(2)
         while number in {cluster.ports.index(peer.port) for peer in leader.transport.peers}:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)  # for a while it would still get the log
+            await asyncio.sleep(0.05)  # the leader keeps replicating to it for a while
         term = leader.report().term
         back = await cluster.start(number)
         error = await asyncio.wait_for(asyncio.shield(back.lifetime.failed), 5)
@@ -101,7 +104,7 @@ def test_a_member_that_was_removed_while_it_was_away() -> None:
         del cluster.replicas[number]
         await cluster.commit(3)
         assert (leader.is_leader, leader.report().term) == (True, term)
-        # Added again, it goes on with what it has.
+        # Once added again, the member resumes from its existing data.
         assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
         back = await cluster.start(number)
         await asyncio.wait_for(back.applier.reached(3), 10)
@@ -116,9 +119,12 @@ def known(replica: Replica, name: str) -> Member:
     return member
 
 
-def test_the_log_says_whose_a_vote_is_to_those_who_have_forgotten() -> None:
-    """Seed 11915: a member that replays the removal of a member forgets its directory, and took the next one that came for the
-    voter, which had lost its disk and what it had acknowledged."""
+def test_configuration_in_the_log_identifies_a_voters_directory() -> None:
+    """Check that a voter with an empty disk is rejected even by members that forgot its directory.
+
+    A member that replays a removal forgets the removed member's directory. It must not then accept the next directory
+    it sees as that of the voter, which may have lost its disk and the entries it acknowledged (simulation seed 11915).
+    """
 
     async def work(cluster: Cluster) -> None:
         await cluster.commit(1)
@@ -130,7 +136,7 @@ def test_the_log_says_whose_a_vote_is_to_those_who_have_forgotten() -> None:
         assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
         assert known(leader, follower.name).directory == 0
         voter = await cluster.start(number, joining=True)
-        while not leader.consensus.is_near(follower.name):  # noqa: ASYNC110
+        while not leader.consensus.is_caught_up(follower.name):  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         del leader.transport._inbound_of[follower.name]
         refused = await change(leader, Change.PROMOTE, member_of(cluster, number))
@@ -156,7 +162,7 @@ def test_the_log_says_whose_a_vote_is_to_those_who_have_forgotten() -> None:
 
 
 async def promote(cluster: Cluster, leader: Replica, number: int) -> None:
-    """As soon as it has caught up."""
+    """Promote member `number`, retrying until it has caught up."""
     while not (await change(leader, Change.PROMOTE, member_of(cluster, number))).committed:  # noqa: ASYNC110
         await asyncio.sleep(0.05)
 
@@ -167,14 +173,14 @@ async def hand_over(cluster: Cluster, number: int) -> None:
         await asyncio.sleep(0.05)
 
 
-def test_who_was_away_while_the_leader_was_replaced_hears_the_new_one() -> None:
-    """It remembers the directory of the leader's predecessor, and hears of the replacement from nobody but that leader."""
+def test_returning_member_accepts_a_leader_that_was_replaced_meanwhile() -> None:
+    """Check a member that knows the leader's old directory and can learn of the new one only from the leader."""
 
     async def work() -> None:
         cluster = Cluster(5)
         for number in range(5):
             await cluster.start(number)
-        for number in range(5):  # who leads has met everybody
+        for number in range(5):  # every leader connects to all members
             await hand_over(cluster, number)
             await cluster.agree((await cluster.commit(number)).position)
         away = 0
@@ -199,8 +205,8 @@ def test_who_was_away_while_the_leader_was_replaced_hears_the_new_one() -> None:
     run(work())
 
 
-def test_who_was_away_while_the_leader_was_added_hears_it() -> None:
-    """Nobody but the leader sends to it, and of the leader it has never heard."""
+def test_returning_member_accepts_a_leader_that_was_added_meanwhile() -> None:
+    """Check a member that receives messages only from the leader, which is not in its configuration."""
 
     async def work() -> None:
         cluster = Cluster(3, 4)
@@ -224,18 +230,18 @@ def test_who_was_away_while_the_leader_was_added_hears_it() -> None:
         last = await cluster.commit(3)
         await asyncio.wait_for(back.applier.reached(last.position), 10)
         assert (await cluster.leader()).name == "node-3"
-        async with asyncio.timeout(10):  # events may have come by a feed, before the entry that says who belongs
-            while back.members.configuration != added.members.configuration:  # noqa: ASYNC110 - nobody tells
+        async with asyncio.timeout(10):  # a feed may deliver events before the configuration entry
+            while back.members.configuration != added.members.configuration:  # noqa: ASYNC110 - no event to wait for
                 await asyncio.sleep(0.01)
-        # Once it knows, who is no member is turned away.
+        # Once its configuration is current, it rejects non-members.
         assert not back.transport.may_be_added(known(added, "node-3").added)
         await cluster.stop()
 
     run(work())
 
 
-def test_a_guest_holds_no_log_back() -> None:
-    """It is none of those for whom a leader keeps entries."""
+def test_non_member_peer_does_not_hold_back_log_compaction() -> None:
+    """Check that the leader does not retain entries for a connected peer that is not a member."""
 
     async def work(cluster: Cluster) -> None:
         await cluster.agree((await cluster.commit(1)).position)
@@ -248,8 +254,8 @@ def test_a_guest_holds_no_log_back() -> None:
     three(work)
 
 
-def test_old_news_turn_nobody_out() -> None:
-    """Only who has applied more knows better, and one of three is no majority."""
+def test_outdated_rejections_do_not_stop_a_member() -> None:
+    """Check that only rejections by peers that have applied more count, and one of three is not a majority."""
 
     async def work(cluster: Cluster) -> None:
         last = await cluster.commit(1)
@@ -267,7 +273,7 @@ def test_old_news_turn_nobody_out() -> None:
     three(work)
 
 
-def test_a_founder_with_an_empty_directory_is_not_taken_for_the_one_before() -> None:
+def test_founder_with_an_empty_directory_is_rejected() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         number = cluster.number_of(follower)
@@ -281,7 +287,7 @@ def test_a_founder_with_an_empty_directory_is_not_taken_for_the_one_before() -> 
         del cluster.replicas[number]
         leader = await cluster.leader()
         assert leader.consensus.matched_index(f"node-{number}") is not None
-        # The procedure that the message names.
+        # Follow the procedure in the error message.
         assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
         assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
         cluster.disks[number] = SimulatedDisk()
@@ -289,7 +295,7 @@ def test_a_founder_with_an_empty_directory_is_not_taken_for_the_one_before() -> 
         await asyncio.wait_for(joined.applier.reached(1), 10)
         await cluster.commit(2)
         await asyncio.wait_for(joined.applier.reached(2), 10)
-        # From now on it is the one that everybody knows.
+        # From now on, all members accept the new directory.
         await cluster.crash(number, Loss.EVERYTHING)
         await cluster.start(number)
         await cluster.commit(3)
@@ -298,9 +304,12 @@ def test_a_founder_with_an_empty_directory_is_not_taken_for_the_one_before() -> 
     three(work)
 
 
-def test_who_is_added_again_at_once_is_known_to_have_nothing() -> None:
-    """For a while the leader still talks to a member that it has removed. Should it be added again within that time, on an empty disk,
-    what was acknowledged before must count for nothing, or entries would be committed that are on one disk only."""
+def test_immediately_readded_member_has_its_match_index_reset() -> None:
+    """Check that the earlier acknowledgments of a removed and re-added member are discarded.
+
+    The leader keeps replicating to a removed member for a while. If the member is added again in that time with an
+    empty disk, its old acknowledgments must not count, or entries that are on only one disk would be committed.
+    """
 
     async def work(cluster: Cluster) -> None:
         await cluster.commit(1)
@@ -326,7 +335,7 @@ def test_who_is_added_again_at_once_is_known_to_have_nothing() -> None:
     three(work)
 
 
-def test_the_directory_of_one_that_leaves_is_not_remembered_for_who_is_added_next() -> None:
+def test_directory_of_a_non_member_is_not_remembered() -> None:
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
         known = leader.members.identities._known.others.copy()
@@ -339,13 +348,13 @@ def test_the_directory_of_one_that_leaves_is_not_remembered_for_who_is_added_nex
     three(work)
 
 
-def test_a_member_that_has_caught_up_and_waits_to_be_added_does_not_take_itself_for_removed() -> None:
+def test_caught_up_member_waiting_to_be_added_does_not_consider_itself_removed() -> None:
     async def work() -> None:
         cluster = Cluster(3, 4)
         for number in range(3):
             await cluster.start(number)
         last = await cluster.commit(1)
-        await cluster.agree(last.position)  # or the feed may end before it, and nothing more comes to who is no member
+        await cluster.agree(last.position)  # else the feed may end early; a non-member gets nothing more
         waiting = await cluster.start(3, joining=True)
         await asyncio.wait_for(waiting.applier.reached(last.position), 10)
         while waiting.consensus.abstains:  # noqa: ASYNC110

@@ -1,7 +1,12 @@
-"""Plain Raft: followers write a leader's entries while its own disk does; fast commit: only once it has.
+"""Tests of overlapping the leader's fsync with replication.
 
-Goal: the overlap is there, nothing commits by it that is not on the leader's disk as well, and what is forgotten in a crash hurts
-nobody. Method: three replicas over loopback; the leader's synchronizations are held back.
+With plain Raft, followers write the leader's entries while the leader's own fsync is running. With fast commit, they
+receive the entries only after it.
+
+Goal: the overlap happens, no entry commits before it is also on the leader's disk, and entries that the leader loses in
+a crash do no harm.
+
+Method: three replicas over loopback, with the leader's fsyncs held back.
 """
 
 from __future__ import annotations
@@ -19,7 +24,7 @@ from tests.journal.cluster import Cluster, put, three
 
 
 class HeldSynchronizer:
-    """Begins a synchronization when `go` is called, not before."""
+    """A synchronizer that delays every fsync until `go` is called."""
 
     def __init__(self, replica: Replica) -> None:
         self._real = replica.driver.synchronizer
@@ -31,14 +36,14 @@ class HeldSynchronizer:
         return False
 
     def go(self) -> None:
-        """From now on as ever."""
+        """Start the held fsyncs and stop delaying new ones."""
         self.start = self._real.start  # type: ignore[method-assign]
         for file, done in self._waiting:
             if self._real.start(file, done):
                 done(None)
 
     def abandon(self) -> None:
-        """The machine has stopped: nothing is synchronized."""
+        """Complete the held requests without an fsync, to simulate a stopped machine."""
         for _, done in self._waiting:
             done(None)
 
@@ -60,7 +65,7 @@ def test_followers_write_while_the_leader_does(fast_commit: bool) -> None:
         last = leader.log.last_index
         assert last > leader.log.durable_index
         assert [each.log.durable_index == last for each in followers] == [not fast_commit] * 2
-        # Two of three have it, and yet the leader does not count on itself.
+        # Two of three members may have the entry, but the leader does not commit before its own fsync.
         assert not verdicts
         assert {each.frontier.position for each in (leader, *followers)} == {1}
         held.go()
@@ -70,7 +75,7 @@ def test_followers_write_while_the_leader_does(fast_commit: bool) -> None:
     three(work, fast_commit=fast_commit)
 
 
-def test_what_the_leader_forgets_is_kept_by_those_who_have_it() -> None:
+def test_entry_lost_by_the_leader_survives_on_the_followers() -> None:
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
         number = cluster.number_of(leader)

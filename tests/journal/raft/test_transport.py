@@ -1,7 +1,9 @@
-"""The transport: nothing leaves before `release`, strangers stay out, acknowledgements of another term do not count.
+"""Tests of the peer transport.
 
-Goal: persist-before-send and authentication. Method: two transports over loopback, with and without TLS, and a raw
-socket that says what it should not.
+Goal: nothing is sent before `release` (persist-before-send), unauthenticated connections are rejected, and
+acknowledgments from another term are ignored.
+
+Method: two transports over loopback, with and without TLS, and a raw socket that sends invalid messages.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ ACKNOWLEDGEMENT = {"type": "next_node_idx", "next_node_idx": 3, "reset": False, 
 
 
 class End:
-    """One transport and what it delivered."""
+    """A transport and the messages that it has delivered."""
 
     def __init__(self, own: Peer, other: Peer, term: int, **options: Any) -> None:
         self.received: list[dict[str, Any]] = []
@@ -89,7 +91,7 @@ def test_nothing_leaves_before_release() -> None:
         received = await right.deliver()
         assert received[0]["entries"] == [[b"x", 2, 3]]
         assert right.settled == 1
-        # The acknowledgement echoes when the heartbeat was sent: what the lease counts from.
+        # The acknowledgment echoes the heartbeat's send time, from which the lease is counted.
         before = real_environment().clock.monotonic()
         right.transport.send(right.node, ACKNOWLEDGEMENT)
         right.transport.release()
@@ -110,7 +112,7 @@ def test_an_acknowledgement_of_another_term_is_dropped() -> None:
 
 
 def test_an_acknowledgement_carries_the_term_in_which_it_was_given() -> None:
-    """Between `send` and `release` the sender may have moved to a newer term, of which the acknowledgement says nothing."""
+    """Check that an acknowledgment does not count for a term entered between `send` and `release`."""
 
     async def work(left: End, right: End) -> None:
         left.transport.send(left.node, ACKNOWLEDGEMENT)
@@ -142,7 +144,7 @@ def test_only_raft_messages_pass() -> None:
         ["no", "hello"],
     ],
 )
-def test_strangers_are_refused(hello: object) -> None:
+def test_invalid_hello_is_rejected(hello: object) -> None:
     async def work(left: End, right: End) -> None:
         port = right.transport._own.port
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -156,7 +158,7 @@ def test_strangers_are_refused(hello: object) -> None:
 
 
 @pytest.mark.parametrize("is_member", [False, True], ids=["stranger", "another directory"])
-def test_who_is_turned_away_hears_why(is_member: bool) -> None:
+def test_rejected_peer_receives_the_reason(is_member: bool) -> None:
     async def work(left: End, right: End) -> None:
         right.transport.applied = lambda: 7
         right.transport.identity_refusal = lambda name, identity, added: f"{name} is not {identity}, {added}"
@@ -184,8 +186,8 @@ def test_an_oversized_frame_closes_the_connection() -> None:
     pair(work)
 
 
-def test_fuzzed_frames_harm_nobody() -> None:
-    """From a peer that is authenticated: at worst its connection is closed."""
+def test_fuzzed_frames_are_harmless() -> None:
+    """Check that garbage from an authenticated peer at worst closes its connection."""
     chance = Random(3)
 
     async def work(left: End, right: End) -> None:
@@ -213,7 +215,7 @@ def test_fuzzed_frames_harm_nobody() -> None:
 
 
 def authority(directory: Path) -> Callable[[str], tuple[ssl.SSLContext, ssl.SSLContext]]:
-    """A certificate authority; returns a maker of (server, client) contexts for a node name."""
+    """Create a certificate authority and return a factory of (server, client) contexts for a node name."""
     now = datetime.datetime.now(datetime.UTC)
     root_key = ec.generate_private_key(ec.SECP256R1())
     root_name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test authority")])
@@ -261,7 +263,7 @@ def test_mutual_tls_and_a_certificate_of_another_name(tmp_path: Path) -> None:
         left.transport.send(left.node, HEARTBEAT)
         left.transport.release()
         assert (await right.deliver())[0]["type"] == "append_entries"
-        # The other's certificate says that it is not node-1.
+        # The other end's certificate is not for node-1.
         right.transport.send(right.node, HEARTBEAT)
         right.transport.release()
         assert await left.deliver(0.3) == []
@@ -269,9 +271,11 @@ def test_mutual_tls_and_a_certificate_of_another_name(tmp_path: Path) -> None:
     pair(work, options=(options[0], options[1]))
 
 
-def test_nobody_is_served_after_the_end(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Also if the other end does not answer any more. A handler that is left over is cancelled with the loop, which some versions of
-    Python log as an error."""
+def test_stop_ends_all_connection_handlers(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """Check that handlers end even if the peer no longer responds.
+
+    A leftover handler would be canceled with the event loop, which some Python versions log as an error.
+    """
     contexts = authority(tmp_path)
     options: list[dict[str, Any]] = []
     for name in ("node-0", "node-1"):
@@ -293,8 +297,8 @@ def test_nobody_is_served_after_the_end(tmp_path: Path, caplog: pytest.LogCaptur
     assert "Exception in callback" not in caplog.text
 
 
-def test_who_turns_out_not_to_be_the_voter_is_heard_no_more() -> None:
-    """It had connected before this node's log said whose the vote is; what has arrived from it counts no more either."""
+def test_peer_with_a_superseded_identity_is_disconnected() -> None:
+    """Check a peer that connected before the log identified the real voter; its queued messages are dropped."""
 
     async def work(left: End, right: End) -> None:
         while "node-0" not in right.transport._inbound_of:  # noqa: ASYNC110
@@ -309,7 +313,7 @@ def test_who_turns_out_not_to_be_the_voter_is_heard_no_more() -> None:
         assert right.transport.identity_of("node-0") == 5
         right.transport.set_peers(right.transport.peers)
         assert right.transport.identity_of("node-0") == 5
-        right.transport.is_disowned = lambda name, identity, added: (name, identity) == ("node-0", 5)
+        right.transport.has_wrong_directory = lambda name, identity, added: (name, identity) == ("node-0", 5)
         right.transport.set_peers(right.transport.peers)
         assert right.transport.identity_of("node-0") == 0
         assert await right.deliver(0.1) == []

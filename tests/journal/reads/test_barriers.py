@@ -1,6 +1,6 @@
-"""Questions to the leader under way at the same time: which answer serves whom, and how many there may be.
+"""Tests of concurrent read index requests to the leader: which reads a reply releases, and how many may be in flight.
 
-Method: the reader's half of `ReadBarriers` alone, with a leader that answers what and when a test says.
+Method: the follower side of `ReadBarriers` alone, with the test supplying the leader's replies.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ LATER = 4 * SPACING_SECONDS
 
 
 class FakeConsensus:
-    """A follower's, which knows its leader."""
+    """A fake consensus of a follower that knows its leader."""
 
     is_leader = False
     leader_name = "leader"
@@ -30,7 +30,7 @@ class FakeConsensus:
 
 
 class Reader:
-    """A node that has applied `applied`."""
+    """A follower that has applied the Raft log up to index `applied`."""
 
     def __init__(self) -> None:
         self.questions: list[int] = []
@@ -56,15 +56,15 @@ class Reader:
         self.barriers.request(lambda verdict: self.passed.update({who: verdict}))
 
     async def answer(self, question: int, index: int = 100, refused: str = "") -> set[str]:
-        """Who may go on now."""
+        """Deliver the leader's reply to request number `question`, and return the reads that it releases."""
         before = set(self.passed)
-        self.barriers.answered(ReadAnswer(self.questions[question], index, refused))
+        self.barriers.on_response(ReadAnswer(self.questions[question], index, refused))
         await asyncio.sleep(0)
         return set(self.passed) - before
 
 
 def in_a_loop(test: Callable[[Reader], Coroutine[Any, Any, None]]) -> None:
-    """Time is virtual: what counts as "soon after" does not depend on the machine."""
+    """Run `test` in virtual time, so that its timing does not depend on the machine."""
 
     async def main() -> None:
         await test(Reader())
@@ -78,7 +78,7 @@ def test_a_read_does_not_wait_for_the_answer_to_another() -> None:
         assert len(reader.questions) == 1
         reader.read("b")
         reader.read("c")
-        assert len(reader.questions) == 1  # not for each its own
+        assert len(reader.questions) == 1  # the later reads share one request
         await asyncio.sleep(LATER)
         assert len(reader.questions) == 2
         assert await reader.answer(0) == {"a"}
@@ -87,14 +87,14 @@ def test_a_read_does_not_wait_for_the_answer_to_another() -> None:
     in_a_loop(test)
 
 
-def test_an_answer_serves_who_asked_with_it_or_before() -> None:
+def test_reply_releases_reads_of_the_same_and_earlier_requests() -> None:
     async def test(reader: Reader) -> None:
         for who in "abc":
             reader.read(who)
             await asyncio.sleep(LATER)
         assert len(reader.questions) == 3
         assert await reader.answer(1) == {"a", "b"}
-        assert await reader.answer(0) == set()  # late, and older than c's question
+        assert await reader.answer(0) == set()  # a late reply, older than c's request
         assert await reader.answer(2, refused="not the leader") == set()
         assert await reader.answer(2, index=101) == set()
         reader.applied = 101
@@ -106,7 +106,7 @@ def test_an_answer_serves_who_asked_with_it_or_before() -> None:
     in_a_loop(test)
 
 
-def test_questions_under_way_are_bounded() -> None:
+def test_requests_in_flight_are_bounded() -> None:
     async def test(reader: Reader) -> None:
         count = OUTSTANDING_MAX + 5
         for number in range(count):
@@ -122,7 +122,7 @@ def test_questions_under_way_are_bounded() -> None:
     in_a_loop(test)
 
 
-def test_numbers_of_an_earlier_process_mean_nothing() -> None:
+def test_request_numbers_are_not_reused_after_a_restart() -> None:
     async def test(reader: Reader) -> None:
         reader.read("a")
         time.sleep(0.002)  # noqa: ASYNC251 - numbers are of the host's clock

@@ -1,8 +1,10 @@
-"""Whose clock is wrong: every member's own opinion, from what the others' clocks say.
+"""Tests of clock skew detection, in which each member compares its own clock with those of its peers.
 
-Goal: a clock beyond its bound is distrusted at once when it is set and within a question's time when it was wrong before, by the right
-node; nobody trusts what was not compared; who agrees again is trusted again. Method: watches that talk over a simulated network, each
-way with a delay of its own, in virtual time.
+Goal: the node whose clock exceeds its error bound distrusts it, immediately if the clock was stepped and within one
+probe interval if it was already wrong. No node trusts a clock that has not been compared. A clock that agrees again is
+trusted again.
+
+Method: clock monitors communicate in virtual time over a simulated network with a separate delay for each direction.
 """
 
 from __future__ import annotations
@@ -15,14 +17,14 @@ from itertools import count
 import pytest
 
 from journal.raft.messages import ClockAnswer, ClockQuestion, SideMessage
-from journal.reads.clock_skew import FRESH_SECONDS, QUESTION_SECONDS, RECOVERY_SECONDS, ClockWatch
+from journal.reads.clock_skew import FRESH_SECONDS, PROBE_SECONDS, RECOVERY_SECONDS, ClockWatch
 
 BOUND_US = 500
 EPOCH_US = 1_700_000_000_000_000
 
 
 class World:
-    """Virtual time, and what is due when."""
+    """The simulated nodes, virtual time, and a queue of scheduled callbacks."""
 
     def __init__(self, nodes: int = 3, *, there: float = 0.006, back: float = 0.006, lead_us: int = 0) -> None:
         self.now = 100.0
@@ -48,7 +50,7 @@ class World:
 
 
 class Node:
-    """A host with a clock, and its watch."""
+    """A simulated host with a clock and a clock skew monitor."""
 
     def __init__(self, world: World, name: str, lead_us: int) -> None:
         self.world, self.name = world, name
@@ -82,16 +84,16 @@ class Node:
 
         def deliver() -> None:
             if isinstance(message, ClockQuestion):
-                peer.watch.asked(self.name, message)
+                peer.watch.on_probe(self.name, message)
             else:
                 assert isinstance(message, ClockAnswer)
-                peer.watch.answered(self.name, message)
+                peer.watch.on_reply(self.name, message)
 
         self.world.later(delay, deliver)
         return True
 
 
-def test_nobody_trusts_before_comparing() -> None:
+def test_clock_is_not_trusted_before_the_first_comparison() -> None:
     world = World()
     world.run(0.011)
     assert world.trusting() == []
@@ -99,7 +101,7 @@ def test_nobody_trusts_before_comparing() -> None:
     assert world.trusting() == ["n1", "n2", "n3"]
 
 
-def test_alone_there_is_nobody_to_ask() -> None:
+def test_single_node_trusts_its_clock() -> None:
     world = World(1)
     world.run(0.1)
     watch = world.nodes["n1"].watch
@@ -123,7 +125,7 @@ def test_offsets_are_right_within_their_error(there: float, back: float) -> None
 
 
 @pytest.mark.parametrize("skew_us", [-100_000, 100_000, 20_000])
-def test_of_three_the_one_that_is_set_knows_at_once(skew_us: int, caplog: pytest.LogCaptureFixture) -> None:
+def test_stepped_clock_among_three_is_distrusted_immediately(skew_us: int, caplog: pytest.LogCaptureFixture) -> None:
     world = World()
     world.run(5)
     wrong = world.nodes["n2"]
@@ -133,14 +135,14 @@ def test_of_three_the_one_that_is_set_knows_at_once(skew_us: int, caplog: pytest
         world.run(3)
         assert world.trusting() == ["n1", "n3"]
         assert len(caplog.records) == 1
-        assert f"n1's is {-skew_us / 1000:+.1f} ms from it" in caplog.text
+        assert f"offset of n1 is {-skew_us / 1000:+.1f} ms" in caplog.text
         assert not wrong.watch.may_promise
         assert not wrong.watch.may_read("n1", 0)
-        assert not world.nodes["n1"].watch.may_read("n2", 0)  # by its promises
+        assert not world.nodes["n1"].watch.may_read("n2", 0)  # n1 does not rely on closed timestamps from n2
         assert world.nodes["n1"].watch.may_read("n3", 0)
         wrong.offset_us = 0
         assert not wrong.watch.trusted
-        world.run(RECOVERY_SECONDS + 2 * QUESTION_SECONDS)
+        world.run(RECOVERY_SECONDS + 2 * PROBE_SECONDS)
         assert world.trusting() == ["n1", "n2", "n3"]
         assert len(caplog.records) == 2
         assert "agrees with n1, n3 again" in caplog.text
@@ -154,22 +156,22 @@ def test_a_clock_that_is_wrong_from_the_beginning_is_never_trusted() -> None:
         assert not world.nodes["n2"].watch.trusted
 
 
-def test_of_two_both_distrust() -> None:
+def test_two_nodes_that_disagree_both_distrust_their_clocks() -> None:
     world = World(2)
     world.run(2)
     assert world.trusting() == ["n1", "n2"]
     world.nodes["n2"].offset_us = 50_000
-    world.run(QUESTION_SECONDS + 0.1)
+    world.run(PROBE_SECONDS + 0.1)
     assert world.trusting() == []
 
 
-def test_what_the_round_trip_may_be_to_blame_for_is_not_blamed() -> None:
+def test_asymmetric_network_delay_is_not_mistaken_for_skew() -> None:
     world = World(there=0.012, back=0.0)
     world.run(10)
     assert world.trusting() == ["n1", "n2", "n3"]
 
 
-def test_clocks_without_a_bound_say_nothing() -> None:
+def test_clocks_without_an_error_bound_are_ignored() -> None:
     world = World()
     world.nodes["n3"].bound_us = None
     world.nodes["n3"].offset_us = 3_600_000_000
@@ -182,10 +184,10 @@ def test_clocks_without_a_bound_say_nothing() -> None:
     only = world.nodes["n1"].watch
     assert not only.trusted
     assert not only.distrusted
-    assert only.may_promise  # who reads in the past goes on
+    assert only.may_promise  # reads of past snapshots continue
 
 
-def test_who_hears_nobody_stops_trusting() -> None:
+def test_isolated_node_stops_trusting_its_clock() -> None:
     world = World()
     world.run(2)
     world.nodes["n2"].reachable = False
@@ -197,7 +199,7 @@ def test_who_hears_nobody_stops_trusting() -> None:
     assert world.trusting() == ["n1", "n2", "n3"]
 
 
-def test_closed_time_from_the_future_is_not_read_by() -> None:
+def test_closed_timestamp_in_the_future_is_not_used_for_reads() -> None:
     lead_us = 12_000
     world = World(lead_us=lead_us)
     world.run(2)

@@ -1,7 +1,9 @@
-"""Strong reads and closed time: never stale, never for ever.
+"""Tests of strong reads and closed timestamps.
 
-Goal: after `read_barrier` a node has applied everything that anybody was told of before the call; in a minority it refuses
-in time; closed time is never contradicted by a later event. Method: replicas over loopback, with reads racing commits.
+Goal: after `read_barrier`, a node has applied every commit that was acknowledged anywhere before the call. In a
+minority, the barrier fails within its timeout. No event ever appears at or below a closed timestamp.
+
+Method: replicas over loopback, with reads racing against commits.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ async def closed(replica: Replica, timestamp_us: int, timeout_seconds: float) ->
     return await future
 
 
-def test_a_leader_with_a_lease_answers_at_once() -> None:
+def test_leader_with_a_lease_answers_immediately() -> None:
     async def work() -> None:
         replica = Replica(simulated(SimulatedDisk()), SMALL)
         await replica.start()
@@ -83,13 +85,13 @@ def test_reads_on_every_member_are_never_stale() -> None:
     three(work)
 
 
-def test_one_question_serves_all_who_wait() -> None:
+def test_concurrent_reads_share_a_request_to_the_leader() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         leader = await cluster.leader()
         asked: list[ReadRequest] = []
-        original = leader.reads.barriers.asked
-        leader.reads.barriers.asked = lambda name, request: (asked.append(request), original(name, request))  # type: ignore[method-assign, func-returns-value]
+        original = leader.reads.barriers.on_request
+        leader.reads.barriers.on_request = lambda name, request: (asked.append(request), original(name, request))  # type: ignore[method-assign, func-returns-value]
         answers = await asyncio.gather(*(barrier(follower) for _ in range(500)))
         assert answers == [None] * 500
         assert 1 <= len(asked) <= 3
@@ -97,7 +99,7 @@ def test_one_question_serves_all_who_wait() -> None:
     three(work)
 
 
-def test_a_leader_without_a_lease_asks_its_majority() -> None:
+def test_leader_without_a_lease_confirms_with_a_quorum() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         leader = await cluster.leader()
@@ -107,7 +109,7 @@ def test_a_leader_without_a_lease_asks_its_majority() -> None:
         elapsed = stopwatch()
         assert await barrier(leader) is None
         assert await barrier(follower) is None
-        # Not at the next heartbeat, but by one of its own.
+        # The read triggers its own heartbeat instead of waiting for the next scheduled one.
         assert elapsed() < 0.3
 
     three(work, heartbeat_seconds=0.25, election_seconds_min=0.9, election_seconds_max=1.5)
@@ -128,7 +130,7 @@ def test_a_minority_refuses_within_the_bound() -> None:
         assert refused is not None
         assert refused.outcome is Outcome.NOT_LEADER
         assert elapsed() < 1.0
-        # Reads of what is there go on; writes are refused at once when it has stepped down.
+        # Applied data remains readable. Writes are rejected immediately once the leader has stepped down.
         assert leader.frontier.position == 1
         verdict = await leader.submit(put(2, 0, b"x"))
         assert verdict.outcome is Outcome.NOT_LEADER
@@ -152,10 +154,10 @@ def test_a_follower_keeps_asking_while_leaders_change() -> None:
     three(work, read_timeout_seconds=5.0)
 
 
-# ---- closed time ----
+# ---- closed timestamps ----
 
 
-def test_no_event_comes_at_or_below_closed_time() -> None:
+def test_no_event_appears_at_or_below_the_closed_timestamp() -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.followers()
         violations: list[Event] = []
@@ -195,14 +197,14 @@ def test_no_event_comes_at_or_below_closed_time() -> None:
     three(work, closed_seconds=0.005, unknown_after_seconds=1.0)
 
 
-def test_promises_hold_only_once_their_entry_is_applied() -> None:
+def test_closed_timestamp_takes_effect_only_once_its_entry_is_applied() -> None:
     async def work() -> None:
         applied = 5
         times = ClosedTimestamp(asyncio.get_running_loop(), lambda: applied)
         answers: list[Verdict | None] = []
         times.wait(100, answers.append, 1.0)
         times.promised(7, 100)
-        times.promised(6, 90)  # older than what is known
+        times.promised(6, 90)  # older than the known promise
         times.promised(9, 200)
         assert times.closed_us == 0
         applied = 7
@@ -221,7 +223,7 @@ def test_promises_hold_only_once_their_entry_is_applied() -> None:
     run(work())
 
 
-def test_what_is_known_of_the_clock() -> None:
+def test_clock_error_bound_sources() -> None:
     assert UnknownClockError().error_us() is None
     assert FixedClockError(250).error_us() == 250
     kernel = KernelClockError()
@@ -244,7 +246,7 @@ def test_what_is_known_of_the_clock() -> None:
         return kernel.error_us()
 
     assert answer(0, 0x2001) == 1234
-    assert asked == 1  # it is not asked again at once
+    assert asked == 1  # the result is cached for a while
     assert answer(0, 0x2041) is None
     assert answer(5, 0x2001) is None
     assert answer(-1, 0x2001) is None

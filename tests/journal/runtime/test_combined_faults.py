@@ -1,7 +1,9 @@
-"""Everything at once: clients and readers on every member, while members crash, are cut off, hand over, join and leave.
+"""Stress test: writers and readers run on every member during crashes, partitions, transfers and membership changes.
 
-Goal: no acknowledged transaction is lost or appears twice, no refused one appears, no strong read is stale, all event logs
-are equal at the end. Method: loopback replicas over simulated disks under a seeded storm; `BOREAL_SOAK` makes it longer.
+Goal: no acknowledged transaction is lost or applied twice, no rejected one is applied, no strong read is stale, and all
+event logs are equal at the end.
+
+Method: loopback replicas with simulated disks under a seeded sequence of faults. `BOREAL_SOAK` runs more seeds.
 """
 
 from __future__ import annotations
@@ -97,7 +99,7 @@ class Storm:
                 await cluster.start(each)
 
     async def make_compaction_sound(self, replica: Replica) -> None:
-        """What housekeeping would have done before it."""
+        """Make the applied state durable, as regular compaction does before it trims the Raft log."""
         replica.events.write_behind()
         applied = replica.applier.index
         await replica.keeper.make_durable(applied, replica.membership.at(applied))
@@ -162,7 +164,7 @@ def test_storm(seed: int, fast_commit: bool) -> None:
 
 
 def test_a_rolling_replacement_under_load() -> None:
-    """Every founder is replaced by a new member, one after the other, while clients write and read."""
+    """Replace each founding member with a new one, one at a time, while clients write and read."""
 
     async def work() -> None:
         cluster = Cluster(3, 6, raft_segment_bytes=128 << 10, compact_bytes=256 << 10, unknown_after_seconds=1.5)

@@ -1,7 +1,9 @@
-"""A member at which nobody works applies several blocks together; whoever comes finds what it was told of.
+"""Tests of deferred apply: an idle member applies several batches together, and catches up as soon as it is used.
 
-Goal: resting costs nobody who reads, commits, follows or leads a wait for the clock. Method: three replicas over loopback; the timer
-of a follower, which alone would end its rest, is half a minute away, so that whatever is applied sooner was applied for somebody.
+Goal: deferring never makes a read, a commit, a feed consumer or a new leader wait for a timer.
+
+Method: three replicas over loopback. The follower's timer, which would otherwise end the deferral, is set to 30 s, so
+anything applied sooner was applied on demand.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from journal.event import Verdict
-from journal.runtime.applier import ENTRIES_PER_TURN
+from journal.runtime.applier import ENTRIES_PER_ITERATION
 from journal.runtime.replica import Replica
 from tests.journal.cluster import Cluster, put, three
 from tests.journal.reads.test_strong_reads import barrier, closed
@@ -19,7 +21,7 @@ _SECONDS_MAX = 10.0
 
 
 async def _resting(cluster: Cluster) -> Replica:
-    """A follower whose timer will not come, and that has applied everything."""
+    """Return an idle follower that has applied everything and whose timer will not fire during the test."""
     leader = await cluster.leader()
     follower = (await cluster.followers())[0]
     await follower.applier.reached(leader.frontier.position)
@@ -34,7 +36,7 @@ def _let_rest(follower: Replica) -> None:
 
 
 async def _commit(cluster: Cluster, follower: Replica, txid: int) -> Verdict:
-    """A commit that the follower knows to be committed, and has not applied."""
+    """Commit a transaction, and wait until the follower knows of the commit but has not applied it."""
     verdict = await cluster.commit(txid)
     leader = await cluster.leader()
     await _until(lambda: follower.consensus.committed_index >= leader.applier.index)
@@ -58,17 +60,17 @@ def _wakes(work: Callable[[Cluster, Replica, Verdict], Awaitable[None]]) -> None
         async with asyncio.timeout(_SECONDS_MAX):
             await work(cluster, follower, verdict)
         await _until(lambda: follower.frontier.position >= verdict.position)
-        # It is used now: what follows is applied as it comes.
+        # The follower is now in use, so it applies later events as they arrive.
         later = await cluster.commit(2)
         await _until(lambda: follower.frontier.position >= later.position)
-        # How old each was is counted once it is applied.
+        # The lag of each event is recorded when it is applied.
         assert follower.reads.lag.buckets[-1][1] >= 2
         assert follower.reads.lag.total > 0
 
     three(main)
 
 
-def test_a_strong_read_finds_what_was_acknowledged() -> None:
+def test_strong_read_applies_deferred_events() -> None:
     async def read(cluster: Cluster, follower: Replica, verdict: Verdict) -> None:
         assert await barrier(follower) is None
         assert follower.frontier.position >= verdict.position
@@ -76,7 +78,7 @@ def test_a_strong_read_finds_what_was_acknowledged() -> None:
     _wakes(read)
 
 
-def test_a_read_by_the_clock_finds_time_closed() -> None:
+def test_clock_read_applies_deferred_events() -> None:
     async def read(cluster: Cluster, follower: Replica, verdict: Verdict) -> None:
         assert await closed(follower, verdict.commit_ts, 5.0) is None
         assert follower.frontier.position >= verdict.position
@@ -84,21 +86,21 @@ def test_a_read_by_the_clock_finds_time_closed() -> None:
     _wakes(read)
 
 
-def test_a_read_in_the_past_does_not_wait_for_the_clock() -> None:
+def test_historical_read_does_not_wait_for_the_timer() -> None:
     async def read(cluster: Cluster, follower: Replica, verdict: Verdict) -> None:
         await _until(lambda: (follower.reads.closed_now_us() or 0) >= verdict.commit_ts)
 
     _wakes(read)
 
 
-def test_who_follows_gets_the_event() -> None:
+def test_waiting_for_a_position_applies_deferred_events() -> None:
     async def follow(cluster: Cluster, follower: Replica, verdict: Verdict) -> None:
         await follower.applier.reached(verdict.position)
 
     _wakes(follow)
 
 
-def test_who_commits_there_hears_the_verdict() -> None:
+def test_commit_at_an_idle_follower_gets_its_verdict() -> None:
     async def commit(cluster: Cluster, follower: Replica, verdict: Verdict) -> None:
         own = await follower.submit(put(77, verdict.commit_ts, b"77"))
         assert own.committed
@@ -107,7 +109,7 @@ def test_who_commits_there_hears_the_verdict() -> None:
     _wakes(commit)
 
 
-def test_who_waits_keeps_it_awake() -> None:
+def test_pending_waiter_prevents_deferral() -> None:
     async def work(cluster: Cluster) -> None:
         follower = await _resting(cluster)
         waiting = asyncio.ensure_future(follower.applier.reached(follower.frontier.position + 1))
@@ -120,18 +122,18 @@ def test_who_waits_keeps_it_awake() -> None:
     three(work)
 
 
-def test_no_more_waits_than_a_turn_applies() -> None:
+def test_deferred_entries_are_limited_to_one_apply_pass() -> None:
     async def work(cluster: Cluster) -> None:
         follower = await _resting(cluster)
-        for txid in range(1, 2 * ENTRIES_PER_TURN):
+        for txid in range(1, 2 * ENTRIES_PER_ITERATION):
             verdict = await cluster.commit(txid)
-        await _until(lambda: follower.frontier.position >= verdict.position - ENTRIES_PER_TURN)
+        await _until(lambda: follower.frontier.position >= verdict.position - ENTRIES_PER_ITERATION)
         assert follower.applier.used_at < 0
 
     three(work)
 
 
-def test_time_ends_a_rest() -> None:
+def test_timer_applies_deferred_events() -> None:
     async def work(cluster: Cluster) -> None:
         follower = await _resting(cluster)
         verdict = await _commit(cluster, follower, 1)
@@ -141,7 +143,7 @@ def test_time_ends_a_rest() -> None:
     three(work)
 
 
-def test_a_new_leader_has_everything() -> None:
+def test_new_leader_applies_deferred_events() -> None:
     async def work(cluster: Cluster) -> None:
         follower = await _resting(cluster)
         verdict = await _commit(cluster, follower, 1)

@@ -1,8 +1,10 @@
-"""The replica end to end: propose, decide, publish, survive.
+"""End-to-end tests of the replica: proposing, adjudicating, publishing and recovering.
 
-Goal: verdicts and events are right and in order; nothing acknowledged is lost by process death, power loss or a full
-disk; large transactions are atomic; three replicas agree. Method: real event loops over a simulated disk that crashes
-and refuses, over a real directory with a process that is killed, and over loopback for three voters.
+Goal: verdicts and events are correct and in order. No acknowledged commit is lost to a process crash, a power loss or a
+full disk. Large transactions are atomic. Three replicas agree.
+
+Method: real event loops with a simulated disk that crashes and fails, a real directory with a process that is killed,
+and three voters over loopback.
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ def test_commit_conflict_and_order_of_callbacks() -> None:
                 lambda v, txid=txid: seen.append((txid, view.position if v.committed else -v.winner)),
             )
         await asyncio.sleep(0.1)
-        # The verdict comes when the view has the event; the first of the block wins.
+        # The verdict arrives after the storage view has the event. The first proposal of the batch wins.
         assert seen == [(2, 2), (3, -2), (4, -2)]
         lock = Proposal(5, verdict.commit_ts, locks=[(PREFIX + b"a", int(LockStrength.KEY_SHARE))])
         assert (await replica.submit(lock)).committed
@@ -71,8 +73,8 @@ def test_commit_conflict_and_order_of_callbacks() -> None:
     run(work())
 
 
-def test_nothing_is_committed_at_a_closed_time() -> None:
-    """Asked at every turn of the loop while proposals are under way, large ones too."""
+def test_nothing_commits_at_or_below_a_closed_timestamp() -> None:
+    """Sample the closed timestamp in every event loop iteration while small and large proposals commit."""
 
     async def work() -> None:
         replica, _ = await started(simulated(SimulatedDisk()))
@@ -112,7 +114,7 @@ def test_nothing_is_committed_at_a_closed_time() -> None:
 
 
 @pytest.mark.parametrize("loss", list(Loss))
-def test_what_was_acknowledged_survives(loss: Loss) -> None:
+def test_acknowledged_commits_survive_crashes(loss: Loss) -> None:
     disk = SimulatedDisk()
     acknowledged: dict[int, int] = {}
 
@@ -156,7 +158,7 @@ def test_large_transaction_is_atomic_and_in_parts() -> None:
         assert view.parts > 20
         assert set(visible) == {0}
         assert len(view.rows) == 2000
-        # A proposal that is larger than an entry goes the same way by itself.
+        # A proposal that is larger than an entry is split into fragments automatically.
         verdict = await replica.submit(Proposal(2, verdict.commit_ts, [(k, b"y" * 60, 1) for k, _, _ in writes]))
         assert verdict.committed
         assert view.rows[PREFIX + b"01999"] == b"y" * 60
@@ -176,7 +178,10 @@ def test_large_transaction_is_atomic_and_in_parts() -> None:
 
 
 def test_bulk_transactions_are_judged_by_their_keys_in_the_catalog() -> None:
-    """Each makes a table and fills it, as pg_restore's workers do. One that touches very much of the catalog is judged by all of it."""
+    """Check transactions that each create and fill a table, as pg_restore's workers do.
+
+    A transaction that writes very many catalog keys is adjudicated against the whole catalog.
+    """
     settings = ReplicaSettings(directory="/j", entry_bytes_max=4 << 10, bulk_keys_max=100)
     catalog = keys.prefix(CATALOG_STORAGE_ID, 0)
     assert keys.prefix(FIRST_USER_STORAGE_ID, 0).startswith(FIRST_TABLE)
@@ -296,7 +301,7 @@ def test_compaction_keeps_the_raft_log_small_and_restarts_work() -> None:
         replica.lifetime.running = False
         again, _ = await started(simulated(disk))
         assert again.frontier.position == 399
-        # The adjudicator recalls from the event log what happened before the restart.
+        # The adjudicator reloads the events from before the restart from the event log.
         old = next(again.events.read(300)).commit_ts
         assert (await again.submit(put(1000, old, b"k", kind=1))).outcome is Outcome.CONFLICT
         assert await again.resolve(350) is TransactionStatus.COMMITTED
@@ -382,7 +387,7 @@ def test_a_disk_error_stops_the_node_and_nothing_acknowledged_is_lost(operation:
     async def work() -> None:
         replica, _ = await started(simulated(disk))
         first = await replica.submit(put(1, 0, b"a"))
-        await asyncio.sleep(0.01)  # the event log is written behind the verdict
+        await asyncio.sleep(0.01)  # the event log is written after the verdict
         disk.fail(operation, code, path=f"{path}0000000001.log")
         verdict = await replica.submit(put(2, first.commit_ts, b"b"))
         error = await asyncio.wait_for(asyncio.shield(replica.lifetime.failed), 5)
@@ -435,7 +440,7 @@ def test_a_subscriber_that_fails_stops_the_node() -> None:
     run(work())
 
 
-def test_replies_are_asked_for_when_the_verdicts_are_out_and_may_fail() -> None:
+def test_reply_callback_runs_after_verdicts_and_its_failure_is_not_fatal() -> None:
     async def work() -> None:
         replica, _ = await started(simulated(SimulatedDisk()))
         seen: list[str] = []
@@ -456,7 +461,7 @@ def test_replies_are_asked_for_when_the_verdicts_are_out_and_may_fail() -> None:
     run(work())
 
 
-def test_event_log_lost_behind_the_snapshot_is_named() -> None:
+def test_lost_event_log_covered_by_the_snapshot_is_reported() -> None:
     disk = SimulatedDisk()
 
     async def work() -> None:
@@ -557,7 +562,7 @@ def test_three_voters_elect_replicate_and_survive() -> None:
         number = next(key for key, replica in cluster.replicas.items() if replica is first)
         follower = next(replica for replica in cluster.replicas.values() if replica is not first)
         assert follower.leader_name == f"node-{number}"
-        # The leader loses power, with everything it had not synchronized; the others go on.
+        # The leader loses power and all its unsynced writes; the other members continue.
         await cluster.crash(number, Loss.EVERYTHING)
         for txid in range(51, 101):
             await cluster.commit(txid)
@@ -565,7 +570,7 @@ def test_three_voters_elect_replicate_and_survive() -> None:
         last = await cluster.commit(101)
         await cluster.agree(last.position)
         assert {event.txid for event in cluster.replicas[number].events.read(1)} == set(range(1, 102))
-        # A large transaction, then all of them at once.
+        # Commit a large transaction, then crash all members together.
         leader = await cluster.leader()
         writes: list[Write] = [(PREFIX + b"L%06d" % each, b"x" * 100, 0) for each in range(30_000)]
         large = await leader.propose_large(Proposal(500, leader.frontier.commit_ts), [writes])
@@ -605,7 +610,7 @@ def test_a_minority_does_not_commit() -> None:
 
 
 def test_chaos_among_three_voters_loses_nothing() -> None:
-    """Clients commit while replicas lose power and return, one at a time; `BOREAL_SOAK` makes it longer."""
+    """Commit while replicas lose power and restart, one at a time. `BOREAL_SOAK` runs more rounds."""
     rounds = 60 if os.environ.get("BOREAL_SOAK") else 5
 
     async def work(cluster: Cluster) -> None:

@@ -1,7 +1,10 @@
-"""What is kept of rows, of ranges and of whole columns: whoever reads gets what the journal says, at every snapshot, whatever was read and written before.
+"""Tests of the read cache for rows, key ranges and whole columns.
 
-Method: hypothesis makes histories of small, large and partial events and of reads between them, some of which go on while others write; a dict of all versions is the model.
-Pages, the cache and the recent versions are made tiny, so that all of them end and forget all the time. Another test shows that the cache is used at all.
+Goal: every read agrees with the journal at every snapshot, whatever was read or written before.
+
+Method: Hypothesis generates histories of small, large and partial events with reads between them, some of which
+continue across writes. The model is a dict of all versions. Pages, the cache and the recent versions are made tiny, so
+that page boundaries and evictions occur constantly. A separate test shows that the cache is actually used.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from storage.encoding import keys
 from storage.encoding.rows import decode_stored, encode_row
 from storage.mvcc import store as mvcc
 from storage.mvcc.store import VersionedStore
-from storage.view import View
+from storage.view import StorageView
 
 PLACES = [keys.prefix(1000, 0), keys.prefix(1000, 1)]
 GROUPS = [place + bytes([group]) for place in PLACES for group in (1, 2)]
@@ -44,7 +47,7 @@ Versions = dict[bytes, list[tuple[int, bytes]]]
 
 
 def seen(versions: Versions, snapshot: int) -> dict[bytes, bytes]:
-    """The rows that a snapshot sees."""
+    """Return the rows that are visible at `snapshot`."""
     found = {}
     for key, held in versions.items():
         newest = [value for written, value in held if written <= snapshot][-1:]
@@ -54,7 +57,7 @@ def seen(versions: Versions, snapshot: int) -> dict[bytes, bytes]:
 
 
 def reading(store: VersionedStore, read: Any, expected: dict[bytes, bytes], snapshot: int) -> Iterator[None]:
-    """Read something to its end, and pause wherever others may come in between."""
+    """Run a read to its end and check the result, yielding wherever other work could interleave."""
     what, low, high, reverse, limit = read
     found: list[Any] = []
     if what == "rows":
@@ -72,12 +75,12 @@ def reading(store: VersionedStore, read: Any, expected: dict[bytes, bytes], snap
         return
     high = keys.successor(low) if high is None else high
     if low[: keys.PREFIX_LENGTH] != high[: keys.PREFIX_LENGTH] and high not in map(keys.successor, PLACES):
-        return  # nobody reads a range of two tables
+        return  # no real scan spans two tables
     scan = store.scan(low, high, snapshot, reverse=reverse)
     while not scan.done:
         pairs = scan.fetch(limit)
         found += pairs
-        pairs.clear()  # what a reader does with his list is no concern of others
+        pairs.clear()  # a reader that modifies its list must not affect the cache
         yield
     assert found == sorted([pair for pair in expected.items() if low <= pair[0] < high], reverse=reverse)
 
@@ -104,7 +107,7 @@ def test_reads_are_right_whatever_was_read_before(
             (column_pages, "PAGE_ROWS", 2), (index_pages, "PAGE_ROWS", 2), (mvcc, "NEAR_ROWS", 1), (column_pages, "COLUMN_BYTES_MAX", 60),
         ):  # fmt: skip
             patch.setattr(module, name, value)
-        view = View(Path(directory) / "view", cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
+        view = StorageView(Path(directory) / "view", cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
         view.store.cache.bytes_max = view.store.cache.column_bytes_max = cache_bytes
         versions: Versions = {}
         begun: list[tuple[int, Iterator[None]]] = []
@@ -127,7 +130,7 @@ def test_reads_are_right_whatever_was_read_before(
             now = view.snapshot
             begun += [(now, reading(view.store, read, seen(versions, now), now)) for read in old_reads]
             begun = [each for each in begun if next(each[1], each) is None]
-            view.settle(min([past, *[snapshot for snapshot, _ in begun]]), keys_max=1)
+            view.archive(min([past, *[snapshot for snapshot, _ in begun]]), keys_max=1)
         for _, each in begun:
             for _ in each:
                 pass
@@ -135,12 +138,12 @@ def test_reads_are_right_whatever_was_read_before(
         view.close()
 
 
-def test_what_was_read_is_not_asked_for_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_reads_do_not_access_rocksdb(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mvcc, "NEAR_ROWS", 1)
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([Event(1, 10, 1, (0, "", ""), [], [], 0, False, [], False, [(key, ROWS[1], 0) for key in KEYS])])
     view.close()
-    view = View(tmp_path / "view")  # which has nothing in memory
+    view = StorageView(tmp_path / "view")  # starts with empty caches
     expected = dict.fromkeys(KEYS, ROWS[1])
     reads = [
         ("rows", PLACES[0], None, False, 0), ("range", GROUPS[2], None, False, 1), ("range", GROUPS[3], None, True, 1),
@@ -148,7 +151,7 @@ def test_what_was_read_is_not_asked_for_again(tmp_path: Path, monkeypatch: pytes
     ]  # fmt: skip
     read_all(view.store, reads, expected, 10)
     with monkeypatch.context() as patch:
-        patch.setattr(View, "written_database", lambda view: pytest.fail("RocksDB is asked"))
+        patch.setattr(StorageView, "written_database", lambda view: pytest.fail("RocksDB is asked"))
         patch.setattr(view.store, "_iterator", None)
         read_all(view.store, reads, expected, 10)
     view.apply([Event(2, 20, 2, (0, "", ""), [], [], 0, False, [], False, [(KEYS[0], ROWS[2], 1), (KEYS[9], b"", 2)])])
@@ -158,34 +161,34 @@ def test_what_was_read_is_not_asked_for_again(tmp_path: Path, monkeypatch: pytes
     view.close()
 
 
-def test_a_table_is_read_to_its_end_behind_a_copy_of_the_process(
+def test_read_ahead_caches_a_table_whose_scan_moved_to_a_forked_worker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(column_pages, "PAGE_ROWS", 2)
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([Event(1, 10, 1, (0, "", ""), [], [], 0, False, [], False, [(key, ROWS[1], 0) for key in KEYS])])
     read = ("columns", (0, 1), None, False, 0)
     expected = dict.fromkeys(KEYS, ROWS[1])
     begun = reading(view.store, read, expected, 10)
     next(begun)
     assert not view.read_ahead()
-    kept = view.prepare_copy()
-    del begun, kept  # it goes on elsewhere
+    kept = view.prepare_fork()
+    del begun, kept  # the scan continues in the forked worker
     while view.read_ahead():
         pass
     with monkeypatch.context() as patch:
-        patch.setattr(View, "written_database", lambda view: pytest.fail("RocksDB is asked"))
+        patch.setattr(StorageView, "written_database", lambda view: pytest.fail("RocksDB is asked"))
         read_all(view.store, [read], expected, 10)
     view.close()
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_who_reads_on_after_a_write_leaves_nothing_behind(
+def test_scan_continued_after_a_write_does_not_cache_stale_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reverse: bool
 ) -> None:
-    """His iterator does not see what was written since it was made."""
+    """Check a scan whose iterator does not see the writes made after it was created."""
     monkeypatch.setattr(mvcc, "NEAR_ROWS", 1)
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([Event(1, 10, 1, (0, "", ""), [], [], 0, False, [], False, [(key, ROWS[1], 0) for key in KEYS])])
     expected = dict.fromkeys(KEYS, ROWS[1])
     read = ("range", PLACES[1], None, reverse, 1)

@@ -1,7 +1,7 @@
-"""Recent versions: reads through them give what the journal says, at every snapshot, whatever has been forgotten.
+"""Tests that reads through the cache of recent versions agree with the journal at every snapshot, despite evictions.
 
-Method: hypothesis makes histories of small, large and partial events; a dict of all versions is the model. The generations are made
-tiny, so that forgetting happens all the time.
+Method: Hypothesis generates histories of small, large and partial events. The model is a dict of all versions. The
+cache generations are made tiny, so that evictions occur constantly.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from journal.event import Event, Write, WriteKind
 from storage.cache import recent_writes
 from storage.encoding import keys
-from storage.view import View
+from storage.view import StorageView
 
 KEYS = [keys.prefix(1000, 0) + bytes([number]) for number in range(6)]
 WRITES = st.lists(st.tuples(st.sampled_from(KEYS), st.sampled_from([b"", b"a", b"b" * 50])), max_size=4)
@@ -41,11 +41,11 @@ def test_every_snapshot_reads_what_was_written(
     history: list[list[list[tuple[bytes, bytes]]]], data: st.DataObject
 ) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        view = View(Path(directory) / "view", cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
+        view = StorageView(Path(directory) / "view", cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
         versions: dict[bytes, list[tuple[int, bytes]]] = {key: [] for key in KEYS}
         for position, parts in enumerate(history, 1):
             for part, writes in enumerate(parts):
-                # A batch that overlaps what the view has already must not bring old versions back.
+                # A batch that overlaps already applied events must not bring back old versions.
                 view.apply([event(position, writes, part, part < len(parts) - 1)])
                 for key, value in dict(writes).items():
                     held = versions[key]
@@ -53,7 +53,7 @@ def test_every_snapshot_reads_what_was_written(
                         held.pop()
                     held.append((position * 10, value))
                 if part < len(parts) - 1:
-                    # Others read between the parts, and must not keep what they have seen of the database then.
+                    # Reads between the parts must not cache the intermediate state of the database.
                     before = (position - 1) * 10
                     for key in KEYS:
                         seen = [value for written, value in versions[key] if written <= before]

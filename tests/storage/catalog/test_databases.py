@@ -1,7 +1,10 @@
-"""The schemas of several databases at one moment.
+"""Tests of `Catalogs`, the catalogs of all databases at one snapshot.
 
-Goal: each object is in one database, roles and databases in all, and what happens in one leaves the others' catalogs the very same. Method: random changes, put in
-one after another and all at once; records as they were written before there were several databases.
+Goal: each object belongs to one database, except that roles and databases are visible in all. A change in one database
+leaves the catalog objects of the other databases identical.
+
+Method: random changes are applied one by one and in a single step. Records in the older format, which has no database
+field, are also decoded.
 """
 
 from __future__ import annotations
@@ -30,10 +33,13 @@ Changes = dict[int, CatalogObject | None]
 
 
 def random_changes(chance: random.Random, count: int) -> list[Changes]:
-    """What transactions do: one makes something, changes or drops it; a database goes with all that is in it."""
+    """Return the catalog changes of random transactions that create or drop objects.
+
+    Dropping a database also drops its schemas and views.
+    """
     databases = [DATABASE_OID, TEMPLATE1_OID]
-    homes: dict[int, int] = {PUBLIC_OID: DATABASE_OID}  # of schemas
-    inside: dict[int, int] = {}  # schema of views
+    homes: dict[int, int] = {PUBLIC_OID: DATABASE_OID}  # the database of each schema
+    inside: dict[int, int] = {}  # the schema of each view
     steps: list[Changes] = []
     for oid in range(20_000, 20_000 + count):
         database, schema = chance.choice(databases), chance.choice(list(homes))
@@ -67,7 +73,7 @@ def random_changes(chance: random.Random, count: int) -> list[Changes]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_step_by_step_and_all_at_once(seed: int) -> None:
+def test_incremental_changes_equal_one_combined_change(seed: int) -> None:
     catalogs = first_catalogs()
     everything: Changes = {}
     for version, changes in enumerate(random_changes(random.Random(seed), 80), 1):
@@ -85,7 +91,7 @@ def test_step_by_step_and_all_at_once(seed: int) -> None:
 
 
 def check(catalogs: Catalogs) -> None:
-    """Names are found where they belong, and nowhere else."""
+    """Assert that each object is found in its own database and in no other."""
     shared = {oid for oid, item in catalogs.first.objects.items() if isinstance(item, Role | Database)}
     seen: set[int] = set()
     for database, catalog in catalogs.by_database.items():
@@ -105,8 +111,8 @@ def check(catalogs: Catalogs) -> None:
                 assert item.database == database
 
 
-def test_records_from_before() -> None:
-    """They name no database."""
+def test_record_without_a_database_field_is_decoded() -> None:
+    """Check that a record in the older format is assigned to the default database."""
     schema = Schema(oid=20_000, name="s", database=7)
     fields = msgspec.msgpack.decode(encode_object(schema))
     del fields["database"], fields["is_initial"]
@@ -114,8 +120,8 @@ def test_records_from_before() -> None:
     assert old == Schema(oid=20_000, name="s", database=DATABASE_OID)
 
 
-def test_what_is_without_a_home_is_nowhere() -> None:
-    """A schema of a database that is gone: no event can bring one, and none may stop a node."""
+def test_objects_of_a_missing_database_are_ignored() -> None:
+    """Check a schema of a dropped database. No event should contain one, but it must not stop the node."""
     lost: Changes = {20_000: Schema(oid=20_000, name="s", database=7)}
     lost[20_001] = View(oid=20_001, name="v", schema=20_000, columns=(), query="SELECT")
     catalogs = first_catalogs().replace(lost, 1)

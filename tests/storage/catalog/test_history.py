@@ -1,8 +1,10 @@
-"""What a view knows of its past: the horizon, and the schemas before the present one.
+"""Tests of a storage view's history: the garbage collection horizon and earlier catalog versions.
 
-Goal: a snapshot at or after the horizon finds everything, before and after a crash; and the schema at any such snapshot is the one
-that was there, with a version that no other schema has. Method: small histories of tables made, changed and dropped, on real views;
-a process that dies without flushing. That rows are right at every snapshot from the horizon on is in test_view.py.
+Goal: a snapshot at or after the horizon finds all its data, before and after a crash. The catalog at any such snapshot
+is the one that was current then, and no different catalog has the same version.
+
+Method: short histories of creating, altering and dropping tables on real storage views; and a process that dies without
+flushing. test_view.py checks that rows are correct at every snapshot from the horizon on.
 """
 
 from __future__ import annotations
@@ -17,16 +19,19 @@ from hypothesis import strategies as st
 
 from journal.event import Event, WriteKind
 from storage.catalog.databases import Catalogs
-from storage.catalog.history import CATALOGS_MAX, PastCatalogs
+from storage.catalog.history import CATALOGS_MAX, CatalogHistory
 from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Table, encode_object
 from storage.encoding import keys
-from storage.view import CATALOG_PREFIX, HORIZON_KEY, View
+from storage.view import CATALOG_PREFIX, HORIZON_KEY, StorageView
 
 OID = 20000
 
 
 def catalog_event(position: int, oid: int, columns: int | None, kind: WriteKind) -> Event:
-    """The definition of a table with so many columns, or its end (None), committed at ten times the position."""
+    """Return an event that defines a table with `columns` columns, or drops it if that is None.
+
+    The commit timestamp is ten times the position.
+    """
     value = b""
     if columns is not None:
         made = tuple(Column(number=number, name=f"c{number}", type=23) for number in range(1, columns + 1))
@@ -36,7 +41,7 @@ def catalog_event(position: int, oid: int, columns: int | None, kind: WriteKind)
 
 
 def shape(catalog: Catalog) -> dict[int, int]:
-    """OID → number of columns of the user's tables."""
+    """Return the number of columns of each user table, by OID."""
     return {oid: len(item.columns) for oid, item in catalog.objects.items() if isinstance(item, Table) and oid >= OID}
 
 
@@ -51,7 +56,7 @@ CHANGES = st.lists(st.tuples(st.integers(0, 2), st.none() | st.integers(1, 3)), 
 def test_schema_at_every_snapshot(
     tmp_path_factory: pytest.TempPathFactory, changes: list[tuple[int, int | None]], horizon: int, data: st.DataObject
 ) -> None:
-    view = View(tmp_path_factory.mktemp("view") / "view")
+    view = StorageView(tmp_path_factory.mktemp("view") / "view")
     states: list[dict[int, int]] = [{}]
     for position, (number, columns) in enumerate(changes, 1):
         oid = OID + number
@@ -83,8 +88,8 @@ def test_schema_at_every_snapshot(
     view.close()
 
 
-def test_one_stretch_of_time_is_loaded_once(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+def test_each_catalog_version_is_loaded_once(tmp_path: Path) -> None:
+    view = StorageView(tmp_path / "view")
     for position, columns in enumerate((1, 2, 3), 1):
         view.apply([catalog_event(position, OID, columns, WriteKind.INSERT if position == 1 else WriteKind.UPDATE)])
     first = view.catalogs_at(19).first
@@ -95,12 +100,12 @@ def test_one_stretch_of_time_is_loaded_once(tmp_path: Path) -> None:
     view.close()
 
 
-def test_schemas_kept_are_bounded() -> None:
-    kept = PastCatalogs()
+def test_catalog_cache_is_bounded() -> None:
+    kept = CatalogHistory()
     catalogs = [Catalogs({}, number * 10) for number in range(CATALOGS_MAX + 1)]
     for number, catalog in enumerate(catalogs[:-1]):
         kept.put(catalog, number * 10 + 5, number * 10 + 10)
-    assert kept.find(3) is catalogs[0]  # so that the second is the one used longest ago
+    assert kept.find(3) is catalogs[0]  # makes the second the least recently used
     kept.put(catalogs[-1], CATALOGS_MAX * 10, CATALOGS_MAX * 10 + 10)
     assert kept.find(12) is None
     assert kept.find(0) is catalogs[0]
@@ -109,7 +114,7 @@ def test_schemas_kept_are_bounded() -> None:
 
 
 def test_dropped_storage_moves_the_horizon(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     row = (keys.prefix(OID, 0) + b"k", b"value", int(WriteKind.INSERT))
     view.apply([catalog_event(1, OID, 1, WriteKind.INSERT)])
     view.apply([Event(2, 20, 2, (0, "", ""), [], [], 0, False, [], False, [row])])
@@ -126,7 +131,7 @@ def test_dropped_storage_moves_the_horizon(tmp_path: Path) -> None:
 
 
 def test_horizon_is_never_behind_what_a_crash_leaves(tmp_path: Path) -> None:
-    """Killed between the removal of a dropped table's rows and the end of `collect`, with all of it on disk."""
+    """Kill the process in `collect`, after the removal of a dropped table's rows has been flushed."""
     script = (
         "import os, sys; from pathlib import Path; from tests.storage.catalog.test_history import *\n"
         "view = View(Path(sys.argv[1])); row = (keys.prefix(OID, 0) + b'k', b'value', int(WriteKind.INSERT))\n"
@@ -144,18 +149,18 @@ def test_horizon_is_never_behind_what_a_crash_leaves(tmp_path: Path) -> None:
         [sys.executable, "-c", script, str(tmp_path / "view")], check=False, cwd=Path(__file__).parents[3]
     )
     assert done.returncode == 9
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     assert view.store.get(keys.prefix(OID, 0) + b"k", 29) is None
     assert view.horizon == 30
     view.close()
 
 
-def test_a_view_without_a_horizon_has_no_past(tmp_path: Path) -> None:
-    """As they were made before there was one."""
-    view = View(tmp_path / "view")
+def test_view_without_a_stored_horizon_has_no_history(tmp_path: Path) -> None:
+    """Check a storage view in the older format, which has no horizon record."""
+    view = StorageView(tmp_path / "view")
     view.apply([catalog_event(1, OID, 1, WriteKind.INSERT)])
     view.written_database().delete(HORIZON_KEY)
     view.close()
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     assert view.horizon == 10
     view.close()

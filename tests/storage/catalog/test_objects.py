@@ -1,6 +1,7 @@
-"""A catalog that was made from another one is like one that was made at once.
+"""Tests that an incrementally updated catalog equals one built from scratch.
 
-Method: random changes, each catalog from the one before; all look-ups are compared with those of a catalog of the same objects.
+Method: each catalog is derived from the previous one by random changes. All its lookup tables are compared with those
+of a new catalog of the same objects.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ def _made(oid: int, name: str, choice: random.Random) -> CatalogObject:
     return Table(oid=oid, name=name, schema=PUBLIC_OID, storage=oid, columns=(), type=oid + 1)
 
 
-def test_changed_catalogs_find_the_same() -> None:
+def test_incremental_catalog_equals_one_built_from_scratch() -> None:
     choice = random.Random(1)
     catalog = bootstrap_catalog()
     for version in range(1, 2000):

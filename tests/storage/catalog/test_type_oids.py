@@ -1,4 +1,4 @@
-"""OIDs of user types tell what values are kept as, and nothing else of the OID does."""
+"""Tests that the OID of a user-defined type encodes the storage form of its values, and that other OIDs do not."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from storage.catalog.objects import FIRST_TEMPORARY_OID, FIRST_USER_OID
 NUMERIC, NUMERICARRAY, VARCHAR, TEXTARRAY = 1700, 1231, 1043, 1009
 
 
-def test_form_is_that_of_the_values() -> None:
+def test_oid_encodes_the_storage_form() -> None:
     oid = type_oids.type_oid(NUMERIC, 7)
     assert type_oids.form_of(oid) == NUMERIC
     assert type_oids.number_of(oid) == 7
@@ -19,7 +19,7 @@ def test_form_is_that_of_the_values() -> None:
     assert type_oids.element_of(array) == oid
 
 
-def test_types_over_other_types_are_kept_like_them() -> None:
+def test_derived_types_have_the_storage_form_of_their_base_type() -> None:
     enum = type_oids.type_oid(type_oids.ENUM, 1)
     over_enum = type_oids.type_oid(enum, 2)
     assert type_oids.holds_labels(over_enum)
@@ -38,7 +38,7 @@ def test_other_oids_are_their_own_form(oid: int) -> None:
 
 
 def test_oids_fit_signed_integers() -> None:
-    """Some drivers read them as such."""
+    """Check that OIDs stay below 2**31, because some drivers read them as signed integers."""
     last = type_oids.type_oid(5069, type_oids.NUMBER_MAX)
     assert type_oids.array_of(last) < 2**31
 
@@ -48,7 +48,7 @@ def test_types_without_a_form_are_refused() -> None:
         type_oids.type_oid(600, 1)
 
 
-def test_what_is_temporary_is_no_such_type() -> None:
+def test_temporary_oids_are_not_user_types() -> None:
     for oid in (FIRST_TEMPORARY_OID, FIRST_TEMPORARY_OID + 77_777_777):
         assert not type_oids.is_user_type(oid)
         assert type_oids.form_of(oid) == oid

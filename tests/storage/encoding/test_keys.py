@@ -1,7 +1,8 @@
-"""View keys: byte order is value order, and no key is a prefix of another.
+"""Tests of storage key encoding: byte order equals value order, and no key is a prefix of another.
 
-Method: for each indexable type hypothesis draws pairs of values; the order of the encodings must be the order of the values as
-PostgreSQL's B-tree has it (first principles: integers by value, NaN above all numbers, NULLs where the index says).
+Method: Hypothesis draws pairs of values of each indexable type. The encodings must sort as the values do in a
+PostgreSQL B-tree, which is modeled from first principles: integers by value, NaN above all numbers, and NULLs where the
+index specifies.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ BY_TYPE = {
 
 
 def rank(value: object) -> object:
-    """A value whose Python order is the B-tree's."""
+    """Return a sort key whose Python order is the B-tree order of `value`."""
     if isinstance(value, float):
         return (1, 0.0) if math.isnan(value) else (0, value)
     if isinstance(value, str):
@@ -137,7 +138,7 @@ def test_arrays_sort_element_by_element_then_by_length(left: list[int | None], r
 
 
 @given(st.tuples(INT4, TEXT, INT8, st.uuids().map(str), st.integers(-(2**15), 2**15 - 1)))
-def test_a_rows_key_tells_its_values(values: tuple[object, ...]) -> None:
+def test_row_key_decodes_to_its_values(values: tuple[object, ...]) -> None:
     types = (23, 25, 20, 2950, 21)
     encode = key_encoder(prefix(1000, 0), [KeyColumn(oid, nullable=False) for oid in types])
     assert keys.row_key_values(encode(values), types) == list(values)

@@ -1,4 +1,4 @@
-"""Rows: what is stored comes back, also for rows written before a column existed."""
+"""Tests that row encoding round-trips, including for rows written before a column was added."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_round_trip(values: tuple[object, ...]) -> None:
 
 @given(VALUES, st.integers(0, len(TYPES)), st.sets(st.integers(1, len(TYPES)), min_size=1))
 def test_some_columns_of_a_row(values: tuple[object, ...], written: int, wanted: set[int]) -> None:
-    """The others may be missing, and the last ones may have been added after the row was written."""
+    """Check decoding of selected columns, including trailing ones added after the row was written."""
     columns = [
         Column(number=number, name=f"c{number}", type=kind, missing=encode_value(value))
         for number, (kind, value) in enumerate(zip(TYPES, values, strict=True), 1)

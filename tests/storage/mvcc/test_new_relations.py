@@ -1,7 +1,7 @@
-"""Rows that a large transaction writes into what it has made itself: a new table, a rewritten one, an index.
+"""Tests of rows that a large transaction writes into storage it created: a new table, a rewritten table or an index.
 
-Goal: they are where they belong before the transaction commits, nobody sees them until then, and nothing is left of them if it does not. What the view
-says of them afterwards is what the replay of the events says.
+Goal: the rows are written to their final location before the transaction commits, are invisible until then, and leave
+no trace if it does not commit. Afterward, the storage view equals a replay of the events.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ import pytest
 
 from journal.event import Event, Write, WriteKind
 from storage.encoding import keys
-from storage.mvcc.staged_writes import FOUNDED_PREFIX
-from storage.view import View, compare, replay
+from storage.mvcc.staged_writes import DIRECT_LOADS_PREFIX
+from storage.view import StorageView, compare, replay
 from tests.storage.test_view import catalog_event, event, scanned, table_record
 
 TABLE = table_record()
@@ -25,7 +25,7 @@ END = keys.successor(INDEX)
 
 
 def row(number: int, value: bytes = b"row", kind: int = WriteKind.INSERT) -> list[Write]:
-    """A row and its index entry."""
+    """Return the writes of a row and its index entry."""
     entry = WriteKind.ENTRY_PUT if value else WriteKind.ENTRY_DELETE
     return [(ROWS + b"%04d" % number, value, int(kind)), (INDEX + b"%04d" % number, value and b"entry", int(entry))]
 
@@ -35,7 +35,7 @@ def rows(numbers: range, value: bytes = b"row") -> list[Write]:
 
 
 def whole(position: int, writes: list[Write], storage: int = TABLE.storage) -> Event:
-    """CREATE TABLE and its rows, as the event log has it."""
+    """Return the event of a CREATE TABLE with its rows, as stored in the event log."""
     made = catalog_event(position, table_record(storage=storage))
     made.writes += writes
     return made
@@ -45,28 +45,28 @@ def last_part(of: Event, staged: int) -> Event:
     return msgspec.structs.replace(of, writes=of.writes[-1:], part=staged)
 
 
-def stage(view: View, item: Event, size: int = 3) -> None:
-    """All but its last write, in pieces."""
+def stage(view: StorageView, item: Event, size: int = 3) -> None:
+    """Stage all writes of `item` except the last, `size` at a time."""
     for start in range(0, len(item.writes) - 1, size):
         view.stage(item.txid, item.writes[start : min(start + size, len(item.writes) - 1)])
 
 
-def stage_and_publish(view: View, item: Event, size: int = 3) -> None:
+def stage_and_publish(view: StorageView, item: Event, size: int = 3) -> None:
     stage(view, item, size)
     view.publish(last_part(item, len(item.writes) - 1))
 
 
-def is_empty(view: View) -> bool:
-    """Whether nothing is stored of the table, and no record of it."""
+def is_empty(view: StorageView) -> bool:
+    """Check whether the storage view has neither rows of the table nor a record of its new storage."""
     database = view.written_database()
-    return next(database.keys(from_key=ROWS)) >= END and not next(database.keys(from_key=FOUNDED_PREFIX)).startswith(
-        FOUNDED_PREFIX
-    )
+    return next(database.keys(from_key=ROWS)) >= END and not next(
+        database.keys(from_key=DIRECT_LOADS_PREFIX)
+    ).startswith(DIRECT_LOADS_PREFIX)
 
 
 @pytest.mark.parametrize("size", [1, 3, 100])
-def test_rows_are_in_their_place_at_once_and_equal_the_replay(tmp_path: Path, size: int) -> None:
-    view = View(tmp_path / "view")
+def test_rows_are_written_in_place_and_equal_the_replay(tmp_path: Path, size: int) -> None:
+    view = StorageView(tmp_path / "view")
     changed = row(3, b"", WriteKind.DELETE) + row(4, b"changed", WriteKind.UPDATE)  # as after a rewrite of the table
     events = [
         event(1, [(keys.prefix(2, 0) + b"x", b"1", 0)]),
@@ -87,30 +87,30 @@ def test_rows_are_in_their_place_at_once_and_equal_the_replay(tmp_path: Path, si
     replayed = replay(events, tmp_path / "replay")
     assert compare(view, replayed) == []
     assert list(replayed.contents(10)) == list(view.contents(10))
-    while view.settle(30):
+    while view.archive(30):
         pass
     assert compare(view, replayed) == []
     assert view.store.get(ROWS + b"0005", 20) == b"row"
     assert view.store.get_version(ROWS + b"0005", 20) == (20, b"row")
     view.close()
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     assert compare(view, replayed) == []
     assert view.store.get_version(ROWS + b"0001", 30) == (20, b"row")
     view.apply([catalog_event(4, None)])
     while view.collect(100):
         pass
     assert is_empty(view)
-    assert not view.store.founded
+    assert not view.store.direct_loads
     view.close()
     replayed.close()
 
 
-def test_nothing_is_left_of_what_does_not_commit(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+def test_uncommitted_rows_leave_no_trace(tmp_path: Path) -> None:
+    view = StorageView(tmp_path / "view")
     stage(view, whole(1, rows(range(20))))
     assert not is_empty(view)
     assert view.store.get_version(ROWS + b"0001", 10) is None
-    view.store.get(keys.prefix(2, 0) + b"x", 0)  # its iterator sees the rows
+    view.store.get(keys.prefix(2, 0) + b"x", 0)  # creates an iterator that sees the rows
     view.unstage(1)
     assert is_empty(view)
     view.apply([whole(1, row(99))])
@@ -120,9 +120,9 @@ def test_nothing_is_left_of_what_does_not_commit(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("way", ["whole", "staged"])
-def test_of_two_that_make_the_same_table_one_wins(tmp_path: Path, way: str) -> None:
-    """Two regions have given out the same storage id. The adjudicator lets one of them commit, here the one that came later."""
-    view = View(tmp_path / "view")
+def test_only_the_winner_of_two_transactions_with_the_same_storage_id_is_visible(tmp_path: Path, way: str) -> None:
+    """Check two regions that allocated the same storage id. Only one commits; here it is the later one."""
+    view = StorageView(tmp_path / "view")
     loser = msgspec.structs.replace(whole(1, rows(range(20), b"lost")), txid=77)
     winner = whole(1, rows(range(10, 30)))
     stage(view, loser)
@@ -142,8 +142,8 @@ def test_of_two_that_make_the_same_table_one_wins(tmp_path: Path, way: str) -> N
     replayed.close()
 
 
-def test_its_own_event_comes_with_all_its_writes(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+def test_staged_transaction_may_arrive_as_a_complete_event(tmp_path: Path) -> None:
+    view = StorageView(tmp_path / "view")
     item = whole(1, rows(range(20)))
     stage(view, item)
     view.apply([msgspec.structs.replace(item, writes=[*item.writes])])
@@ -153,8 +153,8 @@ def test_its_own_event_comes_with_all_its_writes(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_published", [False, True])
-def test_a_crash(tmp_path: Path, is_published: bool) -> None:
-    view = View(tmp_path / "view")
+def test_crash_keeps_rows_only_if_published(tmp_path: Path, is_published: bool) -> None:
+    view = StorageView(tmp_path / "view")
     item = whole(1, rows(range(20)))
     if is_published:
         stage_and_publish(view, msgspec.structs.replace(item, writes=[*item.writes]))
@@ -162,13 +162,13 @@ def test_a_crash(tmp_path: Path, is_published: bool) -> None:
         stage(view, item)
     view.flush()
     shutil.copytree(tmp_path / "view", tmp_path / "after", ignore=shutil.ignore_patterns("LOCK"))
-    after = View(tmp_path / "after")
+    after = StorageView(tmp_path / "after")
     assert after.frontier.position == is_published
     assert is_empty(after) is not is_published
     after.apply([item])
     assert scanned(after.store, 10) == [(ROWS + b"%04d" % number, b"row") for number in range(20)]
     after.close()
     view.close()
-    again = View(tmp_path / "view")
+    again = StorageView(tmp_path / "view")
     assert is_empty(again) is not is_published
     again.close()

@@ -1,6 +1,6 @@
-"""Row counts where events come in parts, end in the middle, or were written before rows were counted.
+"""Tests of row counts with multi-part events, interrupted events, and storage views that have no counts yet.
 
-That they are right after random histories, with rows in layers and after a restart, is among what test_view.py and test_staged_writes.py check.
+test_view.py and test_staged_writes.py check the counts after random histories, with staged writes, and after a restart.
 """
 
 from __future__ import annotations
@@ -13,23 +13,23 @@ from rocksdict import WriteBatch
 from journal.event import WriteKind
 from storage.catalog.objects import encode_object
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts, record_key, tally_of
-from storage.view import CATALOG_PREFIX, Difference, View, compare, replay
+from storage.view import CATALOG_PREFIX, Difference, StorageView, compare, replay
 from tests.storage.test_view import KEYS, event, table_record
 
 INSERT, UPDATE, DELETE = int(WriteKind.INSERT), int(WriteKind.UPDATE), int(WriteKind.DELETE)
 MOVED = int(WriteKind.MOVED)
 
 
-def test_parts_count_with_the_last(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+def test_parts_are_counted_when_the_last_one_arrives(tmp_path: Path) -> None:
+    view = StorageView(tmp_path / "view")
     view.apply([event(1, [(KEYS[0], b"a", INSERT)])])
     first = event(2, [(KEYS[1], b"a", INSERT), (KEYS[2], b"a", INSERT)], more=True)
     view.apply([first])
     assert view.row_count(1000) == (1, 1)
     view.close()
-    view = View(tmp_path / "view")  # the event comes again
+    view = StorageView(tmp_path / "view")  # the event will be delivered again
     assert view.row_count(1000) == (1, 1)
-    for _ in range(2):  # and begins once more, as after a broken connection
+    for _ in range(2):  # it restarts once more, as after a broken connection
         view.apply([first])
     view.apply([event(2, [(KEYS[0], b"", DELETE), (KEYS[3], b"a", INSERT)], part=1)])
     assert view.row_count(1000) == (3, 5)
@@ -38,8 +38,8 @@ def test_parts_count_with_the_last(tmp_path: Path) -> None:
     view.close()
 
 
-def test_an_older_view_is_counted_once(tmp_path: Path) -> None:
-    view = View(tmp_path / "view")
+def test_view_without_counts_is_counted_once(tmp_path: Path) -> None:
+    view = StorageView(tmp_path / "view")
     table = table_record()
     record = (CATALOG_PREFIX + table.oid.to_bytes(4, "big"), encode_object(table), INSERT)
     made = event(1, [record, *[(key, b"a", INSERT) for key in KEYS]])
@@ -53,12 +53,12 @@ def test_an_older_view_is_counted_once(tmp_path: Path) -> None:
     database.write(batch)
     view.close()
     for _ in range(2):
-        view = View(tmp_path / "view")
+        view = StorageView(tmp_path / "view")
         assert view.row_count(table.storage).rows == len(KEYS)
         view.close()
 
 
-def test_what_was_written_to_a_dropped_table_counts_for_its_database() -> None:
+def test_writes_to_a_dropped_table_count_for_its_database() -> None:
     counts = RowCounts()
     counts.add(tally_of([(KEYS[0], b"a", INSERT), (KEYS[1], b"a", INSERT), (KEYS[0], b"", DELETE)]))
     assert counts.writes_in(5, [1000]) == (2, 0, 1)
@@ -70,9 +70,9 @@ def test_what_was_written_to_a_dropped_table_counts_for_its_database() -> None:
 
 
 @pytest.mark.parametrize("is_large", [False, True])
-def test_rows_that_are_changed_by_the_transaction_that_has_rewritten_them(tmp_path: Path, is_large: bool) -> None:
-    """The new storage had none of the rows that are updated and deleted there. Events around it are written in the same batch."""
-    view = View(tmp_path / "view")
+def test_count_after_a_rewrite_and_changes_in_one_transaction(tmp_path: Path, is_large: bool) -> None:
+    """Check updates and deletes of rows that the new storage never had, batched with a later event."""
+    view = StorageView(tmp_path / "view")
     table = table_record()
     record = (CATALOG_PREFIX + table.oid.to_bytes(4, "big"), encode_object(table), INSERT)
     writes = [record, (KEYS[0], b"a", MOVED), (KEYS[1], b"b", UPDATE), (KEYS[2], b"", DELETE), (KEYS[3], b"", DELETE)]
@@ -83,7 +83,7 @@ def test_rows_that_are_changed_by_the_transaction_that_has_rewritten_them(tmp_pa
     view.close()
 
 
-def test_a_wrong_count_is_a_difference_though_both_views_have_it(tmp_path: Path) -> None:
+def test_compare_reports_a_wrong_count_that_both_views_share(tmp_path: Path) -> None:
     table = table_record()
     record = (CATALOG_PREFIX + table.oid.to_bytes(4, "big"), encode_object(table), INSERT)
     made = event(1, [record, (KEYS[0], b"a", INSERT)])

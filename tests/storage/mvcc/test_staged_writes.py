@@ -1,8 +1,9 @@
-"""Large events whose rows are in the view before they commit, against a model and against the view that gets them in parts.
+"""Tests of staged writes: large events whose rows are in the storage view before they commit.
 
-Method: hypothesis writes histories in which some events are staged, some of those given up, and rows move to their place one by one
-while further events change the same keys. After every step every read path must give what the model gives, at every snapshot, scans
-that began before included. In the end, and after the view was closed at any moment, it must equal the replay of the events.
+Method: Hypothesis generates histories in which some events are staged and some of those are abandoned. Staged rows move
+to their final location one by one while further events change the same keys. After every step, every read path must
+agree with a model at every snapshot, including scans that started earlier. At the end, even if it was closed and
+reopened at any point, the storage view must equal a replay of the events.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from journal.event import Event, Write, WriteKind
 from storage.catalog.objects import encode_object
 from storage.mvcc import staged_writes
 from storage.mvcc.version_archive import RECORD_KEY
-from storage.view import CATALOG_PREFIX, View, compare, replay
+from storage.view import CATALOG_PREFIX, StorageView, compare, replay
 from tests.storage.test_view import END, KEYS, PREFIX, event, events_of, model, scanned, table_record
 
 CHANGES = st.dictionaries(st.integers(0, 5), st.sampled_from([b"", b"a", b"b"]), min_size=1, max_size=5)
@@ -32,11 +33,11 @@ STEPS = st.tuples(
 
 @pytest.fixture(autouse=True)
 def known_tables(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The tables were there before. For others see test_new_relations.py."""
-    monkeypatch.setattr(View, "_is_known", lambda view, prefix: True)
+    """Treat all tables as already existing. test_new_relations.py covers new tables."""
+    monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)
 
 
-def large(view: View, whole: Event, pieces: int = 2) -> None:
+def large(view: StorageView, whole: Event, pieces: int = 2) -> None:
     """Stage all writes but the last, then publish."""
     staged, last = whole.writes[:-1], whole.writes[-1:]
     for start in range(0, len(staged), pieces):
@@ -44,7 +45,7 @@ def large(view: View, whole: Event, pieces: int = 2) -> None:
     view.publish(event(whole.position, last, part=len(staged)))
 
 
-def check(view: View, history: list[dict[int, bytes]]) -> None:
+def check(view: StorageView, history: list[dict[int, bytes]]) -> None:
     assert view.row_count(1000).rows == len(model(history, view.snapshot))
     for at in range(0, len(history) * 10 + 1, 10):
         expected = model(history, at)
@@ -73,7 +74,7 @@ def test_every_snapshot_sees_whole_events(
     steps: list[tuple[dict[int, bytes], str, int, bool, int]],
 ) -> None:
     directory = tmp_path_factory.mktemp("view")
-    view = View(directory / "view")
+    view = StorageView(directory / "view")
     history: list[dict[int, bytes]] = []
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(staged_writes, "ROWS_PER_STEP", 1)
@@ -99,17 +100,17 @@ def test_every_snapshot_sees_whole_events(
                 view.move()
                 check(view, history)
             for _ in range(settles):
-                view.settle(oldest, keys_max=1)
+                view.archive(oldest, keys_max=1)
                 check(view, history)
             for scan, reverse in begun:
                 found = []
                 while not scan.done:
                     found += scan.fetch(1)
                 assert found == (expected[::-1] if reverse else expected)
-            del begun, scan  # whoever reads keeps the database open
+            del begun, scan  # open scans keep the database open
             if reopens:
                 view.close()
-                view = View(directory / "view")
+                view = StorageView(directory / "view")
                 check(view, history)
         while view.move():
             check(view, history)
@@ -122,14 +123,14 @@ def test_every_snapshot_sees_whole_events(
         pass
     check_last = model(history, view.snapshot)
     assert scanned(view.store, view.snapshot) == check_last
-    assert len(list(view.contents())) == len(check_last)  # nothing superseded was forgotten
+    assert len(list(view.contents())) == len(check_last)  # every superseded version was collected
     view.close()
     replayed.close()
 
 
-def test_a_scan_sees_the_layer_that_is_emptied_meanwhile(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scan_sees_staged_rows_that_are_moved_while_it_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(staged_writes, "ROWS_PER_STEP", 2)
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([event(1, [(KEYS[1], b"old", 0), (KEYS[5], b"old", 0)])])
     writes: list[Write] = [(key, b"new", int(WriteKind.UPDATE)) for key in KEYS]
     large(view, event(2, writes))
@@ -145,8 +146,8 @@ def test_a_scan_sees_the_layer_that_is_emptied_meanwhile(tmp_path: Path, monkeyp
 
 
 def test_the_catalog_changes_with_the_event(tmp_path: Path) -> None:
-    """Its records are among the staged writes of a CREATE INDEX, and are read by others than transactions."""
-    view = View(tmp_path / "view")
+    """Check staged catalog records, as in CREATE INDEX, which are also read outside of transactions."""
+    view = StorageView(tmp_path / "view")
     table = table_record()
     record = (CATALOG_PREFIX + table.oid.to_bytes(4, "big"), encode_object(table), int(WriteKind.INSERT))
     view.stage(1, [record, (KEYS[0], b"row", 0)])
@@ -157,16 +158,16 @@ def test_the_catalog_changes_with_the_event(tmp_path: Path) -> None:
     assert view.catalogs.first.objects[table.oid].version == 10
     assert view.load_catalogs(10).first.objects[table.oid].version == 10
     view.close()
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     assert table.oid in view.catalogs.first.objects
     assert view.store.get(KEYS[0], 10) == b"row"
     view.close()
 
 
-def test_garbage_waits_for_rows_that_are_not_in_their_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise an old version would come back behind a newer one, and stay for ever."""
+def test_garbage_collection_waits_for_staged_rows_to_be_moved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Check the ordering; otherwise an old version would reappear under a newer one and never be removed."""
     monkeypatch.setattr(staged_writes, "ROWS_PER_STEP", 1)
-    view = View(tmp_path / "view")
+    view = StorageView(tmp_path / "view")
     view.apply([event(1, [(key, b"1", 0) for key in KEYS])])
     large(view, event(2, [(key, b"2", 1) for key in KEYS]))
     view.apply([event(3, [(key, b"3", 1) for key in KEYS])])

@@ -1,7 +1,8 @@
-"""Compare registered implementations with PostgreSQL, argument by argument.
+"""Compares the registered implementations of SQL functions with PostgreSQL, one call at a time.
 
-A case is a signature and the arguments' text forms. Ours: the types' input functions, the implementation, the result
-type's output function. Theirs: `select name(arg::type, …)`. Both give the result's text, or (SQLSTATE, message).
+A case is a signature plus its arguments in text format. For Boreal, the arguments pass through the types' input
+functions, the implementation and the result type's output function. PostgreSQL runs `select name(arg::type, …)`. Both
+produce the result as text, or (SQLSTATE, message).
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from frontend.types.registry import type_by_name, type_by_oid
 from storage.catalog.objects import Catalog
 from tests.frontend.fake_context import Superuser
 
-Argument = str | tuple[str, str | None] | None  # text in the declared type; (type, text) for polymorphic arguments
+Argument = str | tuple[str, str | None] | None  # Text of the declared type, or (type, text) for a polymorphic argument.
 Outcome = str | tuple[str, str] | None | list[Any]
 
 
 class SessionDouble(Superuser):
-    """A context with fixed time, default settings and nothing behind it."""
+    """A stub evaluation context with a fixed clock, default settings and an empty catalog."""
 
     transaction_timestamp = statement_timestamp = 800_000_000_000_000
     session_user = current_user = database_name = "postgres"
@@ -65,7 +66,7 @@ CONTEXT = cast(Context, SessionDouble())
 
 
 def connect(dsn: str) -> psycopg.Connection[Any]:
-    """A connection on which every value arrives as its text form."""
+    """Open a connection that returns values in text format."""
     connection = psycopg.connect(dsn, autocommit=True, cursor_factory=psycopg.RawCursor)
     connection.adapters.register_loader(0, TextLoader)
     return connection
@@ -116,7 +117,7 @@ def _result_type(proc: procs.Proc, types: Sequence[int], given: str | None) -> i
 
 
 def ours(signature: str, arguments: Sequence[Argument], returns: str | None = None) -> Outcome:
-    """The registered implementation's outcome."""
+    """Call Boreal's registered implementation and return its result or error."""
     frontend.sql.functions.load()
     proc = procs.proc_by_signature(signature)
     assert proc is not None, signature
@@ -151,7 +152,7 @@ def _output(oid: int, value: Any) -> str | None:
 
 
 def theirs(connection: psycopg.Connection[Any], signature: str, arguments: Sequence[Argument]) -> Outcome:
-    """PostgreSQL's outcome."""
+    """Call the function in PostgreSQL and return its result or error."""
     proc = procs.proc_by_signature(signature)
     assert proc is not None
     types, texts = _resolve(signature, arguments)
@@ -173,7 +174,7 @@ def _sql(oid: int) -> str:
 def check(
     connection: psycopg.Connection[Any], signature: str, *arguments: Argument, returns: str | None = None
 ) -> None:
-    """Assert that both sides agree."""
+    """Assert that Boreal and PostgreSQL give the same result or error for one call."""
     expected = theirs(connection, signature, arguments)
     found = ours(signature, arguments, returns)
     assert found == expected, f"{signature} of {arguments!r}: {found!r}, PostgreSQL: {expected!r}"
@@ -187,7 +188,10 @@ def check_aggregate(
     types: Sequence[str] | None = None,
     returns: str | None = None,
 ) -> None:
-    """Assert that an ordinary aggregate over rows of text forms agrees with PostgreSQL, also after `inline`'s templates."""
+    """Assert that an ordinary aggregate over `rows`, given in text format, matches PostgreSQL.
+
+    If the aggregate has `inline` code templates, they are checked too.
+    """
     frontend.sql.functions.load()
     proc = procs.proc_by_signature(signature)
     assert proc is not None, signature

@@ -1,4 +1,7 @@
-"""One connection to the oracle for all function tests; plans are not cached, so that settings always count."""
+"""Provides the function tests' connection to the reference PostgreSQL.
+
+Statements are never prepared, so that a cached plan cannot hide a changed setting.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Whole tables of calls against PostgreSQL at once.
+"""Compares batches of function calls with PostgreSQL.
 
-`differences` takes, for each signature, rows of arguments as text (see `comparison.py` for their form), lets PostgreSQL run
-all of them in one query (a PL/pgSQL function catches each call's error), runs the registered implementations on the same
-values, and reports what differs in text, SQLSTATE or message. Thousands of calls take about a second.
+`differences` takes rows of text arguments for each signature (see `comparison.py` for the format). PostgreSQL evaluates
+all calls in one query, with a PL/pgSQL function catching the error of each. The registered implementations then run on
+the same values, and any difference in result text, SQLSTATE or message is reported. Thousands of calls take about a
+second.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ end $$
 
 
 def attempt(connection: psycopg.Connection[Any], queries: Sequence[str]) -> list[Outcome]:
-    """The text of each query's one value, or (SQLSTATE, message)."""
+    """Run single-value queries and return, for each, the value as text or (SQLSTATE, message)."""
     connection.execute(_ATTEMPT)
     rows = connection.execute(
         "select pg_temp.attempt(q) from unnest(%s::text[]) with ordinality as u(q, o) order by o", [list(queries)]
@@ -48,7 +49,7 @@ def attempt(connection: psycopg.Connection[Any], queries: Sequence[str]) -> list
 
 
 def shared_functions() -> list[str]:
-    """Signatures of the scalar functions that Boreal computes and PostgreSQL 16 has."""
+    """Return the signatures of the scalar functions that both Boreal and PostgreSQL 16 implement."""
     frontend.sql.functions.load()
     later = {catalogue.signature_of(proc) for proc in catalogue.later_procs()}
     qualified = {catalogue.signature_of(proc) for proc in catalogue.QUALIFIED_PROCS}
@@ -57,7 +58,7 @@ def shared_functions() -> list[str]:
 
 
 def call_sql(signature: str, arguments: Sequence[Argument]) -> str:
-    """The call as SQL."""
+    """Return a SELECT statement that calls the function and casts its result to text."""
     proc = catalogue.proc_by_signature(signature)
     assert proc is not None, signature
     texts = []
@@ -78,7 +79,7 @@ def call_sql(signature: str, arguments: Sequence[Argument]) -> str:
 def differences(
     connection: psycopg.Connection[Any], cases: Cases, relative_error_max: float = 0.0, returns: str | None = None
 ) -> str:
-    """A report of every call where PostgreSQL and we differ; "" if there is none."""
+    """Return a report of the calls for which Boreal and PostgreSQL differ, or "" if there are none."""
     calls = [(signature, arguments) for signature, rows in cases.items() for arguments in rows]
     queries = [call_sql(signature, arguments) for signature, arguments in calls]
     report = []
@@ -89,9 +90,9 @@ def differences(
             found = f"{type(error).__name__}: {error}"
         proc = catalogue.proc_by_signature(signature)
         assert proc is not None
-        if proc.result_type == 16 and found in ("t", "f"):  # the cast to text spells booleans out
+        if proc.result_type == 16 and found in ("t", "f"):  # The cast to text spells out Booleans.
             found = "true" if found == "t" else "false"
-        if proc.result_type == INET and isinstance(found, str) and "/" not in found:  # and the whole mask of an address
+        if proc.result_type == INET and isinstance(found, str) and "/" not in found:  # It also appends the netmask.
             found += "/128" if ":" in found else "/32"
         if found != expected and not _close(found, expected, relative_error_max):
             report.append(f"{query}\n    PostgreSQL: {expected!r}\n    ours:       {found!r}")

@@ -1,7 +1,7 @@
-"""Goal: aggregates give PostgreSQL's values, result types and scales, also over no rows and over NULLs.
+"""Aggregates return PostgreSQL's values, result types and scales, including over empty input and NULLs.
 
-Method: differential against the oracle; accumulators and their inline templates alike. Ordered-set aggregates and window
-functions against the oracle with the rows sorted here.
+Method: both the accumulators and their inline templates are compared with the reference PostgreSQL. For ordered-set
+aggregates and window functions, the test supplies the rows already sorted.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ def test_strings_and_arrays(connection: psycopg.Connection[Any]) -> None:
         "corr",
     ],
 )
-def test_pairs(connection: psycopg.Connection[Any], name: str) -> None:
+def test_two_argument_statistics(connection: psycopg.Connection[Any], name: str) -> None:
     tables: list[list[tuple[str | None, str | None]]] = [
         [("1", "2"), ("3", "5"), ("4", "9"), (None, "1")],
         [("1", "1"), ("2", "1")],
@@ -180,7 +180,7 @@ def test_percentiles(connection: psycopg.Connection[Any], fraction: float, size:
     assert [None if text is None else float(text) for text in row] == list(found)
 
 
-def test_hypothetical(connection: psycopg.Connection[Any]) -> None:
+def test_hypothetical_set_aggregates(connection: psycopg.Connection[Any]) -> None:
     values = [1, 2, 2, 3, 5, 5, 7]
     for wanted in (0, 1, 2, 4, 5, 9):
         row = (

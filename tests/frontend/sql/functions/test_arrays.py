@@ -1,6 +1,6 @@
-"""Goal: array functions, generate_series and hash functions give PostgreSQL's results and errors.
+"""Array functions, generate_series and hash functions return PostgreSQL's results and errors.
 
-Method: tables of (signature, arguments) run on both sides.
+Method: tables of (signature, arguments) run on Boreal's implementations and on PostgreSQL.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Goal: visibility and comments follow the search path and pg_description; context functions ask the session.
+"""Catalog information functions: visibility, comments, session state and privileges.
 
-Method: a catalog with one table that hides another of the same name, examined directly.
+Goal: visibility follows the search path, comments come from pg_description, and context functions read the session.
+Method: the functions are called directly on a catalog in which one table shadows another of the same name.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def _context(search_path: tuple[str, ...] = ("pg_catalog", "front", "public")) -
     return cast(Context, session)
 
 
-def test_tables_hide_one_another() -> None:
+def test_search_path_determines_table_visibility() -> None:
     context = _context()
     visible = {oid: catalog_information.pg_table_is_visible(context, oid) for oid in (20001, 20002, 20003, 1259, 77777)}
     assert visible == {20001: False, 20002: True, 20003: False, 1259: True, 77777: None}

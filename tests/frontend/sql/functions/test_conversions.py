@@ -1,7 +1,7 @@
-"""Casts and character comparison against PostgreSQL.
+"""Casts and string comparisons match PostgreSQL.
 
-`find_cast` is asked about every pair of types that Boreal has, and its answer compared with what PostgreSQL does with a real
-value: explicit casts by their result, implicit and assignment casts by whether PostgreSQL's catalogue allows them.
+Method: `find_cast` is called for every pair of Boreal's types and compared with what PostgreSQL does with a real value.
+Explicit casts are compared by result; implicit and assignment casts by whether PostgreSQL allows them.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ SAMPLES: dict[str, list[str]] = {
 
 
 def convert(source: str, target: str, literal: str) -> str | None | tuple[str, str]:
-    """An explicit cast and the text of its result."""
+    """Cast `literal` explicitly and return the result as text, None for NULL, or (SQLSTATE, message)."""
     origin, goal = type_by_name(source), type_by_name(target)
     path = find_cast(origin.oid, goal.oid, "explicit")
     if path is None:
@@ -73,7 +73,11 @@ def convert(source: str, target: str, literal: str) -> str | None | tuple[str, s
 
 
 def _is_left_out(source: str, target: str) -> bool:
-    """Arrays made from vectors keep bounds from 0 in PostgreSQL; odd texts as vectors and types have odd errors."""
+    """Check whether a cast is excluded from the comparison.
+
+    In PostgreSQL, an array cast from a vector keeps the lower bound 0, and invalid text cast to a vector or to regtype
+    raises unusual errors.
+    """
     if source in ("int2vector", "oidvector") and target.endswith("[]"):
         return True
     return target in ("int2vector", "oidvector", "regtype") and source in ("text", "varchar", "bpchar", "name")
@@ -111,7 +115,7 @@ def test_binary_coercible_pairs_are_casts() -> None:
 
 
 def test_implicit_and_assignment_casts(connection: psycopg.Connection[Any]) -> None:
-    """A function argument takes implicit casts only, an INSERT also assignment casts."""
+    """A function argument accepts only implicit casts; INSERT also accepts assignment casts."""
     pairs = list(itertools.product(SAMPLES, SAMPLES))
     setup = []
     for target in SAMPLES:

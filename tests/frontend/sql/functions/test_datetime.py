@@ -1,7 +1,8 @@
-"""Functions of dates, times and intervals against PostgreSQL, in two time zones.
+"""Date, time and interval functions match PostgreSQL in two time zones.
 
-Every registered function with only date/time arguments is called with all combinations of awkward values; fields, truncation
-and construction have tables of their own. The tests that depend on the zone run in UTC and in New York.
+Method: every registered function with only date/time arguments is called with combinations of edge-case values. Field
+extraction, truncation and constructors have their own tables of cases. Tests that depend on the time zone run in UTC
+and in America/New_York.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from tests.frontend.sql.functions.tables import differences, shared_functions
 
 frontend.sql.functions.load()
 
-_MOMENTS = [
+_TIMESTAMPS = [
     "2020-01-02 03:04:05.678901", "2020-02-29", "2020-03-08 02:30:00", "2020-11-01 01:30:00", "1999-12-31 23:59:59.999999", "0001-01-01 BC",
     "4713-01-01 BC", "294276-12-31 23:59:59", "infinity", "-infinity", "1970-01-01", "2019-01-31 12:00", "1883-11-18 12:03:58", "9999-12-31",
 ]  # fmt: skip
 VALUES: dict[str, list[str]] = {
     "date": ["2020-01-02", "2020-02-29", "2019-01-31", "0044-03-15 BC", "infinity", "-infinity", "5874897-12-31", "1999-12-31", "2020-03-08", "4713-01-01 BC"],
-    "timestamp": _MOMENTS,
-    "timestamptz": [moment if "infinity" in moment or "BC" in moment else moment + " UTC" for moment in _MOMENTS],
+    "timestamp": _TIMESTAMPS,
+    "timestamptz": [text if "infinity" in text or "BC" in text else text + " UTC" for text in _TIMESTAMPS],
     "time": ["00:00", "03:04:05.678", "23:59:59.999999", "24:00", "12:00"],
     "timetz": ["03:04:05.678+02", "23:59:59-08:30", "00:00+00", "12:00+15:59", "05:04:05.678+04"],
     "interval": [
@@ -63,7 +64,7 @@ def zone(request: pytest.FixtureRequest, connection: psycopg.Connection[Any]) ->
 
 
 @pytest.mark.long
-def test_every_registered_function_of_moments(connection: psycopg.Connection[Any], zone: str) -> None:
+def test_every_registered_datetime_function(connection: psycopg.Connection[Any], zone: str) -> None:
     generator = random.Random(7)
     cases: dict[str, list[tuple[str, ...]]] = {}
     moments = {"date", "timestamp", "timestamptz", "time", "timetz", "interval"}
@@ -76,7 +77,7 @@ def test_every_registered_function_of_moments(connection: psycopg.Connection[Any
         if not moments & set(names) or proc.kind != "f" or (proc.name == "age" and len(names) == 1):
             continue
         if len(names) == 2 and names[1] == "int4" and names[0] == procs.type_name(proc.result_type) != "date":
-            continue  # length coercion functions: their second argument is a type modifier
+            continue  # Length coercion functions take a type modifier as their second argument.
         if proc.name.startswith("in_range"):
             continue
         rows = list(itertools.product(*(VALUES[name] for name in names)))
@@ -148,16 +149,16 @@ def test_construction_and_zones(connection: psycopg.Connection[Any], zone: str) 
 
 
 def test_overlaps(connection: psycopg.Connection[Any]) -> None:
-    moments = [None, "2020-01-01", "2020-01-05", "2020-01-10"]
+    timestamps = [None, "2020-01-01", "2020-01-05", "2020-01-10"]
     spans = [None, "3 days", "-3 days"]
-    periods = list(itertools.product(moments, moments))
+    periods = list(itertools.product(timestamps, timestamps))
     cases: dict[str, list[tuple[str | None, ...]]] = {
         "overlaps(timestamp,timestamp,timestamp,timestamp)": [one + two for one in periods for two in periods],
         "overlaps(timestamp,interval,timestamp,timestamp)": [
-            (one, span, *two) for one in moments for span in spans for two in periods[::3]
+            (one, span, *two) for one in timestamps for span in spans for two in periods[::3]
         ],
         "overlaps(timestamptz,interval,timestamptz,interval)": [
-            (one, span, two, "5 days") for one in moments for span in spans for two in moments
+            (one, span, two, "5 days") for one in timestamps for span in spans for two in timestamps
         ],
         "overlaps(time,time,time,time)": [
             ("01:00", "02:00", "02:00", "03:00"), ("01:00", "02:00", "01:30", "03:00"), ("03:00", "01:00", "02:00", "02:00"),

@@ -1,9 +1,9 @@
-"""Every function that Boreal computes answers as PostgreSQL does, at least to some calls.
+"""Smoke test: every function that Boreal implements matches PostgreSQL on at least a few calls.
 
-Goal: nothing is registered that no test has asked a PostgreSQL about; a new function is asked about without a word being written for it.
-Method: calls with values of the declared types, drawn by the signature, through the whole of both servers. Functions whose answers differ
-from server to server, or from call to call, are asked something that both must answer alike (`INSTEAD`). What a function does with awkward
-values is for the chapters' own tests.
+Goal: no registered function goes uncompared with PostgreSQL, and a new function is covered without writing a test for
+it. Method: calls are generated from each signature, with sample values of the declared types, and run end to end on
+both servers. Functions whose results vary between servers or calls use hand-written expressions with a fixed result
+(`INSTEAD`). Edge cases belong in the tests of each function category.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ VALUES: dict[str, list[str]] = {
     "_tstzrange": ["array[tstzrange('2024-01-01+00', NULL)]"],
 }
 INSTEAD: dict[str, tuple[str, ...]] = {
-    # what differs from call to call
+    # Results that differ from call to call.
     "array_sample": ("array_sample(array[1], 2)", "array[3, 1, 2] @> array_sample(array[3, 1, 2], 2)", "cardinality(array_sample(array[3, 1, 2], 2))"),
     "array_shuffle": ("(select array_agg(each order by each) from unnest(array_shuffle(array[3, 1, 2])) as each)",),
     "clock_timestamp": ("clock_timestamp() >= statement_timestamp()",),
@@ -107,7 +107,7 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "statement_timestamp": ("statement_timestamp() >= now()",),
     "timeofday": ("timeofday() like to_char(now(), '%YYYY%')",),
     "transaction_timestamp": ("transaction_timestamp() <= clock_timestamp()",),
-    # what differs from server to server
+    # Results that differ from server to server.
     "age": ("age('5'::xid) >= 0", "age('2024-02-29 10:20'::timestamp, '1999-12-31')", "age('2024-02-29 10:20+00'::timestamptz, '1999-12-31+00')"),
     "current_schemas": ("current_schemas(true)", "current_schemas(false)"),
     "inet_client_addr": ("inet_client_addr() is null = (inet_client_port() is null)",),
@@ -143,7 +143,7 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "txid_current_if_assigned": ("coalesce(txid_current_if_assigned(), txid_current()) = txid_current()",),
     "txid_status": ("txid_status(txid_current())",),
     "version": ("version() like 'PostgreSQL 16.%'",),
-    # what needs an object
+    # Functions that need an existing object.
     "currval": ("nextval('counter') = currval('counter')",),
     "lastval": ("nextval('counter') = lastval()",),
     "nextval": ("nextval('counter')",),
@@ -161,7 +161,7 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "pg_table_size": ("pg_table_size('every') >= 0",),
     "pg_total_relation_size": ("pg_total_relation_size('every') = pg_table_size('every') + pg_indexes_size('every')",),
     "setval": ("setval('counter', 7)", "setval('counter', 7, false)"),
-    # what takes few texts or numbers
+    # Functions that accept only a few argument values.
     "acldefault": tuple([f"acldefault('{kind}', 10)" for kind in "rcsdfnT"]),
     "array_fill": ("array_fill(3, array[2, 1])", "array_fill(3, array[2], array[1])"),
     "has_type_privilege": ("has_type_privilege('int4', 'usage')", "has_type_privilege('postgres', 'text', 'usage')", "has_type_privilege(10, 23, 'usage')"),
@@ -174,7 +174,7 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "pg_sleep_until": ("pg_typeof(pg_sleep_until(now()))",),
     "to_regtype": ("to_regtype('integer')", "to_regtype('nothing')"),
 }  # fmt: skip
-"""Calls that both servers answer alike, for functions whose answers to drawn ones would differ."""
+"""Expressions with the same result on both servers, for functions whose generated calls would differ."""
 SETUP = (
     "CREATE TABLE every (a int DEFAULT 1 + 1)",
     "CREATE TYPE mood AS ENUM ('sad', 'ok', 'happy')",
@@ -186,14 +186,14 @@ GROUP_SIZE = 25
 
 
 def _drawn(signature: str, proc: Proc) -> Iterator[str]:
-    """Lists of arguments."""
+    """Yield up to CALLS_MAX argument lists for a function, as SQL text."""
     rows = list(itertools.product(*[VALUES[procs.type_name(oid)] for oid in proc.argument_types]))
     for row in rows if len(rows) <= CALLS_MAX else random.Random(signature).sample(rows, CALLS_MAX):
         yield ", ".join(row)
 
 
 def _of_rows(proc: Proc, over: str = "") -> str:
-    """An aggregate or window function over a few rows."""
+    """Return a subquery that applies an aggregate or window function to a few rows."""
     columns = [itertools.cycle(VALUES[procs.type_name(oid)]) for oid in proc.argument_types]
     rows = ", ".join(
         ["(" + ", ".join([str(number), *[next(column) for column in columns]]) + ")" for number in range(4)]
@@ -210,7 +210,7 @@ def _of_rows(proc: Proc, over: str = "") -> str:
 
 
 def calls() -> Iterator[str]:
-    """Of every function that PostgreSQL 16 has, too."""
+    """Yield calls to every function that both Boreal and PostgreSQL 16 have."""
     for signature in itertools.chain(shared_functions(), SET_RETURNING, AGGREGATES, WINDOWS):
         proc = procs.proc_by_signature(signature)
         assert proc is not None
@@ -226,13 +226,13 @@ def calls() -> Iterator[str]:
         else:
             for arguments in _drawn(signature, proc):
                 call = f'pg_catalog."{proc.name}"({arguments})'
-                # of three-way comparisons only the sign is promised, of statistics that there are some
+                # Three-way comparisons guarantee only the sign; statistics need only be non-negative.
                 yield f"sign({call})" if proc.name.endswith("cmp") else f"{call} >= 0" if "_stat_get_" in call else call
     yield from itertools.chain.from_iterable(INSTEAD.values())
 
 
 class Server:
-    """One of the two."""
+    """A connection to one of the two servers, with the `SETUP` objects created."""
 
     def __init__(self, dsn: str) -> None:
         self.connection = psycopg.connect(dsn, autocommit=True, prepare_threshold=None)
@@ -240,7 +240,10 @@ class Server:
             self.connection.execute(statement.encode())
 
     def answers(self, group: Sequence[str]) -> list[Any]:
-        """The value of each call as text, or SQLSTATE and message: in one query, which is quick, or one by one where there are errors."""
+        """Return each call's value as text, or (SQLSTATE, message).
+
+        The calls run in a single query for speed, and one by one if that query fails.
+        """
         try:
             row = self.connection.execute(
                 f"SELECT {', '.join([f'({call})::text' for call in group])}".encode()

@@ -1,6 +1,6 @@
-"""Goal: to_char, to_number, to_date and to_timestamp read and write PostgreSQL's templates.
+"""to_char, to_number, to_date and to_timestamp handle format templates as PostgreSQL does.
 
-Method: every template over every value, on both sides.
+Method: every template is applied to every value, in Boreal and in PostgreSQL.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def test_numbers(connection: psycopg.Connection[Any], template: str) -> None:
 
 
 @pytest.mark.parametrize("template", ["EEEE9", "9PR9", "S9S", "SMI9", "9.9.9", "V9.9", "9.V", "SPR", "PRS", "FM9EEEE"])
-def test_contradictions(connection: psycopg.Connection[Any], template: str) -> None:
+def test_contradictory_number_templates(connection: psycopg.Connection[Any], template: str) -> None:
     check(connection, "to_char(int4,text)", "5", template)
 
 
@@ -72,7 +72,7 @@ def test_to_number(connection: psycopg.Connection[Any]) -> None:
         check(connection, "to_number(text,text)", text, template)
 
 
-MOMENTS = (
+TIMESTAMPS = (
     "2024-02-29 00:00:00",
     "1999-12-31 23:59:59.999999",
     "2021-01-03 12:34:56.789",
@@ -101,9 +101,9 @@ DATE_TEMPLATES = (
 
 @pytest.mark.parametrize("template", DATE_TEMPLATES)
 def test_dates(connection: psycopg.Connection[Any], template: str) -> None:
-    for moment in MOMENTS:
-        check(connection, "to_char(timestamp,text)", moment, template)
-        check(connection, "to_char(timestamptz,text)", moment, template)
+    for timestamp in TIMESTAMPS:
+        check(connection, "to_char(timestamp,text)", timestamp, template)
+        check(connection, "to_char(timestamptz,text)", timestamp, template)
 
 
 @pytest.mark.parametrize(

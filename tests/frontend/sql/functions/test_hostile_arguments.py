@@ -1,8 +1,9 @@
-"""Goal: whatever a client writes gives a value or an error of PostgreSQL's; Python's own errors, which are XX000 to a client, never.
+"""Any client input produces a value or a PostgreSQL error, never a Python exception (XX000 to the client).
 
-Method: every type reads every text of a list of hostile ones (thousands of digits, the ends of every range and what is beyond, huge
-exponents, infinities, what looks like another type's value), and bytes that are no value; every function is called with some of the values
-that came of it. A few seconds of it are in every run, chosen by a fixed seed; with BOREAL_SOAK=1 each function gets a hundred times as many.
+Method: every type parses a list of hostile strings (thousands of digits, values at and beyond each range limit, huge
+exponents, infinities, other types' values) and invalid binary input. Every function is then called with a sample of the
+values that parsed. A normal run takes a few seconds and uses a fixed seed; BOREAL_SOAK=1 makes 100 times as many calls
+per function.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from tests.frontend.sql.functions.comparison import CONTEXT, SessionDouble
 functions.load()
 
 CALLS = 200 if os.environ.get("BOREAL_SOAK") else 2
-"""Of each function."""
+"""Number of calls per function."""
 ROWS_MAX = 20
 
 _MANY, _SOME = "1" * 5000, "9" * 400
@@ -74,7 +75,7 @@ _NUMBERS = [
         f"{_MANY}x",
     ),
 ]
-_MOMENTS = [
+_DATETIMES = [
     *(
         "infinity",
         "-infinity",
@@ -223,7 +224,7 @@ _PATTERNS = [
         "10:20:10,14,15",
     ),
 ]
-# What Python takes for digits and PostgreSQL does not: str.isdigit, and `int` for the second.
+# Characters that are digits to Python but not to PostgreSQL: str.isdigit accepts both, and `int` the second.
 _FOREIGN_DIGITS = [
     form.replace("#", digit)
     for digit in ("²", "٣")
@@ -247,7 +248,7 @@ _FOREIGN_DIGITS = [
     )
     + ("[#:#]={1}", "{#}", "1.1.1.1/#", "::#", "(#,#)", "0x#", "1e#", "GMT+#", "UTC-#:##")
 ]
-TEXTS = [*_NUMBERS, *_MOMENTS, *_STRUCTURES, *_PATTERNS, *_FOREIGN_DIGITS]
+TEXTS = [*_NUMBERS, *_DATETIMES, *_STRUCTURES, *_PATTERNS, *_FOREIGN_DIGITS]
 BYTES = [
     *(b"", b"\0", b"\1", b"\xff\xfe", b"abc", b"\1{}", b"\1[1", b"\1[" + b"9" * 5000 + b"]"),
     *(bytes(size) for size in (2, 4, 6, 8, 12, 16, 20)),
@@ -262,24 +263,25 @@ BYTES = [
 ]
 
 SAID_BY_POSTGRESQL = ("unsupported jsonb version number",)
-"""Its own XX000."""
+"""Messages that PostgreSQL itself reports with XX000."""
 
 
 class Faults(dict[str, str]):
-    """The first error of each place in the code that no client should see."""
+    """Internal errors that a client should never see: the first one for each source location."""
 
     def watch(self, what: str, call: Callable[[], Any]) -> Any:
-        """What a call gives, None where that is an error of PostgreSQL's."""
+        """Return the result of `call`, or None if it raises. Record the exception if it is an internal error."""
         try:
             return call()
         except SqlError as error:
             if error.sqlstate != "XX000" or error.message.startswith(SAID_BY_POSTGRESQL):
                 return None
             self.note(what, error)
-        except large_values.Heavy:
-            return None  # it goes on elsewhere
+        except large_values.ValueTooLarge:
+            return None  # The statement would continue in a forked worker.
         except Exception as error:
-            if not isinstance(getattr(error, "obj", None), SessionDouble):  # which cannot say all that a session can
+            # The stub lacks some attributes of a real session.
+            if not isinstance(getattr(error, "obj", None), SessionDouble):
                 self.note(what, error)
         return None
 
@@ -347,7 +349,7 @@ def test_types_read_hostile_modifiers(types: list[TypeEntry]) -> None:
 
 @pytest.fixture(scope="module")
 def values(types: list[TypeEntry]) -> dict[int, list[Any]]:
-    """What each type made of the texts, each value once."""
+    """Return the distinct values that each type parses from `TEXTS`, keyed by type OID."""
     found: dict[int, list[Any]] = {}
     faults = Faults()
     for entry in types:
@@ -368,7 +370,7 @@ _ANY_ARRAY = {oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY}
 def _calls(
     signature: str, implementation: Any, values: dict[int, list[Any]]
 ) -> Iterator[tuple[list[Any], dict[str, Any]]]:
-    """Arguments and keywords of some calls; none where there is no value of a type."""
+    """Yield (arguments, keywords) for random calls, stopping if an argument type has no values."""
     proc = procs.proc_by_signature(signature)
     if proc is None:
         return
@@ -431,7 +433,7 @@ def test_aggregates_take_hostile_values(values: dict[int, list[Any]]) -> None:
     faults = Faults()
     for signature, aggregate in AGGREGATES.items():
         if aggregate.create.__module__ == ordered_aggregates.__name__:
-            continue  # their rows come sorted, and some of the arguments with the result
+            continue  # These need sorted input, and take their direct arguments in `result`.
         rows = list(_calls(signature, aggregate, values))
 
         def accumulate(aggregate: Any = aggregate, rows: list[Any] = rows) -> None:

@@ -1,4 +1,7 @@
-"""Every inline template must compute what its function computes: both run on the same values, errors included."""
+"""Every inline code template computes the same results and errors as its function.
+
+Method: both run on the same sample values.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +15,12 @@ from frontend.errors import SqlError
 from frontend.types.registry import type_by_oid
 from tests.frontend.sql.functions.comparison import CONTEXT
 from tests.frontend.sql.functions.test_conversions import SAMPLES
-from tests.frontend.sql.functions.test_datetime import VALUES as MOMENTS
+from tests.frontend.sql.functions.test_datetime import VALUES as DATETIMES
 from tests.frontend.sql.functions.test_numbers import VALUES as NUMBERS
 
 frontend.sql.functions.load()
 
-LITERALS = {name.replace('"', ""): literals for name, literals in (SAMPLES | NUMBERS | MOMENTS).items()}
+LITERALS = {name.replace('"', ""): literals for name, literals in (SAMPLES | NUMBERS | DATETIMES).items()}
 
 
 def outcome(function: Any, arguments: tuple[Any, ...]) -> Any:
@@ -29,7 +32,7 @@ def outcome(function: Any, arguments: tuple[Any, ...]) -> Any:
 
 
 def template_function(implementation: ScalarImplementation, count: int) -> Any:
-    """The template as a function of its arguments, as the plan compiler would write it."""
+    """Compile the inline template into a function of `count` arguments, as the plan compiler would."""
     assert implementation.inline is not None
     names = [f"a{position}" for position in range(count)]
     source = f"lambda {', '.join(names)}: {implementation.inline.format(*names)}"

@@ -1,6 +1,7 @@
-"""Goal: json and jsonb operators and functions give PostgreSQL's results, SQLSTATEs and messages.
+"""json and jsonb operators and functions return PostgreSQL's results, SQLSTATEs and messages.
 
-Method: every function over a matrix of documents, on both; hypothesis for changes at paths and for containment.
+Method: every function runs over a matrix of documents in Boreal and in PostgreSQL. Hypothesis generates cases for
+path-based modifications and for containment.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Goal: functions and operators of network and MAC addresses give PostgreSQL's results, SQLSTATEs and messages.
+"""Network and MAC address functions and operators return PostgreSQL's results, SQLSTATEs and messages.
 
-Method: every function on every pair of a list of addresses, in one query on the oracle.
+Method: every function runs on every pair from a list of addresses. The reference PostgreSQL evaluates all calls in one
+query.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def test_functions(oracle: Oracle) -> None:
     cases |= {
         f"{name}(inet,int8)": list(product(ADDRESSES, MOVES)) for name in ("inetpl", "inetmi_int8", "hashinetextended")
     }
-    # PostgreSQL negates the number first, which for this one gives itself.
+    # PostgreSQL negates the offset first, and the smallest bigint overflows to itself.
     cases["inetmi_int8(inet,int8)"] = [row for row in cases["inetmi_int8(inet,int8)"] if row[1] != MOVES[-1]]
     lengths = ["-2", "-1", "0", "7", "32", "33", "128", "129"]
     cases |= {

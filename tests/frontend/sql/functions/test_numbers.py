@@ -1,7 +1,8 @@
-"""Numbers against PostgreSQL: comparison, arithmetic, casts and mathematical functions.
+"""Numeric comparison, arithmetic, casts and mathematical functions match PostgreSQL.
 
-Every registered function whose arguments are numbers is called with all combinations of awkward values of its types; the
-expected values are PostgreSQL's. Functions that PostgreSQL takes from the C library may differ in the last digit.
+Method: every registered function with numeric arguments is called with combinations of edge-case values of its types,
+and PostgreSQL provides the expected results. Functions that PostgreSQL takes from the C library may differ in the last
+digit.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ _NOT_HERE = frozenset(["random", "setseed", "random_normal", "pg_sleep"])
 
 
 @pytest.mark.long
-def test_every_registered_function_of_numbers(connection: psycopg.Connection[Any]) -> None:
+def test_every_registered_numeric_function(connection: psycopg.Connection[Any]) -> None:
     generator = random.Random(20)
     exact: dict[str, list[tuple[str, ...]]] = {}
     rough: dict[str, list[tuple[str, ...]]] = {}

@@ -1,6 +1,7 @@
-"""Goal: the catalogue's facts are PostgreSQL's, and every registered implementation is a pg_proc entry.
+"""The built-in function metadata matches PostgreSQL's, and every implementation has a pg_proc entry.
 
-Method: facts against the oracle's own catalogues; the registry's keys against `proc_by_signature`.
+Method: the metadata is compared with the reference PostgreSQL's system catalogs, and each key of the registry is looked
+up with `proc_by_signature`.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ def test_signatures_are_unique() -> None:
     assert len(signatures) == len(set(signatures))
 
 
-def test_procs_are_the_oracles(oracle: Oracle) -> None:
+def test_procs_match_postgresql(oracle: Oracle) -> None:
     with psycopg.connect(oracle.dsn) as connection:
         facts = {
             row[0]: row[1:]
@@ -56,6 +57,6 @@ def test_registered_signatures_exist_with_their_kind() -> None:
             proc = procs.proc_by_signature(signature)
             assert proc is not None, f"{signature} is not in pg_proc"
             assert proc.kind in kinds, signature
-            # a function that gives one record stands in FROM like one that gives several
+            # In FROM, a function that returns one record is treated like a set-returning function.
             one_record = table is registry.SET_RETURNING and proc.result_type in (oids.RECORD, oids.ANYELEMENT)
             assert proc.returns_set is returns_set or one_record, signature

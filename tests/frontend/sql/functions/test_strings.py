@@ -1,6 +1,7 @@
-"""Goal: string, pattern and bytea functions give PostgreSQL's results, SQLSTATEs and messages.
+"""String, pattern matching and bytea functions return PostgreSQL's results, SQLSTATEs and messages.
 
-Method: tables of (signature, arguments) run on both; hypothesis for LIKE and for the matches that regular expressions take.
+Method: tables of (signature, arguments) run in Boreal and in PostgreSQL. Hypothesis generates cases for LIKE and for
+the substring that a regular expression matches.
 """
 
 from __future__ import annotations
@@ -282,7 +283,7 @@ def test_like_random(connection: psycopg.Connection[Any], text: str, pattern: st
         expected = theirs(connection, signature, (text, pattern))
         found = ours(signature, (text, pattern))
         if isinstance(expected, tuple) or isinstance(found, tuple):
-            continue  # where the broken pattern is noticed depends on the order of the search
+            continue  # Whether an invalid pattern is detected depends on the search order.
         assert found == expected, (text, pattern)
 
 
@@ -352,11 +353,12 @@ _BRANCH = st.lists(st.tuples(_ATOM, _QUANTIFIER).map("".join), min_size=1, max_s
 @settings(max_examples=400, deadline=None, suppress_health_check=list(HealthCheck))
 @given(text=st.text("abc\n", max_size=7), branches=st.lists(_BRANCH, min_size=1, max_size=2))
 def test_regular_expressions_random(connection: psycopg.Connection[Any], text: str, branches: list[str]) -> None:
-    """Whether, and what, greedy expressions match."""
+    """Greedy patterns match the same substring as in PostgreSQL, or fail to match in both."""
     check(connection, "regexp_substr(text,text)", text, "|".join(branches))
 
 
-# PostgreSQL answers each at once; a matcher that backtracks needs seconds, years, or longer than there are stars.
+# Catastrophic backtracking: PostgreSQL evaluates each of these immediately, while a backtracking matcher needs anywhere
+# from seconds to many years.
 HOSTILE: list[tuple[str, str]] = [
     ("a" * 200, "a*a*a*a*a*b"), ("a" * 40 + "b", "^(a|aa)+$"), ("a" * 5000, "^(a*)*b$"), ("a" * 60, "(a+)+b|a{59}b"), ("word " * 20, "^(\\w+\\s?)*!$"),
     (" " * 20000 + "x", "\\s+$"), ("all is well; " * 1500, ".*error.*"), ("é" * 300 + "ab", "(?i)(?:é|éé)*?(A+)b"), ("x" * 300, "(x+x+)+y|(x?){100}x{100}"),
@@ -365,7 +367,7 @@ HOSTILE: list[tuple[str, str]] = [
 
 @pytest.mark.parametrize(("text", "pattern"), HOSTILE, ids=[pattern for _, pattern in HOSTILE])
 def test_hostile_regular_expressions(connection: psycopg.Connection[Any], text: str, pattern: str) -> None:
-    """They end (the test's own time limit is a minute and more), with PostgreSQL's answer."""
+    """Matching finishes within the test timeout (a minute or more) and gives PostgreSQL's result."""
     check(connection, "textregexeq(text,text)", text, pattern)
     check(connection, "regexp_match(text,text)", text, pattern)
     check(connection, "regexp_replace(text,text,text,text)", text, pattern, "-", "g")
@@ -375,7 +377,7 @@ def test_hostile_regular_expressions(connection: psycopg.Connection[Any], text: 
 @settings(max_examples=300, deadline=None)
 @given(text=st.text("abc\né𝄞", max_size=7), branches=st.lists(_BRANCH, min_size=1, max_size=2))
 def test_both_engines_agree(text: str, branches: list[str]) -> None:
-    """What short texts get from `re` is what long ones get from RE2."""
+    """`re`, used for short strings, finds the same matches as RE2, used for long ones."""
     expression = compile_expression("|".join(branches))
     backtracking = [(found.span(0), found.groups()) for found in expression.find_all(text)]
     linear = [(found.span(0), found.groups()) for found in expression.find_linear(text, 0)]

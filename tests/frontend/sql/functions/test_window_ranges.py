@@ -1,4 +1,4 @@
-"""in_range of every type against PostgreSQL, negative and infinite offsets included."""
+"""The in_range functions of all types match PostgreSQL, including for negative and infinite offsets."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Look-ups in system relations that are answered from one object.
+"""Keyed lookups in system relations, which are answered from a single catalog object.
 
-Goal: they give the rows that a full scan gives, and their cost does not depend on the size of the database.
-Method: each look-up runs directly after DDL, when nothing is kept, and is compared with a full scan.
+Goal: a lookup returns the same rows as a full scan, and its cost does not depend on the size of the database.
+
+Method: each lookup runs directly after DDL, when no rows are cached, and is compared with a full scan.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ CREATE TABLE one.pg_class (a int); CREATE VIEW two.pg_class AS SELECT 1; CREATE 
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Server]:
-    """Start a node that does not fork short of a second, so that its CPU time is that of the queries."""
+    """Start a node that forks only for queries of over a second, so that its CPU time includes the test's queries."""
     with Server(slice_ms_max="1000") as server:
         yield server
 
@@ -63,14 +64,14 @@ def test_same_rows_as_a_scan(node: Server) -> None:
         "table_name ~ '^(pg_am)$'",
     ],
 )
-def test_names_as_drivers_and_psql_write_them(node: Server, condition: str) -> None:
+def test_name_conditions_of_drivers_and_psql_use_a_lookup(node: Server, condition: str) -> None:
     query = f"SELECT column_name FROM information_schema.columns WHERE table_schema = 'pg_catalog' AND {condition}"
     with node.connect() as connection:
         assert "Index Cond: (table_name = " in str(connection.execute(f"EXPLAIN {query}").fetchall())
         assert connection.execute(query).fetchall() == [("oid",), ("amname",), ("amhandler",), ("amtype",)]
 
 
-def test_search_path_shows_in_kept_rows(node: Server) -> None:
+def test_cached_rows_reflect_the_current_search_path(node: Server) -> None:
     query = "SELECT column_default FROM information_schema.columns WHERE table_name = 'counted'"
     with node.connect() as connection:
         connection.execute("CREATE SCHEMA hidden; CREATE TABLE hidden.counted (id serial)")

@@ -1,7 +1,8 @@
-"""psql's backslash commands ask the same questions of Boreal and of PostgreSQL and get the same answers.
+"""Goal: the catalog queries of psql's backslash commands return the same rows in Boreal and in PostgreSQL.
 
-Method: psql -E prints the queries behind each command. The same schema is made in PostgreSQL and in Boreal, every query that psql
-sent is run on Boreal, with PostgreSQL's OIDs of user objects replaced by Boreal's, and the rows are compared, OIDs mapped back.
+Method: `psql -E` prints the queries behind each command. The same schema is created in both systems. Every query that
+psql sent is run on Boreal, with PostgreSQL's OIDs of user objects replaced by Boreal's. The OIDs in the result are
+mapped back before the rows are compared.
 """
 
 from __future__ import annotations
@@ -28,12 +29,13 @@ COMMANDS = [
     r"\dc xx", r"\dO default", r"\drds", r"\dL sql", r"\da max", r"\dti+", r"\ddp",
 ]  # fmt: skip
 
-# Comments on built-in objects are PostgreSQL's prose; a view's text differs in layout and in implicit conversions.
+# Not compared: comments on built-in objects are PostgreSQL's own text, and view definitions differ in layout and in
+# implicit casts.
 HIDDEN_COLUMNS = (b"Description", b"description", b"pg_get_viewdef")
 
 
 class Pair:
-    """Both databases with the same schema."""
+    """A PostgreSQL database and a Boreal session with the same schema."""
 
     def __init__(self, oracle: Oracle) -> None:
         self.connection = psycopg.connect(oracle.dsn, autocommit=True)
@@ -68,7 +70,7 @@ class Pair:
                     self.oracle_oid[oid] = theirs[name]
 
     def queries(self, command: str) -> list[str]:
-        """The queries that psql sends for a command."""
+        """Return the queries that psql sends for a backslash command."""
         output = subprocess.run(
             [client("psql"), "-X", "-E", "-c", command, self.dsn],
             capture_output=True,
@@ -80,11 +82,11 @@ class Pair:
         return re.findall(r"\*{9} QUERY \*{10}\n(.*?)\n\*{26}", output, re.DOTALL)
 
     def translate(self, query: str) -> str:
-        """PostgreSQL's OIDs as Boreal's."""
+        """Replace PostgreSQL's OIDs in `query` with Boreal's."""
         return re.sub(r"\b\d{5}\b", lambda match: self.boreal_oid.get(match.group(0), match.group(0)), query)
 
     def expected(self, query: str) -> list[list[str | None]]:
-        """PostgreSQL's rows as text."""
+        """Return PostgreSQL's result rows in text format."""
         cursor = self.connection.execute(query, binary=False)
         result = cursor.pgresult
         assert result is not None
@@ -96,7 +98,7 @@ class Pair:
         return rows
 
     def actual(self, query: str) -> list[list[str | None]]:
-        """Boreal's rows, its OIDs as PostgreSQL's."""
+        """Return Boreal's result rows, with its OIDs mapped to PostgreSQL's."""
         rows = self.session.execute(self.translate(query))
         shown = [place for place, name in enumerate(self.session.column_names) if name.encode() not in HIDDEN_COLUMNS]
         return [
@@ -113,7 +115,7 @@ def pair(oracle: Oracle) -> Iterator[Pair]:
 
 
 def _comparable(rows: list[list[str | None]]) -> list[list[str | None]]:
-    """Without what is meant to differ: Boreal has the schema sys and no predefined roles, and sizes are its own."""
+    """Remove the intended differences: Boreal has a `sys` schema, no predefined roles, and different sizes."""
     found = []
     for row in rows:
         if row[:1] == ["sys"] or any(value is not None and value.startswith("pg_toast") for value in row):

@@ -1,6 +1,7 @@
-"""The catalogue's relations against PostgreSQL's own: same relations, columns and built-in rows; same rows for the same schema.
+"""Goal: the system catalogs have the same relations, columns and built-in rows as PostgreSQL's.
 
-OIDs of user objects differ, so rows about them are compared without OID columns.
+They must also return the same rows for the same user schema. The OIDs of user objects differ, so those rows are
+compared without their OID columns.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""pg_hba.conf and pg_ident.conf: read as PostgreSQL reads them, and what they let in.
+"""Goal: pg_hba.conf and pg_ident.conf are parsed as in PostgreSQL and admit the right connections.
 
-Method: files of odd and faulty lines, whose rows in pg_hba_file_rules and pg_ident_file_mappings PostgreSQL gives; and a table of callers with the line that
-speaks of each.
+Method: files with unusual and invalid lines are compared with PostgreSQL's rows in pg_hba_file_rules and
+pg_ident_file_mappings. Rule matching is checked against a table of connection attempts and the line that should match
+each.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ m
 
 
 def rows(oracle: Oracle, text: str, view: str, setting: str) -> list[tuple[object, ...]]:
-    """What PostgreSQL shows of a file, without its name."""
+    """Return the rows that PostgreSQL shows in `view` for a file with `text`, without the file name column."""
     with psycopg.connect(oracle.dsn, autocommit=True) as connection:
         (name,) = connection.execute(f"show {setting}").fetchone() or ("",)
         file = Path(name)
@@ -87,7 +88,7 @@ def rows(oracle: Oracle, text: str, view: str, setting: str) -> list[tuple[objec
 
 
 def without_reasons(row: tuple[object, ...]) -> tuple[object, ...]:
-    """Why an address is none the C library says."""
+    """Strip the reason from invalid-address errors, because its text comes from the C library."""
     error = row[-1]
     if isinstance(error, str) and (error.startswith(("invalid IP address", "invalid IP mask"))):
         error = error.partition(":")[0]
@@ -122,7 +123,7 @@ def test_maps_are_read_as_postgresql_reads_them(oracle: Oracle) -> None:
         ("local all /( trust", "invalid regular expression"),
     ],
 )
-def test_what_is_not_supported_is_a_fault(line: str, message: str) -> None:
+def test_unsupported_rule_is_reported_as_an_error(line: str, message: str) -> None:
     (found,) = parse_rules(line)
     assert isinstance(found, FaultyLine)
     assert message in found.error
@@ -165,7 +166,7 @@ class Team(NoRoles):
         (Caller("carl", "replication", "10.0.0.1", True), 0),
     ],
 )
-def test_the_first_rule_that_matches(caller: Caller, line: int) -> None:
+def test_first_matching_rule_applies(caller: Caller, line: int) -> None:
     admission = Admission(Access.of(ORDERED), Team(), tls_required=False)
     if line:
         assert admission.rule_for(caller).line == line
@@ -187,7 +188,7 @@ def test_the_first_rule_that_matches(caller: Caller, line: int) -> None:
         ("fd00::1", False, False),
     ],
 )
-def test_from_elsewhere_only_over_tls(address: str | None, is_encrypted: bool, comes_in: bool) -> None:
+def test_remote_connections_require_tls(address: str | None, is_encrypted: bool, comes_in: bool) -> None:
     rules = Access.of("local all all trust\nhost all all all trust")
     caller = Caller("anna", "x", address, is_encrypted)
     assert Admission(rules, tls_required=False).rule_for(caller)

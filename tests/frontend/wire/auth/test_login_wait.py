@@ -1,6 +1,7 @@
-"""A login that waits until this node knows the roles that others know.
+"""Goal: a login waits until this node has caught up with the roles created on other nodes.
 
-Method: a live listener whose answer the test gives; raw clients, and psycopg with a password.
+Method: a live listener whose catch-up callback is completed by the test. The clients are raw sockets, and psycopg with
+a password.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ QUERY = messages.message(b"Q", b"select 1\0")
 
 
 class Roles:
-    """Who waits, and for what; and the role that becomes known."""
+    """A stub that records waiting logins as (user, authentication method, callback) and holds the known verifiers."""
 
     def __init__(self) -> None:
         self.waiting: list[tuple[str, str, Callable[[], None]]] = []
@@ -61,7 +62,7 @@ def connected(served: Served) -> RawClient:
     return RawClient.to(("127.0.0.1", served.port))
 
 
-def test_nothing_is_said_before_and_what_was_sent_meanwhile_is_answered_after(served: Served, roles: Roles) -> None:
+def test_no_response_during_the_wait_and_queued_messages_are_answered_after(served: Served, roles: Roles) -> None:
     client = connected(served)
     client.send(STARTUP + QUERY)
     roles.wait_for(1)
@@ -78,13 +79,13 @@ def test_nothing_is_said_before_and_what_was_sent_meanwhile_is_answered_after(se
     client.socket.close()
 
 
-def test_who_is_known_does_not_wait(served: Served, roles: Roles) -> None:
+def test_known_role_does_not_wait(served: Served, roles: Roles) -> None:
     with served_connection(served, "known") as connection:
         assert connection.execute("select 1").fetchone() is not None
     assert not roles.waiting
 
 
-def test_a_role_that_becomes_known_meanwhile_comes_in(served: Served, roles: Roles) -> None:
+def test_role_that_appears_during_the_wait_can_log_in(served: Served, roles: Roles) -> None:
     def answer(startup: Startup, done: Callable[[], None]) -> bool:
         assert (startup.user, startup.authentication) == ("secret", "scram-sha-256")
         roles.verifiers[startup.user] = str(make_verifier("pass"))
@@ -97,7 +98,7 @@ def test_a_role_that_becomes_known_meanwhile_comes_in(served: Served, roles: Rol
 
 
 @pytest.mark.parametrize("leaves", [False, True])
-def test_an_answer_after_the_end_is_ignored(served: Served, roles: Roles, leaves: bool) -> None:
+def test_callback_after_disconnect_or_timeout_is_ignored(served: Served, roles: Roles, leaves: bool) -> None:
     client = connected(served)
     client.send(STARTUP)
     roles.wait_for(1)

@@ -1,7 +1,9 @@
-"""Guessing passwords gets slow, for the one who guesses.
+"""Login throttling slows down a client that guesses passwords.
 
-Goal: few guesses a minute, however many connections make them; nobody else waits; memory has a bound. Method: a loop whose time jumps to the next timer,
-so that minutes pass at once.
+Goal: only a few attempts per minute are allowed, regardless of the number of connections. Other clients are not
+delayed, and memory use is bounded.
+
+Method: the event loop's clock jumps to the next timer, so simulated minutes take no real time.
 """
 
 from __future__ import annotations
@@ -15,13 +17,13 @@ import pytest
 
 from frontend.errors import SqlError
 from frontend.wire.auth import throttling
-from frontend.wire.auth.throttling import FREE_ATTEMPTS, PLACES_MAX, ROLES_MAX, WAITING_MAX, Guesses
+from frontend.wire.auth.throttling import FREE_ATTEMPTS, ORIGINS_MAX, ROLES_MAX, WAITING_MAX, LoginThrottle
 
 HOUR = 3600.0
 
 
 class Selector(selectors.DefaultSelector):
-    """Does not wait, and notes how long it would have."""
+    """A selector that never blocks and adds each timeout to the simulated time."""
 
     passed = 0.0
 
@@ -44,28 +46,28 @@ def now() -> float:
     return asyncio.get_running_loop().time()
 
 
-async def guess(lines: Guesses, place: str = "10.0.0.1", role: str = "postgres") -> None:
-    turn = lines.turn(place, role)
+async def guess(lines: LoginThrottle, place: str = "10.0.0.1", role: str = "postgres") -> None:
+    turn = lines.begin_attempt(place, role)
     if turn is not None:
         await turn
 
 
-def test_one_after_the_other_and_ever_slower() -> None:
+def test_sequential_attempts_back_off_exponentially() -> None:
     async def work() -> None:
-        lines = Guesses()
-        moments = []
+        lines = LoginThrottle()
+        times = []
         for _ in range(FREE_ATTEMPTS + 9):
             await guess(lines)
-            moments.append(now())
-        pauses = [round(later - earlier, 3) for earlier, later in zip(moments, moments[1:], strict=False)]
+            times.append(now())
+        pauses = [round(later - earlier, 3) for earlier, later in zip(times, times[1:], strict=False)]
         assert pauses == [0.0] * (FREE_ATTEMPTS - 1) + [0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 8.0, 8.0, 8.0]
 
     run(work)
 
 
-def test_a_thousand_at_once_get_no_more() -> None:
+def test_concurrent_connections_get_no_extra_attempts() -> None:
     async def work() -> None:
-        lines = Guesses()
+        lines = LoginThrottle()
         got = refused = 0
         end = now() + HOUR
 
@@ -87,44 +89,44 @@ def test_a_thousand_at_once_get_no_more() -> None:
     run(work)
 
 
-def test_nobody_else_waits() -> None:
+def test_other_addresses_and_roles_are_not_delayed() -> None:
     async def work() -> None:
-        lines = Guesses()
+        lines = LoginThrottle()
         for _ in range(FREE_ATTEMPTS + 3):
             await guess(lines)
         for place, role in (("10.0.0.2", "postgres"), ("user 1000", "postgres"), ("10.0.0.1", "app")):
-            assert lines.turn(place, role) is None
-        assert lines.turn("10.0.0.1", "postgres") is not None
+            assert lines.begin_attempt(place, role) is None
+        assert lines.begin_attempt("10.0.0.1", "postgres") is not None
 
     run(work)
 
 
-def test_who_is_right_lets_the_others_go_on() -> None:
-    """An application whose password was wrong, and has been put right, opens twelve connections."""
+def test_successful_login_releases_waiting_attempts() -> None:
+    """An application whose wrong password has been corrected opens twelve connections."""
 
     async def work() -> None:
-        lines = Guesses()
+        lines = LoginThrottle()
         for _ in range(FREE_ATTEMPTS + 9):
             await guess(lines)
 
         async def log_in() -> float:
             await guess(lines)
-            lines.right("10.0.0.1", "postgres")
+            lines.record_success("10.0.0.1", "postgres")
             return now()
 
-        moments = await asyncio.gather(*(log_in() for _ in range(12)))
-        assert max(moments) == min(moments)
+        times = await asyncio.gather(*(log_in() for _ in range(12)))
+        assert max(times) == min(times)
         assert len(lines) == 0
 
     run(work)
 
 
-def test_who_has_gone_is_not_waited_for() -> None:
+def test_canceled_attempt_does_not_delay_the_next() -> None:
     async def work() -> None:
-        lines = Guesses()
+        lines = LoginThrottle()
         for _ in range(FREE_ATTEMPTS):
             await guess(lines)
-        gone, here = lines.turn("10.0.0.1", "postgres"), lines.turn("10.0.0.1", "postgres")
+        gone, here = lines.begin_attempt("10.0.0.1", "postgres"), lines.begin_attempt("10.0.0.1", "postgres")
         assert gone is not None
         assert here is not None
         gone.cancel()
@@ -135,29 +137,29 @@ def test_who_has_gone_is_not_waited_for() -> None:
     run(work)
 
 
-def test_after_a_while_it_is_forgotten() -> None:
+def test_failed_attempts_expire() -> None:
     async def work() -> None:
-        lines = Guesses()
+        lines = LoginThrottle()
         for _ in range(FREE_ATTEMPTS + 3):
             await guess(lines)
         await asyncio.sleep(throttling.FORGET_SECONDS + 1)
         for _ in range(FREE_ATTEMPTS):
-            assert lines.turn("10.0.0.1", "postgres") is None
+            assert lines.begin_attempt("10.0.0.1", "postgres") is None
 
     run(work)
 
 
-def test_memory_has_a_bound_that_inventing_names_does_not_help() -> None:
+def test_memory_is_bounded_and_invented_role_names_do_not_reset_throttling() -> None:
     async def work() -> None:
-        lines = Guesses()
+        lines = LoginThrottle()
         for _ in range(FREE_ATTEMPTS):
             await guess(lines)
         for number in range(ROLES_MAX + FREE_ATTEMPTS - 1):
-            assert lines.turn("10.0.0.1", f"role {number}") is None
-        assert lines.turn("10.0.0.1", "another") is not None  # all further names together
-        assert lines.turn("10.0.0.1", "postgres") is not None
-        for number in range(2 * PLACES_MAX):
-            lines.turn(f"place {number}", "postgres")
-        assert len(lines) <= PLACES_MAX
+            assert lines.begin_attempt("10.0.0.1", f"role {number}") is None
+        assert lines.begin_attempt("10.0.0.1", "another") is not None  # all further role names share one entry
+        assert lines.begin_attempt("10.0.0.1", "postgres") is not None
+        for number in range(2 * ORIGINS_MAX):
+            lines.begin_attempt(f"place {number}", "postgres")
+        assert len(lines) <= ORIGINS_MAX
 
     run(work)

@@ -1,8 +1,10 @@
-"""COPY codecs against PostgreSQL itself.
+"""The COPY codecs compared with PostgreSQL.
 
-Goal: rows, SQLSTATEs, messages and CONTEXT are PostgreSQL's, for data cut into chunks anywhere. Method: the same bytes go
-through our decoder and through `COPY … FROM STDIN` of the oracle into a table of text columns; the same rows go through our
-encoder and `COPY … TO STDOUT`. Hypothesis draws the data from alphabets in which every special character is frequent.
+Goal: rows, SQLSTATEs, messages and CONTEXT match PostgreSQL's, wherever the data is split into chunks.
+
+Method: the same bytes go through Boreal's decoder and through PostgreSQL's `COPY … FROM STDIN` into a table of text
+columns. The same rows go through Boreal's encoder and `COPY … TO STDOUT`. Hypothesis draws the data from alphabets in
+which every special character is frequent.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ def postgres(oracle: Oracle) -> Iterator[psycopg.Connection]:
 
 
 def with_list(options: CopyOptions) -> str:
-    """The options as SQL."""
+    """Return the options as a SQL WITH clause."""
 
     def literal(text: str) -> str:
         return "e'" + "".join(f"\\x{byte:02x}" if byte < 128 else chr(byte) for byte in text.encode()) + "'"
@@ -197,7 +199,8 @@ def test_line_ends_and_errors(postgres: psycopg.Connection, options: CopyOptions
     expected = theirs(postgres, options, data)
     for cuts in ([], list(range(len(data)))[:200], [len(data) // 2], [len(data) - 1]):
         got = ours(options, data, cuts)
-        if expected[0] == "error" and expected[1][0] == "22021":  # PostgreSQL verifies whole buffers ahead of lines
+        # PostgreSQL validates the encoding of a whole buffer before it splits lines
+        if expected[0] == "error" and expected[1][0] == "22021":
             assert got[0] == "error"
             assert got[1][:2] == expected[1][:2]
         else:
@@ -239,7 +242,9 @@ BAD_OPTIONS = [
 
 @pytest.mark.parametrize("options", BAD_OPTIONS, ids=with_list)
 @pytest.mark.parametrize("direction", ["from stdin", "to stdout"])
-def test_options_refused(postgres: psycopg.Connection, options: CopyOptions, direction: str) -> None:
+def test_invalid_options_are_rejected_as_in_postgresql(
+    postgres: psycopg.Connection, options: CopyOptions, direction: str
+) -> None:
     expected = None
     try:
         with postgres.cursor().copy(f"copy t (a, b) {direction} {with_list(options)}") as copy:
@@ -298,7 +303,7 @@ def test_output(
     assert unframed(stream) == expected
 
     if options.null == "":
-        return  # in text an empty string reads back as NULL then
+        return  # in text format, an empty string would be read back as NULL
     decoder = copy_in.make_decoder(
         CopyOptions(
             options.format, options.delimiter, options.null, options.header, options.quote, options.escape
@@ -310,7 +315,7 @@ def test_output(
 
 
 def unframed(stream: bytes) -> list[bytes]:
-    """The bodies of CopyData messages."""
+    """Return the bodies of the CopyData messages in `stream`."""
     bodies = []
     while stream:
         assert stream[:1] == b"d"
@@ -391,7 +396,7 @@ def test_row_numbers_for_conversion_errors(postgres: psycopg.Connection) -> None
         assert decoder.error_context("n", row, "b", rows[row][1]) == raised.value.diag.context
 
 
-def test_long_record_is_not_copied_again_and_again() -> None:
+def test_long_record_is_not_copied_repeatedly() -> None:
     decoder = copy_in.make_decoder(CopyOptions("csv").resolved(copy_from=True), COLUMNS)
     assert decoder.feed(b'1,2\n3,"') != []
     chunk = (b"x" * 99 + b"\n") * 80

@@ -1,8 +1,9 @@
-"""Messages and row encoder as pure functions.
+"""Protocol messages and the row encoder, tested as pure functions.
 
-Goal: what is built decodes to what went in, by an independent decoder written from the manual's chapter 55.7; and what clients
-send parses back, or is refused with the right SQLSTATE, never with another exception. The comparison with real
-PostgreSQL bytes is in test_protocol.py; here the oracle only judges the rows.
+Goal: backend messages decode to their inputs with an independent decoder written from section 55.7 of the PostgreSQL
+manual. Client messages either parse correctly or are rejected with the right SQLSTATE, never with another exception.
+
+test_protocol.py compares messages with real PostgreSQL bytes; this module uses PostgreSQL only to check data rows.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def test_bind_round_trip(
 
 
 @given(st.binary(max_size=40))
-def test_any_body_parses_or_is_refused(body: bytes) -> None:
+def test_any_body_parses_or_is_rejected(body: bytes) -> None:
     for parse in (
         messages.parse_bind,
         messages.parse_parse,
@@ -86,7 +87,7 @@ def test_options(options: str, settings: list[tuple[str, str]]) -> None:
     assert messages.parse_options(options) == settings
 
 
-def test_backend_messages_are_what_the_manual_says() -> None:
+def test_backend_messages_match_the_manual() -> None:
     assert messages.READY_FOR_QUERY["T"] == b"Z\0\0\0\5T"
     assert messages.AUTHENTICATION_OK == b"R\0\0\0\x08\0\0\0\0"
     assert messages.AUTHENTICATION_CLEARTEXT_PASSWORD == b"R\0\0\0\x08\0\0\0\3"
@@ -130,8 +131,8 @@ def test_error_fields() -> None:
 # --- row encoder --------------------------------------------------------------------------------------------------
 
 
-def test_rows_are_the_oracles(oracle: Oracle) -> None:
-    """Every type with code of its own, in both formats, against PostgreSQL's DataRow."""
+def test_encoded_rows_match_postgresql(oracle: Oracle) -> None:
+    """Every type with a specialized encoder is compared with PostgreSQL's DataRow, in text and binary format."""
     columns = [
         (16, "true::bool", True), (16, "false::bool", False), (17, "'\\x00ff'::bytea", b"\0\xff"), (20, "'-9223372036854775808'::int8", -(2**63)),
         (21, "-3::int2", -3), (23, "2147483647::int4", 2**31 - 1), (25, "'é'::text", "é"), (26, "4294967295::oid", 2**32 - 1),
@@ -182,7 +183,7 @@ VALUES = {
 
 
 @given(st.data(), st.lists(st.sampled_from([23, 25, 1700]), max_size=6))
-def test_row_encoder_is_data_row(data: st.DataObject, oids: list[int]) -> None:
+def test_row_encoder_matches_data_row(data: st.DataObject, oids: list[int]) -> None:
     rows = data.draw(st.lists(st.tuples(*(VALUES[oid] for oid in oids)), max_size=4))
     encode = row_encoder.compile_row_encoder(
         [(oid, 0, (lambda value: b"n%d" % value) if oid == 1700 else None) for oid in oids]

@@ -1,6 +1,7 @@
-"""Goal: rows that are written by the hundred, by COPY or one INSERT, have their foreign keys checked as PostgreSQL checks those of each row.
+"""Bulk foreign key checks for COPY and multi-row INSERT behave like PostgreSQL's row-by-row checks.
 
-Method: the same scripts on both servers. Each step is a statement, or a table and what COPY sends to it; answers, errors and what the tables hold in the end must be equal.
+Method: the same scripts, which write hundreds of rows per statement, run on both servers. Each step is a statement, or
+a table with the data to COPY into it. Command tags, errors and final table contents must be equal.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ Step = str | tuple[str, list[str]]
 
 
 def lines(text: str, count: int = 300) -> list[str]:
-    """Rows for COPY; {i} is the row's number."""
+    """Return `count` lines for COPY, replacing {i} with the row number and {half} with half of it."""
     return [text.replace("{i}", str(i)).replace("{half}", str(i // 2)) for i in range(count)]
 
 
@@ -98,7 +99,7 @@ SCRIPTS: dict[str, list[Step]] = {
 
 
 def answers(dsn: str, script: list[Step]) -> list[object]:
-    """What each step says, and the tables after them."""
+    """Run a script and return each step's command tag or error, followed by the contents of each table."""
     found: list[object] = []
     with psycopg.connect(dsn, autocommit=True) as connection:
         connection.execute("DROP SCHEMA IF EXISTS many CASCADE; CREATE SCHEMA many; SET search_path = many")
@@ -125,7 +126,7 @@ def answers(dsn: str, script: list[Step]) -> list[object]:
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_as_postgresql(boreal: Server, oracle: Oracle, name: str) -> None:
+def test_script_matches_postgresql(boreal: Server, oracle: Oracle, name: str) -> None:
     ours, theirs = (answers(server.dsn, SCRIPTS[name]) for server in (boreal, oracle))
     assert [str(each)[:300] for each in ours] == [str(each)[:300] for each in theirs]
     assert ours == theirs

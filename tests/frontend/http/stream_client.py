@@ -1,4 +1,4 @@
-"""Clients of /v1/stream, as simple as somebody would write them."""
+"""Minimal clients of /v1/stream, written as an application developer would write them."""
 
 from __future__ import annotations
 
@@ -18,9 +18,11 @@ TRANSPORTS = ("ndjson", "events", "socket")
 
 
 class Refused(Exception):
-    """Attributes:
-    status: HTTP's.
-    error: what the body says.
+    """The server rejected the stream request.
+
+    Attributes:
+        status: The HTTP status code.
+        error: The `error` object of the response body.
     """
 
     def __init__(self, status: int, body: str) -> None:
@@ -37,7 +39,10 @@ async def follow(
     tls: ssl.SSLContext | None = None,
     **parameters: str,
 ) -> AsyncIterator[Line]:
-    """The lines, heartbeats included, until the stream ends or the connection breaks. `begin` is the parameter `from`."""
+    """Yield the stream's lines, including heartbeats, until the stream ends or the connection breaks.
+
+    `parameters` become the query string, with `begin` standing for `from`.
+    """
     parameters = {"from" if name == "begin" else name: value for name, value in parameters.items()}
     url = f"http{'s' if tls else ''}://127.0.0.1:{server.http_port}/v1/stream"
     headers = {"Authorization": aiohttp.encode_basic_auth(*auth)} if auth else {}
@@ -66,7 +71,7 @@ async def follow(
 
 
 async def whole_lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
-    """Of any length."""
+    """Yield the complete lines of the response body, without a limit on their length."""
     rest = b""
     async for data, _ in response.content.iter_chunks():
         *lines, rest = (rest + data).split(b"\n")
@@ -75,7 +80,10 @@ async def whole_lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
 
 
 async def changes_until(lines: AsyncIterator[Line], last: str) -> list[Line]:
-    """Changes of a stream in the format `transaction`, up to one that holds a text; each with the cursor of its line."""
+    """Return the changes of a `transaction` format stream, through the first one whose JSON contains `last`.
+
+    Each change has the cursor of its line added.
+    """
     found = []
     async for line in lines:
         for change in line.get("changes", ()):
@@ -87,7 +95,7 @@ async def changes_until(lines: AsyncIterator[Line], last: str) -> list[Line]:
 
 
 def run(work: Any) -> Any:
-    """A coroutine to its end, within a minute."""
+    """Run the coroutine `work` with a timeout of one minute, and return its result."""
 
     async def bounded() -> Any:
         return await asyncio.wait_for(work, 60)

@@ -1,13 +1,13 @@
-"""Several sessions, step by step: the same play on PostgreSQL and on Boreal, to be told in the same words.
+"""Runs multi-session scenarios step by step, so that PostgreSQL's and Boreal's results can be compared.
 
-A play is a text of steps, separated by line breaks or `|`, each of a session that is named by a letter:
+A scenario ("play") is a list of steps separated by line breaks or `|`. A letter names the session of each step:
 
-    a: SQL     run it; its rows, or its SQLSTATE
-    a! SQL     begin it; it has to wait for a lock
-    a.         it goes on and ends now
-    a?         what the session has been notified of by now, all of it
-    a-         the session ends
-    locks      who has which advisory lock, and who waits
+    a: SQL     run the statement; the result is its rows, command tag or error
+    a! SQL     start the statement, which must block on a lock
+    a.         wait for the blocked statement to finish
+    a?         collect all notifications that the session has been sent so far
+    a-         disconnect the session
+    locks      list the granted and awaited advisory locks by session
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any
 import psycopg
 
 SECONDS_MAX = 60.0
-"""For what happens in milliseconds, unless the machine is very busy."""
+"""Timeout for operations that take milliseconds unless the machine is heavily loaded."""
 
 _FENCE = "fence"
 
@@ -29,7 +29,7 @@ Connect = Callable[[], psycopg.Connection[Any]]
 
 
 class Stage:
-    """The sessions of one play."""
+    """The sessions of one scenario."""
 
     def __init__(self, connect: Connect) -> None:
         self._connect = connect
@@ -39,14 +39,14 @@ class Stage:
         self._observer = connect()
 
     def close(self) -> None:
-        """Everybody leaves."""
+        """Close all sessions and wait for the threads of blocked statements to end."""
         for session in [*self._sessions.values(), self._observer]:
             session.close()
         for thread, _ in self._waiting.values():
             thread.join()
 
     def session(self, name: str) -> psycopg.Connection[Any]:
-        """Of this name, connected when it is first needed."""
+        """Return the named session, connecting on first use."""
         found = self._sessions.get(name)
         if found is None:
             found = self._sessions[name] = self._connect()
@@ -54,7 +54,7 @@ class Stage:
         return found
 
     def play(self, text: str) -> list[object]:
-        """What each step has shown."""
+        """Run the steps in `text` and return the result of each."""
         steps = [step.strip() for step in re.split(r"[\n|]", text)]
         return [self._step(step) for step in steps if step]
 
@@ -72,7 +72,7 @@ class Stage:
             thread.join(SECONDS_MAX)
             return results
         if kind == "?":
-            return self._heard(session)
+            return self._notifications(session)
         assert kind == "-", step
         del self._sessions[name]
         process_id = session.info.backend_pid
@@ -90,8 +90,11 @@ class Stage:
         waits = "SELECT FROM pg_locks WHERE pid = %s AND NOT granted"
         _until(lambda: bool(self._observer.execute(waits, (session.info.backend_pid,)).rowcount))
 
-    def _heard(self, session: psycopg.Connection[Any]) -> list[tuple[str, str, str]]:
-        """Everything before a last one, which the session listens to only here."""
+    def _notifications(self, session: psycopg.Connection[Any]) -> list[tuple[str, str, str]]:
+        """Return the session's pending notifications as (sender, channel, payload).
+
+        A final notification on a separate fence channel marks the end.
+        """
         session.execute(f"LISTEN {_FENCE}")
         self._observer.execute(f"NOTIFY {_FENCE}")
         heard = []
@@ -110,7 +113,7 @@ class Stage:
 
 
 def run(session: psycopg.Connection[Any], sql: str) -> object:
-    """The rows of a statement, or why there are none."""
+    """Run `sql` and return its rows, its command tag, or (SQLSTATE, message) on error."""
     try:
         cursor = session.execute(sql)
         return cursor.fetchall() if cursor.description else cursor.statusmessage

@@ -1,7 +1,8 @@
-"""Keys of access paths.
+"""Key construction for access paths.
 
-Goal: a key that is made in one step, because all its columns are integers, is the one that writers make. Method: all small sets of integer columns, with the
-least and greatest values, and NULL.
+Goal: the fast path that packs an all-integer key in one step produces the same bytes as the encoder used for writes.
+
+Method: all combinations of up to three integer columns are tested with minimum, maximum and NULL values.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from frontend.sql.executor.key_ranges import INTEGER_RANGES, key_maker
 from storage.encoding.keys import KeyColumn, key_encoder, prefix
 
 
-def test_integers_are_packed_as_they_are_encoded() -> None:
+def test_integer_fast_path_matches_the_key_encoder() -> None:
     kinds = [KeyColumn(kind, nullable) for kind in (20, 21, 23) for nullable in (False, True)]
     for columns in [*product(kinds, repeat=1), *product(kinds, repeat=2), *product(kinds, repeat=3)]:
         make, encode = key_maker(prefix(77, 3), columns), key_encoder(prefix(77, 3), columns)

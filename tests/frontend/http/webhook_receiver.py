@@ -1,4 +1,4 @@
-"""A receiver of webhooks that answers as it is told."""
+"""A webhook receiver whose response status the test controls."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 class Receiver:
-    """Attributes:
-    status: what it answers; 0: nothing, the connection ends.
-    bodies: of the messages that it has taken.
+    """An HTTP server that records the webhook requests that it accepts.
+
+    Attributes:
+        status: The HTTP status to respond with. 0 closes the connection without a response.
+        bodies: The bodies of the accepted requests.
     """
 
     def __init__(self) -> None:
@@ -42,7 +44,7 @@ class Receiver:
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
 
     def rows(self) -> list[tuple[str, int]]:
-        """(cursor, id) of all changes, without those that came again."""
+        """Return (cursor, row id) for every change received, excluding redeliveries."""
         found: dict[str, list[int]] = {}
         newest = ""
         for body in self.bodies:
