@@ -350,8 +350,10 @@ def _check_together(config: Config) -> None:
         )
     if config.journal_retention_hours and not 0 < config.retention_hours <= config.journal_retention_hours:
         raise ConfigError(
-            f"journal_retention_hours {config.journal_retention_hours:g} is less than retention_hours {config.retention_hours:g}"
-            f"{'' if config.retention_hours else ' (forever)'}: old row versions are rebuilt from the journal, so it must be kept at least as long"
+            f"journal_retention_hours {config.journal_retention_hours:g} is less than retention_hours "
+            f"{config.retention_hours:g}"
+            f"{'' if config.retention_hours else ' (forever)'}: old row versions are rebuilt from the journal, so it "
+            "must be kept at least as long"
         )
     hosts = [(key, getattr(config, key)) for key in ("pg_host", "http_host", "peer_host")]
     for key, host in hosts + [("members", member.host) for member in config.members]:
@@ -365,7 +367,8 @@ def _check_together(config: Config) -> None:
         )
     if set(config.roles) not in _ROLES:
         raise ConfigError(
-            "roles: must be all of journal, storage and frontend; or journal alone (a witness); or storage and frontend (a "
+            "roles: must be all of journal, storage and frontend; or journal alone (a witness); or storage and "
+            "frontend (a "
             "non-voting follower)"
         )
     if not config.members:

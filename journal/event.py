@@ -75,7 +75,9 @@ class WriteKind(enum.IntEnum):
     streams skip the write.
     """
     PIECE = 13
-    """A chunk of a value that continues in the next write of the same key. Only in fragments (`journal.value_chunks`)."""
+    """A chunk of a value that continues in the next write of the same key. Only in fragments
+    (`journal.value_chunks`).
+    """
 
 
 class LockStrength(enum.IntEnum):

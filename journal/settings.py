@@ -17,7 +17,8 @@ class ReplicaSettings:
     cluster: str = "boreal"
     directory: str = "journal"
     base_directory: str = ""
-    """Directory for a base snapshot received from another member (`journal.feeds.base_transfer`). If empty, this member either
+    """Directory for a base snapshot received from another member (`journal.feeds.base_transfer`). If empty, this member
+    either
     needs no base snapshot or stops when it does.
     """
     joining: bool = False

@@ -142,7 +142,8 @@ def main() -> None:
         ratios = sorted(line.ratio for line in lines)
         below = sum(ratio <= 3 for ratio in ratios)
         print(
-            f"CPU time: median {statistics.median(ratios):.1f} times PostgreSQL's, {below} of {len(ratios)} queries within 3"
+            f"CPU time: median {statistics.median(ratios):.1f} times PostgreSQL's, {below} of {len(ratios)} queries "
+            "within 3"
         )
     if arguments.json:
         arguments.json.write_text(json.dumps([{**asdict(line), "ratio": line.ratio} for line in lines], indent=1))

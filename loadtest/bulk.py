@@ -24,7 +24,10 @@ from loadtest.cpu_time import Times, cpu_time_seconds
 from loadtest.postgresql import PostgresServer, client
 from loadtest.target import Target, free_port
 
-COLUMNS = "id int, customer int, name text, city text, born date, score numeric, visits bigint, is_open boolean, note text, changed timestamptz"
+COLUMNS = (
+    "id int, customer int, name text, city text, born date, score numeric, visits bigint, is_open boolean, note text, "
+    "changed timestamptz"
+)
 VALUES_PER_STATEMENT = 1000
 
 Step = Callable[[Target, int, Path], None]

@@ -186,7 +186,8 @@ def compare(arguments: argparse.Namespace) -> list[Cell]:
                 f"{target.name}: pgbench -i -s {arguments.scale} took {time.perf_counter() - began:.1f} s", flush=True
             )
         print(
-            f"{'script':14} {'protocol':9} {'clients':>7} {'PostgreSQL':>11} {'Boreal':>9} {'ratio':>6} {'retried':>8} {'failed':>7}"
+            f"{'script':14} {'protocol':9} {'clients':>7} {'PostgreSQL':>11} {'Boreal':>9} {'ratio':>6} "
+            f"{'retried':>8} {'failed':>7}"
         )
         touched_branches = True
         for script in arguments.scripts:
@@ -196,7 +197,8 @@ def compare(arguments: argparse.Namespace) -> list[Cell]:
                     cell = measure_cell(postgresql, boreal, script, protocol, clients, arguments)
                     cells.append(cell)
                     print(
-                        f"{script:14} {protocol:9} {clients:7} {cell.postgresql_tps:11.0f} {cell.boreal_tps:9.0f} {cell.ratio:6.2f} "
+                        f"{script:14} {protocol:9} {clients:7} {cell.postgresql_tps:11.0f} {cell.boreal_tps:9.0f} "
+                        f"{cell.ratio:6.2f} "
                         f"{cell.boreal_retried_percent:7.1f}% {cell.boreal_failed:7}",
                         flush=True,
                     )

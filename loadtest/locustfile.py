@@ -110,7 +110,8 @@ class ShopUser(SqlUser):
             lambda connection: (
                 connection.execute(
                     "SELECT o.id, o.at, o.total, o.shipped, count(*), sum(l.quantity) FROM shop_orders o "
-                    "JOIN shop_lines l ON l.order_id = o.id WHERE o.customer = %s GROUP BY o.id ORDER BY o.at DESC LIMIT 10",
+                    "JOIN shop_lines l ON l.order_id = o.id WHERE o.customer = %s GROUP BY o.id ORDER BY o.at DESC "
+                    "LIMIT 10",
                     (customer,),
                 ).fetchall()
                 and None

@@ -175,15 +175,22 @@ def report(rows: int, ours: Figures, theirs: Figures) -> str:
         f"idle, resident                   {ours['idle_mib']:.0f} MiB   (< 150 MB)",
         f"COPY of {rows} rows          {ours['copy_rows_per_second']:,.0f} rows/s   (≥ 100,000; PostgreSQL "
         f"{theirs['copy_rows_per_second']:,.0f})",
-        f"  highest resident memory        {ours['copy_peak_mib']:.0f} MiB, afterwards {ours['after_copy_mib']:.0f} MiB",
-        f"point read p50, {rows} rows  {large:.0f} µs; {SMALL_ROWS} rows {small:.0f} µs: {large / small:.2f} ×   (≤ 1.5 ×; "
+        (
+            f"  highest resident memory        {ours['copy_peak_mib']:.0f} MiB, afterwards "
+            f"{ours['after_copy_mib']:.0f} MiB"
+        ),
+        f"point read p50, {rows} rows  {large:.0f} µs; {SMALL_ROWS} rows {small:.0f} µs: {large / small:.2f} ×   (≤ "
+        "1.5 ×; "
         f"PostgreSQL {theirs['point_read_large_us']:.0f} and {theirs['point_read_small_us']:.0f} µs)",
         f"count(*), sum(abalance)          {ours['aggregate_seconds']:.2f} s = "
-        f"{ours['aggregate_seconds'] / theirs['aggregate_seconds']:.1f} × PostgreSQL's {theirs['aggregate_seconds']:.3f} s   "
+        f"{ours['aggregate_seconds'] / theirs['aggregate_seconds']:.1f} × PostgreSQL's "
+        f"{theirs['aggregate_seconds']:.3f} s   "
         "(≤ 20 ×)",
-        f"{CLIENTS} clients reading, alone         p50 {ours['alone_p50_ms']:.2f} ms, p99 {ours['alone_p99_ms']:.2f} ms   "
+        f"{CLIENTS} clients reading, alone         p50 {ours['alone_p50_ms']:.2f} ms, p99 {ours['alone_p99_ms']:.2f} "
+        "ms   "
         f"(PostgreSQL {theirs['alone_p50_ms']:.2f}, {theirs['alone_p99_ms']:.2f})",
-        f"  during an aggregate            p50 {ours['beside_p50_ms']:.2f} ms, p99 {ours['beside_p99_ms']:.2f} ms   (< 25; "
+        f"  during an aggregate            p50 {ours['beside_p50_ms']:.2f} ms, p99 {ours['beside_p99_ms']:.2f} ms   "
+        "(< 25; "
         f"PostgreSQL {theirs['beside_p50_ms']:.2f}, {theirs['beside_p99_ms']:.2f}); "
         f"{ours['aggregates_finished']:.0f} aggregates finished",
     ]

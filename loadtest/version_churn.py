@@ -46,7 +46,8 @@ READS = {
 }
 
 STATE = (
-    "SELECT count(*), min(id), max(id), (SELECT count(*) FROM counter), (SELECT min(value) FROM counter), (SELECT max(value) FROM counter) "
+    "SELECT count(*), min(id), max(id), (SELECT count(*) FROM counter), (SELECT min(value) FROM counter), (SELECT "
+    "max(value) FROM counter) "
     "FROM job WHERE id BETWEEN {0} AND {1}"
 )
 """The query that records the state. It reads only jobs near the current head of the queue, because an AS OF scan must

@@ -10,7 +10,8 @@ never repaired: opening a damaged or foreign directory raises CorruptData, and t
 
 **Write batching.** Several events are written to RocksDB together, because a batch of one row costs almost as much as a
 batch of ten. Buffered events are written soon after they exceed `_WAITING_WRITES` writes, or when a reader needs more
-than the recent versions held in memory (`storage.cache.recent_writes`). `StorageView.written_database` writes them before it returns
+than the recent versions held in memory (`storage.cache.recent_writes`). `StorageView.written_database` writes them
+before it returns
 the handle.
 
 A large event arrives in parts. Its rows are written part by part under its commit timestamp, which is above the

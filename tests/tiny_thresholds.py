@@ -1,6 +1,7 @@
 """A node whose batch sizes, cache sizes and cost minimums are tiny, so that small tables cross every limit.
 
-`python -m tests.tiny_thresholds start …` is `boreal start …`. With `TINY_THRESHOLDS=1` in the environment, every node that
+`python -m tests.tiny_thresholds start …` is `boreal start …`. With `TINY_THRESHOLDS=1` in the environment, every node
+that
 the tests start is such a node. The constants are replaced from outside, so production code has no test mode.
 """
 

@@ -138,7 +138,8 @@ class BackupWriter:
             )
         elif mark.database != database:
             raise OtherHistory(
-                f"{self._target} holds the backup of {mark.database!r}, but this database is {database!r}: it needs a target of its own, even if it was restored from that backup"
+                f"{self._target} holds the backup of {mark.database!r}, but this database is {database!r}: it needs a "
+                "target of its own, even if it was restored from that backup"
             )
 
     def _require_timeline(self) -> None:
@@ -245,7 +246,10 @@ class BackupWriter:
             return self._reader.place_before(first)
         if newest.last + 1 < first:
             logger.warning(
-                "events %d to %d were removed from the journal before they were backed up: no point between %s and the next base snapshot can be restored",
+                (
+                    "events %d to %d were removed from the journal before they were backed up: no point between %s and "
+                    "the next base snapshot can be restored"
+                ),
                 newest.last + 1,
                 first - 1,
                 exact_time(newest.commit_ts),
@@ -256,12 +260,14 @@ class BackupWriter:
         place = self._reader.place_before(newest.last + 1)
         if place.position == newest.last and short_hash(place.hash) != newest.after:
             raise OtherHistory(
-                f"{self._target} and the journal have different events at position {newest.last}: the target holds the backup of another database"
+                f"{self._target} and the journal have different events at position {newest.last}: the target holds "
+                "the backup of another database"
             )
         if place.position < newest.last and not any(found.is_whole for found in self._reader.read(place)):
             if not self._is_known:
                 raise BackupError(
-                    f"{self._directory} ends at position {place.position}, and the backup at {newest.last}: start the node, so that it can confirm that this is the same database"
+                    f"{self._directory} ends at position {place.position}, and the backup at {newest.last}: start the "
+                    "node, so that it can confirm that this is the same database"
                 )
             return None
         return place

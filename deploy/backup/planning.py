@@ -67,7 +67,8 @@ def plan(listing: Listing, restore_point: RestorePoint, *, is_recent: bool, is_w
         raise BackupError(f"the backup ends at position {newest.last}, at {exact_time(newest.commit_ts)}")
     if restore_point.commit_ts < 1 << 62 and restore_point.commit_ts > newest.commit_ts:
         raise BackupError(
-            f"the backup ends at {exact_time(newest.commit_ts)}, at position {newest.last}; it may be missing commits between then and "
+            f"the backup ends at {exact_time(newest.commit_ts)}, at position {newest.last}; it may be missing commits "
+            "between then and "
             f"{exact_time(restore_point.commit_ts)}. Omit --at to restore the entire backup"
         )
     # Find the first segment that reaches the restore point, or else the newest.
@@ -88,7 +89,8 @@ def plan(listing: Listing, restore_point: RestorePoint, *, is_recent: bool, is_w
     base = max([base for base in bases if base.position >= chain[0].first - 1], default=None)
     if base is None and chain[0].first > 1:
         raise BackupError(
-            f"the backup lacks the events before position {chain[0].first} and has no base snapshot between that position and the restore point"
+            f"the backup lacks the events before position {chain[0].first} and has no base snapshot between that "
+            "position and the restore point"
         )
     if is_recent and base is not None:
         chain = [segment for segment in chain if segment.last > base.position] or chain[-1:]

@@ -86,7 +86,8 @@ def restore(
         )
     if config.members and mark.database == config.cluster:
         raise BackupError(
-            f"cluster {config.cluster!r} is the one that was backed up, and its members may still be running: give the restored cluster a name that has never been used, "
+            f"cluster {config.cluster!r} is the one that was backed up, and its members may still be running: give "
+            "the restored cluster a name that has never been used, "
             f"with `cluster = …` in the configuration of every member"
         )
     planned = plan(read_listing(target.items("")), restore_point, is_recent=is_recent, is_witness=config.is_witness)
@@ -140,7 +141,8 @@ def _give_to_owner(directory: Path) -> None:
 def _begin_view(target: SealedTarget, directory: Path, planned: Plan, progress: Progress) -> StorageView:
     """Create the storage view from the plan's base snapshot, or an empty one if the plan has none.
 
-    If the restored journal will not start at position 1, also keep a copy of the base snapshot (`storage.base_snapshot`).
+    If the restored journal will not start at position 1, also keep a copy of the base snapshot
+    (`storage.base_snapshot`).
     """
     path = directory / VIEW_NAME
     if planned.base is not None:

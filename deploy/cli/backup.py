@@ -119,7 +119,10 @@ def backup() -> None:
     "recipients",
     multiple=True,
     metavar="KEY",
-    help="Encrypt to this age (age1…) or SSH public key; may be repeated. Any one of the secret keys can restore. The target remembers the public keys for later runs.",
+    help=(
+        "Encrypt to this age (age1…) or SSH public key; may be repeated. Any one of the secret keys can restore. The "
+        "target remembers the public keys for later runs."
+    ),
 )
 def take(
     address: str, data_directory: str, follow: bool, seconds: float, wants_base: bool, recipients: tuple[str, ...]

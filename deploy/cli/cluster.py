@@ -313,7 +313,10 @@ def cluster() -> None:
 @click.option(
     "--wan",
     metavar="T,T,T",
-    help="Simulated round-trip times between nodes 1-2, 1-3, 2-3 and so on, such as 12ms,62ms,60ms. Each direction takes half.",
+    help=(
+        "Simulated round-trip times between nodes 1-2, 1-3, 2-3 and so on, such as 12ms,62ms,60ms. Each direction "
+        "takes half."
+    ),
 )
 @click.option(
     "--set", "settings", multiple=True, metavar="KEY=VALUE", help="A setting for every new node; may be repeated."
@@ -397,7 +400,8 @@ def _print_nodes(found: LocalCluster, missing: dict[str, str]) -> None:
         click.echo(f"{name} {reason}")
     click.echo(f"Each node's configuration, data and log are in {found.directory}/NAME.")
     click.echo(
-        "Ctrl-C stops all. `boreal cluster status|kill|revive|pause|resume|partition|bridge|skew|slow-disk|fill-disk|heal --help`"
+        "Ctrl-C stops all. `boreal cluster status|kill|revive|pause|resume|partition|bridge|skew|slow-disk|fill-disk|"
+        "heal --help`"
     )
 
 

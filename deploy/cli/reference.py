@@ -3,7 +3,8 @@
     python -m deploy.cli.reference             write the pages
     python -m deploy.cli.reference --check     only list the pages that are out of date (exit status 1)
 
-Settings, commands, metrics, `sys` relations and errors are each declared once, in code. tests/deploy/cli/test_reference.py
+Settings, commands, metrics, `sys` relations and errors are each declared once, in code.
+tests/deploy/cli/test_reference.py
 compares the pages with the declarations, so anything undocumented fails the tests. The only data maintained here is
 PostgreSQL's condition name for each SQLSTATE. Using an SQLSTATE that has no name here is an error.
 """
@@ -333,7 +334,8 @@ and counters start at 0 when the node starts. `deploy/monitoring/metrics.py` exp
 def sys_page() -> str:
     """Generate docs/reference/sys.md."""
     parts = [
-        "# The schema sys\n\nInformation that has no equivalent in PostgreSQL. These relations are read-only and computed at query time. Everything else is in "
+        "# The schema sys\n\nInformation that has no equivalent in PostgreSQL. These relations are read-only and "
+        "computed at query time. Everything else is in "
         "`pg_catalog` and `information_schema`, as in PostgreSQL 16.\n"
     ]
     for relation in sorted(registry.all_relations(), key=lambda each: each.name):

@@ -217,7 +217,8 @@ class Retention:
                 horizon = min(beginning.commit_ts, self._now_us() - self._view_retention_us)
             if base.frontier.position < self._log.first_position - 1:
                 raise CorruptData(
-                    f"{self._path} is at position {base.frontier.position}; the journal begins at {self._log.first_position}"
+                    f"{self._path} is at position {base.frontier.position}; the journal begins at "
+                    f"{self._log.first_position}"
                 )
             await _run_paced(advance(base, self._log.proven(), beginning.position, horizon))
             await base.flush_async()

@@ -182,7 +182,8 @@ class ViewAheadOfLog:
             for event in events:
                 if event.position == self._position and event.commit_ts != self._commit_ts:
                     raise DamagedView(
-                        f"view {self._view.path} has applied position {self._position} at {self._commit_ts}, but the journal "
+                        f"view {self._view.path} has applied position {self._position} at {self._commit_ts}, but the "
+                        "journal "
                         f"has it at {event.commit_ts}"
                     )
             if events[-1].position <= self._position:

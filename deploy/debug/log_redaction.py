@@ -16,7 +16,9 @@ from typing import Any
 import msgspec
 
 _STATEMENT = re.compile(r"(  statement: |, statement )(.*)", re.DOTALL)
-"""Client-supplied text comes last in a log record (`frontend.session.protocol.statement_timer`, `frontend.access.audit`)."""
+"""Client-supplied text comes last in a log record (`frontend.session.protocol.statement_timer`,
+`frontend.access.audit`).
+"""
 _VALUES = re.compile(r"""(?<!\w)'([^'/][^']*)'(?!\w)|"([^"]*'[^"]*)"|\b([0-9a-f]{24,})\b""")
 """Matches Python string reprs and hex storage keys, but not double-quoted names or paths starting with a slash."""
 _LEVELS = frozenset({"DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"})

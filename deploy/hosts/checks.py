@@ -113,7 +113,8 @@ def _programs(facts: Facts, package: Package) -> list[Finding]:
     if _version(facts.libc) < _version(package.libc):
         found.append(
             Finding(
-                f"the package {package.name} needs glibc {package.libc}, but this host has {facts.libc or 'a different C library'}"
+                f"the package {package.name} needs glibc {package.libc}, but this host has "
+                f"{facts.libc or 'a different C library'}"
             )
         )
     if not facts.has_cpp_library:

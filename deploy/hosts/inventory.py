@@ -328,7 +328,8 @@ def _check_access(name: str, node: Config, own_files: Mapping[str, str], directo
     rule = next((rule for rule in access.rules if rule.matches(caller, lambda role, other: role == other)), None)
     if rule is None or rule.method not in ("peer", "trust") or rule.options:
         raise ConfigError(
-            f"hba_file {own['hba_file']}: `boreal hosts` must be able to log in as postgres over the Unix socket; make this the first rule: local all postgres peer"
+            f"hba_file {own['hba_file']}: `boreal hosts` must be able to log in as postgres over the Unix socket; "
+            "make this the first rule: local all postgres peer"
         )
 
 

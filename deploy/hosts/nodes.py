@@ -73,7 +73,10 @@ class Nodes:
 
     def status(self, name: str) -> NodeStatus:
         """Return a node's status. Raise RemoteError if it does not respond."""
-        idles = f"systemctl --quiet is-active boreal.socket && ! systemctl --quiet is-active boreal && echo {shlex.quote(IDLE)}"
+        idles = (
+            "systemctl --quiet is-active boreal.socket && ! systemctl --quiet is-active boreal && echo "
+            f"{shlex.quote(IDLE)}"
+        )
         ask = f"boreal status --json --url {self.url(name)} || true"
         is_installed = 'command -v boreal > /dev/null || { echo "Boreal is not installed on this host" >&2; exit 1; }\n'
         answer = self.remotes[name].run(is_installed + (f"{idles} || {ask}" if self.is_gateway(name) else ask))
@@ -130,7 +133,10 @@ class Nodes:
 
     def logs(self, since: str, lines: int) -> list[str]:
         """Return the most recent lines of all nodes' logs, merged in time order."""
-        command = f"journalctl --unit=boreal --unit=boreal-backup --unit=boreal-backup-expire --no-pager --quiet --output=short-iso-precise --since={shlex.quote(since)} --lines={lines}"
+        command = (
+            "journalctl --unit=boreal --unit=boreal-backup --unit=boreal-backup-expire --no-pager --quiet "
+            f"--output=short-iso-precise --since={shlex.quote(since)} --lines={lines}"
+        )
 
         def ask(remote: Remote) -> list[str]:
             try:

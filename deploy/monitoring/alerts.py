@@ -1,6 +1,7 @@
 """Prometheus alerting rules, from which `python -m deploy.cli.reference` generates deploy/monitoring/alerts.yml.
 
-The rules cover the conditions that `deploy.monitoring.diagnostics` reports for a single node, with the same thresholds, and
+The rules cover the conditions that `deploy.monitoring.diagnostics` reports for a single node, with the same thresholds,
+and
 conditions that show only across several nodes or over several minutes.
 """
 
@@ -49,21 +50,36 @@ ALERTS = (
     ),
     Alert(
         "BorealCommitsSlow",
-        f"histogram_quantile(0.99, sum by (instance, le) (rate(boreal_commit_seconds_bucket[5m]))) > {COMMIT_SECONDS_MAX:g}",
+        (
+            "histogram_quantile(0.99, sum by (instance, le) (rate(boreal_commit_seconds_bucket[5m]))) > "
+            f"{COMMIT_SECONDS_MAX:g}"
+        ),
         "5m",
         "warning",
-        "p99 commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check fsync latency, the other members and event loop lag.",
+        (
+            "p99 commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check fsync latency, the "
+            "other members and event loop lag."
+        ),
     ),
     Alert(
         "BorealLoopBusy",
-        f"histogram_quantile(0.99, sum by (instance, le) (rate(boreal_loop_wait_seconds_bucket[5m]))) > {LOOP_SECONDS_MAX:g}",
+        (
+            "histogram_quantile(0.99, sum by (instance, le) (rate(boreal_loop_wait_seconds_bucket[5m]))) > "
+            f"{LOOP_SECONDS_MAX:g}"
+        ),
         "5m",
         "warning",
-        "p99 event loop lag on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check for CPU saturation and long statements.",
+        (
+            "p99 event loop lag on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check for CPU saturation "
+            "and long statements."
+        ),
     ),
     Alert(
         "BorealReplicationLags",
-        f"histogram_quantile(0.5, sum by (instance, le) (rate(boreal_replication_lag_seconds_bucket[5m]))) > {LAG_SECONDS_MAX:g}",
+        (
+            "histogram_quantile(0.5, sum by (instance, le) (rate(boreal_replication_lag_seconds_bucket[5m]))) > "
+            f"{LAG_SECONDS_MAX:g}"
+        ),
         "5m",
         "warning",
         "Median replication lag on {{ $labels.instance }} is {{ $value | humanizeDuration }}.",
@@ -94,7 +110,10 @@ ALERTS = (
         f"boreal_certificate_expires_timestamp_seconds - time() < {CERTIFICATE_DAYS_MIN * DAY_SECONDS}",
         "1h",
         "warning",
-        "The certificate in {{ $labels.setting }} on {{ $labels.instance }} expires soon. Renew it and reload the node.",
+        (
+            "The certificate in {{ $labels.setting }} on {{ $labels.instance }} expires soon. Renew it and reload the "
+            "node."
+        ),
     ),
     Alert(
         "BorealBackupOverdue",
@@ -108,21 +127,30 @@ ALERTS = (
         "boreal_journal_held == 1",
         "1h",
         "warning",
-        "The journal on {{ $labels.instance }} is growing because old events cannot be removed. Run `boreal status` for the reason.",
+        (
+            "The journal on {{ $labels.instance }} is growing because old events cannot be removed. Run `boreal "
+            "status` for the reason."
+        ),
     ),
     Alert(
         "BorealOldSnapshot",
         "boreal_oldest_snapshot_age_seconds > 3600",
         "5m",
         "warning",
-        "A transaction on {{ $labels.instance }} has been open for more than an hour. Find its session in pg_stat_activity.",
+        (
+            "A transaction on {{ $labels.instance }} has been open for more than an hour. Find its session in "
+            "pg_stat_activity."
+        ),
     ),
     Alert(
         "BorealLockWaits",
         "boreal_lock_waiting > 20",
         "2m",
         "warning",
-        "{{ $value }} sessions on {{ $labels.instance }} are waiting for locks. Find the blocking sessions with pg_blocking_pids().",
+        (
+            "{{ $value }} sessions on {{ $labels.instance }} are waiting for locks. Find the blocking sessions with "
+            "pg_blocking_pids()."
+        ),
     ),
 )
 

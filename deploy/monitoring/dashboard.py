@@ -59,7 +59,10 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             Panel(
                 "Ready",
                 "bool_yes_no",
-                "Whether each node is serving clients and can commit writes. If one is not, run `boreal status` for the reason.",
+                (
+                    "Whether each node is serving clients and can commit writes. If one is not, run `boreal status` "
+                    "for the reason."
+                ),
                 ((_INSTANCE, _now("boreal_ready")),),
                 "stat",
             ),
@@ -106,7 +109,10 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             Panel(
                 "Errors",
                 "ops",
-                "Errors sent to clients, by SQLSTATE. 40001 is a serialization failure that the client must retry; sys.conflicts shows the conflicting keys.",
+                (
+                    "Errors sent to clients, by SQLSTATE. 40001 is a serialization failure that the client must retry; "
+                    "sys.conflicts shows the conflicting keys."
+                ),
                 (("{{instance}} {{sqlstate}}", f"sum by (instance, sqlstate) ({_rate('boreal_errors_total')}) > 0"),),
             ),
         ),
@@ -117,7 +123,10 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             Panel(
                 "COMMIT",
                 "s",
-                "A COMMIT waits for an fsync on a quorum of members and for the network round trip. If it takes longer than both together, check event loop lag.",
+                (
+                    "A COMMIT waits for an fsync on a quorum of members and for the network round trip. If it takes "
+                    "longer than both together, check event loop lag."
+                ),
                 _durations("boreal_commit_seconds"),
             ),
             Panel(
@@ -129,7 +138,10 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             Panel(
                 "Event loop lag",
                 "s",
-                "How long a request waits for the node's event loop. More than a few milliseconds means that the node has more work than one core can handle. Add a node, or look for long statements.",
+                (
+                    "How long a request waits for the node's event loop. More than a few milliseconds means that the "
+                    "node has more work than one core can handle. Add a node, or look for long statements."
+                ),
                 _durations("boreal_loop_wait_seconds"),
             ),
         ),
@@ -168,14 +180,20 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             Panel(
                 "CPU",
                 "percentunit",
-                "CPU usage of the node's main process, relative to one core. Background threads, such as RocksDB compaction, can take it above 100%. Forked workers are not included.",
+                (
+                    "CPU usage of the node's main process, relative to one core. Background threads, such as RocksDB "
+                    "compaction, can take it above 100%. Forked workers are not included."
+                ),
                 ((_INSTANCE, _rate("process_cpu_seconds_total")),),
             ),
             Panel("Memory", "bytes", "Resident memory.", ((_INSTANCE, _now("process_resident_memory_bytes")),)),
             Panel(
                 "Files",
                 "bytes",
-                "Disk usage. The journal grows with the volume of writes. The tables grow with their live data and the old row versions kept for `retention_hours`.",
+                (
+                    "Disk usage. The journal grows with the volume of writes. The tables grow with their live data and "
+                    "the old row versions kept for `retention_hours`."
+                ),
                 (
                     ("{{instance}} journal", _now("boreal_journal_event_bytes")),
                     ("{{instance}} tables", _now("boreal_view_file_bytes")),

@@ -1,6 +1,7 @@
 """Diagnoses a node's problems in plain sentences, so that `boreal status` can be read without knowing normal values.
 
-Each message states the problem and what it means or what to do. `deploy.monitoring.alerts` has the equivalent Prometheus rules.
+Each message states the problem and what it means or what to do. `deploy.monitoring.alerts` has the equivalent
+Prometheus rules.
 """
 
 from __future__ import annotations
@@ -41,10 +42,14 @@ def problems_of(
             if member.name != status.name and member.connected:
                 yield from _of_member(member, status.cluster)
         if status.cluster.clock_distrusted:
-            yield "This host's clock differs from the other members' clocks by more than its error bound. Check its time synchronization (chronyc tracking)."
+            yield (
+                "This host's clock differs from the other members' clocks by more than its error bound. Check its time "
+                "synchronization (chronyc tracking)."
+            )
     if backup is not None and backup.is_overdue(time.time()):
         yield (
-            f"The last backup, to {backup.target}, is {_age(time.time() - backup.at)} old. Check that `boreal backup` is still running. If backups now run on another node, remove backup.json from the data directory."
+            f"The last backup, to {backup.target}, is {_age(time.time() - backup.at)} old. Check that `boreal backup` "
+            "is still running. If backups now run on another node, remove backup.json from the data directory."
         )
     for setting, ends_at in certificates.items():
         days = (ends_at - time.time()) / DAY_SECONDS
@@ -54,7 +59,8 @@ def problems_of(
             yield f"The certificate in {setting} expires in {days:.0f} days. Renew it and reload the node."
     if status.refused_per_minute > REFUSED_PER_MINUTE_MAX:
         yield (
-            f"{status.refused_per_minute} transactions on this node failed in the last minute because of write conflicts on {status.refused_for}. "
+            f"{status.refused_per_minute} transactions on this node failed in the last minute because of write "
+            f"conflicts on {status.refused_for}. "
             "Query sys.conflicts for the rows and the winning transactions."
         )
     if status.journal_held_by:
@@ -77,7 +83,10 @@ def _of_disk(whose: str, disk_ms: float, name: str, cluster: ClusterStatus | Non
         harmed = "This delays no COMMIT while the full members are healthy."
     else:
         harmed = f"This delays only the clients of {name}."
-    return f"The disk{whose} is slow: recent fsyncs took {disk_ms:.0f} ms each. {harmed} Check for competing I/O or a failing disk."
+    return (
+        f"The disk{whose} is slow: recent fsyncs took {disk_ms:.0f} ms each. {harmed} Check for competing I/O or a "
+        "failing disk."
+    )
 
 
 def _of_connections(cluster: ClusterStatus, own_name: str) -> Iterator[str]:
@@ -87,16 +96,22 @@ def _of_connections(cluster: ClusterStatus, own_name: str) -> Iterator[str]:
     lost = [member for member in others if not member.connected]
     if len(lost) == len(others) > 1:
         yield (
-            f"This node cannot reach any other voting member ({', '.join(member.name for member in others)}). Check its network connection. "
+            f"This node cannot reach any other voting member ({', '.join(member.name for member in others)}). Check "
+            "its network connection. "
             "It cannot accept writes. If the others can reach each other, they continue without it."
         )
         return
     for member in lost:
-        yield f"{member.name} ({member.host}:{member.port}) cannot be reached from this node. Check that host and its network."
+        yield (
+            f"{member.name} ({member.host}:{member.port}) cannot be reached from this node. Check that host and its "
+            "network."
+        )
     voters = [member for member in cluster.members if member.voter]
     reached = [member for member in voters if member.name == own_name or member.connected]
     if cluster.has_majority and len(voters) // 2 + 1 == len(reached) < len(voters):
-        yield f"{len(reached)} of {len(voters)} voting members are up. One more failure will lose quorum and stop writes."
+        yield (
+            f"{len(reached)} of {len(voters)} voting members are up. One more failure will lose quorum and stop writes."
+        )
 
 
 def _of_member(member: MemberStatus, cluster: ClusterStatus) -> Iterator[str]:
@@ -104,7 +119,13 @@ def _of_member(member: MemberStatus, cluster: ClusterStatus) -> Iterator[str]:
         yield _of_disk(f" of {member.name}", member.disk_ms, member.name, cluster)
     is_away = not (member.connected or member.voter)  # see `_of_connections`
     if not is_away and member.entries_behind is not None and member.entries_behind > ENTRIES_BEHIND_MAX:
-        yield f"{member.name} is {member.entries_behind:,} journal entries behind the leader. Check its disk and its network link to the leader."
+        yield (
+            f"{member.name} is {member.entries_behind:,} journal entries behind the leader. Check its disk and its "
+            "network link to the leader."
+        )
     if member.clock_offset_us is not None and abs(member.clock_offset_us) > CLOCK_OFFSET_MS_MAX * 1000:
         side = "ahead of" if member.clock_offset_us > 0 else "behind"
-        yield f"The clock of {member.name} is {abs(member.clock_offset_us) / 1000:.0f} ms {side} this host's. Check time synchronization on both hosts."
+        yield (
+            f"The clock of {member.name} is {abs(member.clock_offset_us) / 1000:.0f} ms {side} this host's. Check time "
+            "synchronization on both hosts."
+        )

@@ -170,19 +170,28 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "boreal_commit_seconds",
         "histogram",
-        "Commit latency of write transactions: time spent waiting for the journal, including fsync, replication and queuing.",
+        (
+            "Commit latency of write transactions: time spent waiting for the journal, including fsync, replication "
+            "and queuing."
+        ),
         lambda node: None if node.gateway is None else node.gateway.commits,
     ),
     Metric(
         "boreal_replication_lag_seconds",
         "histogram",
-        "Time from a transaction's commit until this member applied it, by this host's clock. Sampled once per applied batch, for its newest transaction. Not reported by a single node.",
+        (
+            "Time from a transaction's commit until this member applied it, by this host's clock. Sampled once per "
+            "applied batch, for its newest transaction. Not reported by a single node."
+        ),
         lambda node: node.replica.reads.lag if node.config.members else None,
     ),
     Metric(
         "boreal_loop_wait_seconds",
         "histogram",
-        "Event loop lag: how long a request waits before the node can start on it. Sampled four times a second, accurate to about a millisecond.",
+        (
+            "Event loop lag: how long a request waits before the node can start on it. Sampled four times a second, "
+            "accurate to about a millisecond."
+        ),
         lambda node: node.loop_waiting.waits,
     ),
     Metric(
@@ -195,13 +204,19 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "boreal_backup_timestamp_seconds",
         "gauge",
-        "When this node's backup was last up to date with the journal, in seconds since the Unix epoch. Not reported if the node has never been backed up.",
+        (
+            "When this node's backup was last up to date with the journal, in seconds since the Unix epoch. Not "
+            "reported if the node has never been backed up."
+        ),
         _backup(lambda record: record.at),
     ),
     Metric(
         "boreal_backup_overdue",
         "gauge",
-        "1 if the backup is overdue: about 10 minutes late with `--follow`, otherwise about 26.5 hours after the last backup.",
+        (
+            "1 if the backup is overdue: about 10 minutes late with `--follow`, otherwise about 26.5 hours after the "
+            "last backup."
+        ),
         _backup(lambda record: record.is_overdue(time.time())),
     ),
     Metric("boreal_sessions", "gauge", "Connected client sessions.", _served(lambda gateway: len(gateway.sessions))),
@@ -242,7 +257,10 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "boreal_view_position",
         "counter",
-        "Position of the last event applied to the storage view, which is the number of write transactions committed since the database was created.",
+        (
+            "Position of the last event applied to the storage view, which is the number of write transactions "
+            "committed since the database was created."
+        ),
         _served(lambda gateway: gateway.view.frontier.position),
     ),
     Metric(
@@ -278,7 +296,10 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "boreal_oldest_snapshot_age_seconds",
         "gauge",
-        "How far the oldest open snapshot is behind the newest one. Row versions superseded since then cannot be garbage-collected.",
+        (
+            "How far the oldest open snapshot is behind the newest one. Row versions superseded since then cannot be "
+            "garbage-collected."
+        ),
         _served(lambda gateway: (gateway.view.snapshot - gateway.oldest_snapshot()) / 1e6),
     ),
     Metric(
@@ -326,7 +347,10 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "boreal_member_connected",
         "gauge",
-        "1 if this node can send to the member. Not reported by a single node, or for a disconnected non-voting member such as an idle gateway.",
+        (
+            "1 if this node can send to the member. Not reported by a single node, or for a disconnected non-voting "
+            "member such as an idle gateway."
+        ),
         _members(lambda report: report.connected or (0 if report.member.voter else None)),
         labels=("member",),
     ),

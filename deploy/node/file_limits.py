@@ -2,7 +2,8 @@
 
 A node that cannot open its next journal segment must stop, so clients never get the last descriptors, however many
 connect. Connections beyond `connections_max` are rejected with 53300, unauthenticated connections evict each other
-(`journal.pending_connections`), and the listen backlogs bound the number accepted in one event loop iteration before those limits
+(`journal.pending_connections`), and the listen backlogs bound the number accepted in one event loop iteration before
+those limits
 apply.
 """
 

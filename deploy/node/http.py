@@ -1,4 +1,6 @@
-"""Assembles everything served on the HTTP port. Imported on the first HTTP connection (`frontend.http.lazy_listener`)."""
+"""Assembles everything served on the HTTP port. Imported on the first HTTP connection
+(`frontend.http.lazy_listener`).
+"""
 
 from __future__ import annotations
 

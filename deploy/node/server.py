@@ -12,7 +12,8 @@ forwards their commits, and `deploy.node.strong_reads` confirms that their reads
 No module below this one knows how the parts are wired together.
 
 **What stops a node.** Any NodeFatal does, whether it is raised in the journal (a failed fsync, a damaged file) or by a
-reader of the storage view. In the latter case the next start rebuilds the storage view (`deploy.data.view_consumer`). A journal
+reader of the storage view. In the latter case the next start rebuilds the storage view (`deploy.data.view_consumer`). A
+journal
 that cannot be trusted is left untouched for an operator to examine.
 """
 

@@ -4,7 +4,8 @@ This is the equivalent of PostgreSQL's aclitem[] and acl.c. An ACL is a tuple of
 entries. For example, the codes `r*w` mean SELECT with grant option, and UPDATE.
 
 Grants form trees rooted at the owner, because every grantor must hold the grant option. REVOKE therefore checks for
-dependent grants (`revoked`). All functions here depend only on ACLs and OIDs; `frontend.access.privileges` resolves the privileges
+dependent grants (`revoked`). All functions here depend only on ACLs and OIDs; `frontend.access.privileges` resolves the
+privileges
 that a role inherits from other roles.
 """
 

@@ -2,7 +2,8 @@
 
 An extension's functions are ordinary pg_proc entries named `extension.function`. They are visible only in databases
 that have the extension installed (`frontend.sql.binder.extensions`). Calling one that has no implementation in
-`frontend/sql/functions` raises an error that names it. Their OIDs are below the range of user objects, so they are the same
+`frontend/sql/functions` raises an error that names it. Their OIDs are below the range of user objects, so they are the
+same
 in every database.
 
 Some extensions have no functions, because Boreal already provides their feature. For example, btree_gin needs none

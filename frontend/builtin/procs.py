@@ -10,7 +10,8 @@ rows of pg_proc take about 8 ms and 2 MiB.
     pg_cast.json      ─▶ Cast       cast_between(source, target)
     pg_type.json      ─▶ type_name(oid): internal names only; `frontend.types` has everything else about types
 
-`frontend.builtin.newer_functions` adds functions from newer PostgreSQL releases. `frontend.builtin.extensions` adds the functions
+`frontend.builtin.newer_functions` adds functions from newer PostgreSQL releases. `frontend.builtin.extensions` adds the
+functions
 and operators of extensions, under the name `extension.function`. Overload resolution is done by the binder.
 """
 

@@ -67,7 +67,8 @@ def check_value_size(size_bytes: int) -> None:
                 raise ValueTooLarge(size_bytes)
             if size_bytes > NON_OFFLOADABLE_BYTES_MAX:
                 raise unsupported(
-                    f"a value of more than {NON_OFFLOADABLE_BYTES_MAX >> 20} MB or {NON_OFFLOADABLE_BYTES_MAX // _BYTES_PER_DIGIT} digits in a cursor, "
+                    f"a value of more than {NON_OFFLOADABLE_BYTES_MAX >> 20} MB or "
+                    f"{NON_OFFLOADABLE_BYTES_MAX // _BYTES_PER_DIGIT} digits in a cursor, "
                     "an argument of EXECUTE or AS OF, or a command"
                 )
 

@@ -2,7 +2,8 @@
 
 Each node has one row, which it rewrites a second or two after its set of databases changes. The information is
 therefore approximate, but connecting has no extra cost. Sessions that the check misses are terminated after the drop
-(`frontend.session.protocol.dropped_databases`). The row of a crashed node remains until the node restarts or the drop is forced.
+(`frontend.session.protocol.dropped_databases`). The row of a crashed node remains until the node restarts or the drop
+is forced.
 
 The `postgres` database cannot be dropped, so sessions in it are not recorded.
 """

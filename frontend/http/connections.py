@@ -1,6 +1,7 @@
 """Tracks and limits HTTP connections, so that no client can lock out the others.
 
-Every accepted connection counts as a pending connection (`journal.pending_connections`), and each request resets its idle
+Every accepted connection counts as a pending connection (`journal.pending_connections`), and each request resets its
+idle
 timeout. Most connections stay pending until they close. A connection that has authenticated for the change stream is
 exempted by `mark_authenticated` and can stay idle indefinitely. This is needed because aiohttp limits neither the
 number of connections nor the time until the first request.

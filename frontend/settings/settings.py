@@ -11,8 +11,10 @@ LOCAL ends with the transaction, and both respect savepoints. `Settings` impleme
 and invokes a callback for each change so that the session can send ParameterStatus.
 
 **To add a parameter** that has an effect, add an entry to `EFFECTIVE`. Code that runs rarely reads it with
-`Settings.get` or `Settings.amount`. For a hot path, `Session._on_change` (session/protocol/handlers.py) copies the value to a
-plain attribute when it changes. tests/frontend/settings/test_settings.py compares all parameters with PostgreSQL's, so add a
+`Settings.get` or `Settings.amount`. For a hot path, `Session._on_change` (session/protocol/handlers.py) copies the
+value to a
+plain attribute when it changes. tests/frontend/settings/test_settings.py compares all parameters with PostgreSQL's, so
+add a
 Boreal-specific one (`boreal.*`) to its `DIFFERENT` list.
 """
 
@@ -433,8 +435,12 @@ _LEVELS = ("debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "w
 
 EFFECTIVE: tuple[Definition, ...] = (
     Definition("application_name", "", _application_name, "Name of the client program, shown in pg_stat_activity and in events.", True),
-    Definition("boreal.metadata", "", _metadata, "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."),
-    Definition(TOKENS_VALID_FROM, "", _timestamp, "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."),
+    Definition("boreal.metadata", "", _metadata, (
+        "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
+    )),
+    Definition(TOKENS_VALID_FROM, "", _timestamp, (
+        "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."
+    )),
     Definition("bytea_output", "hex", _choice, "Text form of bytea.", values=("escape", "hex")),
     Definition("client_connection_check_interval", "500ms", _integer, "How long a client's statements keep running after it disconnects; 0 lets them finish.", unit="ms"),
     Definition("client_encoding", "UTF8", _client_encoding, "Character set of the client. Text is converted in both directions.", True),
@@ -452,7 +458,9 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition("log_min_duration_statement", "-1", _integer, "Logs statements that take at least this long; -1 disables this.", unit="ms"),
     Definition("log_temp_files", "-1", _integer, "Logs temporary files of at least this size when they are closed; -1 disables this.", unit="kB"),
     Definition(TRACK_STATEMENTS, "none", _choice, "With all or top, the session's statements are counted in pg_stat_statements.", values=("none", "top", "all")),
-    Definition("restrict_nonsystem_relation_kind", "", _relation_kinds, "With view, access to user-defined views fails, as pg_dump requires. There are no foreign tables."),
+    Definition("restrict_nonsystem_relation_kind", "", _relation_kinds, (
+        "With view, access to user-defined views fails, as pg_dump requires. There are no foreign tables."
+    )),
     Definition("row_security", "on", _boolean, "When off, a statement that row security policies would affect fails."),
     Definition("search_path", '"$user", public', _search_path, "Schemas searched for unqualified names."),
     Definition("statement_timeout", "0", _integer, "Ends a statement that takes longer.", unit="ms"),

@@ -325,7 +325,8 @@ class _Envelopes:
         cursor = format_lsn(lsn)
         return Line(
             cursor,
-            b'{"cursor":"%b","op":"%b","before":%b,"after":%b,"source":%b,%b,"lsn":%d,"sequence":"[\\"%d\\",\\"%d\\"]"},'
+            b'{"cursor":"%b","op":"%b","before":%b,"after":%b,"source":%b,%b,"lsn":%d,"sequence":"[\\"%d\\",'
+            b'\\"%d\\"]"},'
             b'"transaction":{"id":"%d:%d","total_order":%d,"data_collection_order":%d},%b}'
             % (
                 cursor.encode(), _LETTERS[operation],

@@ -220,7 +220,10 @@ class Selection:
         if is_secured(table, principal):
             return SqlError(
                 "42501",
-                f'row-level security of table "{table.name}" applies to this role, and a change stream cannot filter rows by policy',
+                (
+                    f'row-level security of table "{table.name}" applies to this role, and a change stream cannot '
+                    "filter rows by policy"
+                ),
                 hint="Use a role that has BYPASSRLS or owns the table.",
             )
         return None

@@ -249,5 +249,8 @@ def _check_on_commit(catalog: Catalog) -> None:
                     raise SqlError(
                         "0A000",
                         "unsupported ON COMMIT and foreign key combination",
-                        detail=f'Table "{other.name}" references "{item.name}", but they do not have the same ON COMMIT setting.',
+                        detail=(
+                            f'Table "{other.name}" references "{item.name}", but they do not have the same ON COMMIT '
+                            "setting."
+                        ),
                     )

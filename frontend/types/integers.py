@@ -18,7 +18,8 @@ from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syn
 WHITESPACE = " \t\n\v\f\r"
 _INTEGER = re.compile(
     r"[ \t\n\v\f\r]*([+-]?)"
-    r"(?:0[xX](_?[0-9a-fA-F]+(?:_[0-9a-fA-F]+)*)|0[oO](_?[0-7]+(?:_[0-7]+)*)|0[bB](_?[01]+(?:_[01]+)*)|([0-9]+(?:_[0-9]+)*))"
+    r"(?:0[xX](_?[0-9a-fA-F]+(?:_[0-9a-fA-F]+)*)|0[oO](_?[0-7]+(?:_[0-7]+)*)|0[bB](_?[01]+(?:_[01]+)*)|"
+    r"([0-9]+(?:_[0-9]+)*))"
     r"[ \t\n\v\f\r]*\Z"
 )
 SURE_DIGITS: dict[Callable[[bytes], int], int] = {}

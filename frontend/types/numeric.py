@@ -37,7 +37,9 @@ PRECISION_MAX = 1000
 SCALE_MAX = 16383
 INTEGER_DIGITS_MAX = 131072
 LIGHT_DIGITS_MAX = 1000
-"""Arithmetic on numbers with more integer digits can be slow, so their size is checked (`frontend/evaluation/large_values.py`)."""
+"""Arithmetic on numbers with more integer digits can be slow, so their size is checked
+(`frontend/evaluation/large_values.py`).
+"""
 _HEADER = 4
 _EXPONENT_CONSIDERED_MAX = 2**30
 _GROUPS_FEW = 100  # Counted in base-10,000 digits of the binary format.

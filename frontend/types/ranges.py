@@ -245,7 +245,9 @@ RANGE_FORMS: dict[int, RangeType] = {
     oid: RangeType(oid, _MULTIRANGES[oid], subtype, _KEYS.get(subtype), _FOLLOWING.get(subtype))
     for oid, subtype in RANGE_SUBTYPES.items()
 }
-"""The storage forms of ranges by OID: the built-in types, plus one for user-defined types (`storage/catalog/type_oids.py`)."""
+"""The storage forms of ranges by OID: the built-in types, plus one for user-defined types
+(`storage/catalog/type_oids.py`).
+"""
 _MULTIRANGE_FORMS = {kind.multirange: kind for kind in RANGE_FORMS.values()}
 RANGE_TYPES = {oid: kind for oid, kind in RANGE_FORMS.items() if kind.subtype}
 """Built-in range types by OID."""

@@ -1,7 +1,8 @@
 """Records (row values): tuples that carry the types of their fields.
 
 The text and binary formats of a record need its field types, which a plain tuple does not have.
-`storage.encoding.records.record_class` creates one tuple subclass per combination of types, and row constructors build instances
+`storage.encoding.records.record_class` creates one tuple subclass per combination of types, and row constructors build
+instances
 of it. A plain tuple is also accepted, in which case the field types are inferred from the Python types of its items (an
 int prints as an integer).
 """

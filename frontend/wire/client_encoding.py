@@ -1,7 +1,8 @@
 """Client encodings other than UTF-8: converts the text in incoming messages to UTF-8, and back in outgoing messages.
 
 Data values are not converted here, because a message does not specify their types. They are converted where the types
-are known: parameters in session/state/prepared.py, rows in session/state/replies.py, and COPY data in session/commands/copy.py.
+are known: parameters in session/state/prepared.py, rows in session/state/replies.py, and COPY data in
+session/commands/copy.py.
 """
 
 from __future__ import annotations

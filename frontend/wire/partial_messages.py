@@ -45,7 +45,10 @@ class IncompleteMessages:
                 SqlError(
                     "53200",
                     "out of memory",
-                    detail="Partially received long messages use too much memory, and this connection has been silent for the longest time.",
+                    detail=(
+                        "Partially received long messages use too much memory, and this connection has been silent for "
+                        "the longest time."
+                    ),
                     severity="FATAL",
                 )
             )

@@ -8,7 +8,8 @@
                                                          (trust | peer | cert | SASL exchange | password, token)
 
 All work that an unauthenticated client can trigger happens here, so all of it is limited: the packet length, the
-authentication messages, the time, and the number of such connections (`journal.pending_connections`). As in PostgreSQL, an
+authentication messages, the time, and the number of such connections (`journal.pending_connections`). As in PostgreSQL,
+an
 invalid first packet gets no response. Later errors are sent as FATAL ErrorResponses.
 """
 

@@ -7,7 +7,8 @@ cause an exception. Any exception that does occur stops the node.
 
 A large transaction is concluded by its proposal and then published in parts. `conclude` returns an iterator that
 appends and publishes one part per step, so that the replica can run other work between steps. The frontier advances
-with the last part. A storage view that has already staged the rows (`journal.adjudication.early_apply`) receives only the
+with the last part. A storage view that has already staged the rows (`journal.adjudication.early_apply`) receives only
+the
 last part.
 """
 

@@ -5,7 +5,8 @@
       ─▶ everything durable ─▶ marker file `received` ─▶ BaseReceived: the node restarts
     next start ─▶ the event log starts at that point ─▶ the remaining events arrive through a normal feed
 
-Only the composition root knows the content of the files (`storage.base_snapshot`), and a witness requests none. This module
+Only the composition root knows the content of the files (`storage.base_snapshot`), and a witness requests none. This
+module
 treats them as opaque files in a directory that does not change during the transfer. Received files are not used until
 the marker exists, and a crash before then restarts the transfer. The marker is removed last, after everything is
 installed (`deploy.data.view_consumer`), so a crash during installation repeats the installation.

@@ -23,7 +23,8 @@ peer may not have reapplied the removal.
 **After a crash during catch-up**, the node finds the marker and resumes. The marker indicates that the event log may be
 ahead of the Raft log, which would otherwise be treated as corruption. It is removed last.
 
-**If the peers no longer retain the needed events**, the member first fetches the base snapshot (`journal.feeds.base_transfer`),
+**If the peers no longer retain the needed events**, the member first fetches the base snapshot
+(`journal.feeds.base_transfer`),
 restarts, and continues from it.
 
 The adjudicator restarts at the end of the event log and reloads the events of the last window from it on demand.

@@ -16,7 +16,8 @@ KIND_EVENTS = 2
 KIND_PART = 3
 KIND_LAST_PART = 4
 KIND_CHUNK = 5
-"""An event part that ends with a value chunk (`journal.value_chunks`). It has its own kind so that older builds reject it
+"""An event part that ends with a value chunk (`journal.value_chunks`). It has its own kind so that older builds reject
+it
 instead of mistaking the chunk for a whole value.
 """
 

@@ -1,6 +1,7 @@
 """Sender side of a large transaction: sends its writes in fragments before the proposal, with backpressure.
 
-A value larger than half a Raft entry is split into chunks (`journal.value_chunks`), and each chunk is a separate fragment.
+A value larger than half a Raft entry is split into chunks (`journal.value_chunks`), and each chunk is a separate
+fragment.
 
 The receiver side, which runs on every replica, is `journal.adjudication.staging`.
 """

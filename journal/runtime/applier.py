@@ -16,7 +16,8 @@ throughput, with 20% less CPU time on the follower and 42% less on the witness.
 **Large transactions.** Writes that exceed one Raft entry are sent as fragments, which are ordered like any other entry
 and kept in the Raft log (`journal.adjudication.staging`). When the proposal commits, its event is published in parts,
 one per event loop iteration, so that other work can run in between. No later entry is applied until the event is
-complete. A storage view that accepts rows early receives them as the fragments arrive (`journal.adjudication.early_apply`),
+complete. A storage view that accepts rows early receives them as the fragments arrive
+(`journal.adjudication.early_apply`),
 which leaves little work for the commit.
 
 Hot path: runs once per entry on every member. DESIGN.md has measurements from tests/journal/bench_commit.py.

@@ -154,7 +154,8 @@ class Housekeeper:
         """
         if beginning.commit_ts > self.removable_through:
             raise ValueError(
-                f"events up to {beginning.commit_ts} are needed; only those up to {self.removable_through} can be removed"
+                f"events up to {beginning.commit_ts} are needed; only those up to {self.removable_through} can be "
+                "removed"
             )
         async with self._lock:
             self._events.write_behind()

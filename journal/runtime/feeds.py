@@ -213,7 +213,8 @@ class Feeds:
         disk, directory = self._environment.disk, self._settings.base_directory
         if not directory:
             raise NodeFatal(
-                f"{peer.name} has removed events that this member needs, and no directory is configured for a base snapshot"
+                f"{peer.name} has removed events that this member needs, and no directory is configured for a base "
+                "snapshot"
             )
         writer = None if self._settings.witness else BaseWriter(disk, f"{directory}/{RECEIVED_FILES_NAME}")
         try:

@@ -31,7 +31,8 @@ from loadtest.noisy_neighbor.measure import Limits, Measurement, Row
 from loadtest.noisy_neighbor.nodes import Node, node
 
 _HEADINGS = (
-    f"{'statement':24} {'read max':>9} {'p99':>7} {'write max':>10} {'p99':>7} {'machine':>8} {'MiB':>6} {'cancel':>7} {'timeout':>8} "
+    f"{'statement':24} {'read max':>9} {'p99':>7} {'write max':>10} {'p99':>7} {'machine':>8} {'MiB':>6} "
+    f"{'cancel':>7} {'timeout':>8} "
     f"{'terminate':>10} {'leave':>7} {'whole':>7}  answer"
 )
 
@@ -43,9 +44,12 @@ def _seconds(value: float | None, width: int) -> str:
 def shown(row: Row) -> str:
     """Format one row of the results table."""
     return (
-        f"{row.name:24} {row.reads.highest_ms:9.1f} {row.reads.p99_ms:7.1f} {row.writes.highest_ms:10.1f} {row.writes.p99_ms:7.1f} "
-        f"{row.machine_ms:8.1f} {row.memory_mib:6} {_seconds(row.endings.get('cancel'), 7)} {_seconds(row.endings.get('timeout'), 8)} "
-        f"{_seconds(row.endings.get('terminate'), 10)} {_seconds(row.endings.get('disconnect'), 7)} {_seconds(row.seconds, 7)}  "
+        f"{row.name:24} {row.reads.highest_ms:9.1f} {row.reads.p99_ms:7.1f} {row.writes.highest_ms:10.1f} "
+        f"{row.writes.p99_ms:7.1f} "
+        f"{row.machine_ms:8.1f} {row.memory_mib:6} {_seconds(row.endings.get('cancel'), 7)} "
+        f"{_seconds(row.endings.get('timeout'), 8)} "
+        f"{_seconds(row.endings.get('terminate'), 10)} {_seconds(row.endings.get('disconnect'), 7)} "
+        f"{_seconds(row.seconds, 7)}  "
         f"{', '.join(row.answers)}{' !' if row.faults else ''}"
     )
 

@@ -1,6 +1,7 @@
 """More than fifty hostile or heavy statements, and the results that they must nevertheless return.
 
-The expected results are PostgreSQL's, as `python -m loadtest.noisy_neighbor --nodes postgresql` shows. Both a result and an
+The expected results are PostgreSQL's, as `python -m loadtest.noisy_neighbor --nodes postgresql` shows. Both a result
+and an
 error are listed where the outcome depends on a limit that PostgreSQL leaves to the installation, such as nesting depth
 or statement memory.
 """
@@ -58,7 +59,10 @@ def fill_half(scale: Scale) -> Iterator[str]:
     """Yield the SQL that resets table `half` to its initial rows."""
     yield "TRUNCATE half"
     for start in range(1, scale.half + 1, STEP_ROWS):
-        yield f"INSERT INTO half SELECT i, i FROM generate_series({start}, {min(start + STEP_ROWS - 1, scale.half)}) AS i(i)"
+        yield (
+            f"INSERT INTO half SELECT i, i FROM generate_series({start}, {min(start + STEP_ROWS - 1, scale.half)}) AS "
+            "i(i)"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,7 +262,10 @@ MANY_ROWS = (
     ),
     Hostile(
         "recursion that doubles",
-        "WITH RECURSIVE r(t) AS (SELECT 'x' UNION ALL SELECT t || t FROM r WHERE length(t) < 200000000) SELECT max(length(t)) FROM r",
+        (
+            "WITH RECURSIVE r(t) AS (SELECT 'x' UNION ALL SELECT t || t FROM r WHERE length(t) < 200000000) SELECT "
+            "max(length(t)) FROM r"
+        ),
         ("268435456",),
     ),
     Hostile("300 MB of rows, read", "SELECT repeat('x', 1000) FROM generate_series(1, 300000)", ("1000 bytes",)),
@@ -312,13 +319,15 @@ CHANGES = (
 CATALOG_QUERIES = (
     Hostile(
         "columns of 500 tables",
-        "SELECT count(*) >= 1500 FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid JOIN pg_type t ON t.oid = a.atttypid "
+        "SELECT count(*) >= 1500 FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid JOIN pg_type t ON t.oid = "
+        "a.atttypid "
         "WHERE c.relname LIKE 'many%' AND a.attnum > 0",
         ("t",),
     ),
     Hostile(
         "information_schema",
-        "SELECT count(*) FROM information_schema.columns c JOIN information_schema.table_constraints t USING (table_schema, table_name) "
+        "SELECT count(*) FROM information_schema.columns c JOIN information_schema.table_constraints t USING "
+        "(table_schema, table_name) "
         "WHERE table_name LIKE 'many%'",
         ("6000", "3000", "1500"),
     ),

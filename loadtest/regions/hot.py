@@ -118,7 +118,8 @@ def run(setting: str, sessions: int, seconds: float) -> dict[str, object]:
     rates = sorted(each.abort_rate for each in regions.values())
     factor = round(rates[1] / rates[0], 2) if rates[0] else float("inf")
     print(
-        f"totals {totals['n1']} at n1, {totals['n2']} at n2, expected {expected}; abort rates within a factor of {factor}"
+        f"totals {totals['n1']} at n1, {totals['n2']} at n2, expected {expected}; abort rates within a factor of "
+        f"{factor}"
     )
     if any(each.others for each in regions.values()):
         raise RuntimeError(

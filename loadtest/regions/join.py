@@ -143,7 +143,8 @@ def run(events: int, rate: int, before_seconds: float, nice: int, directory: Pat
         if not any(member["name"] == NEW and member["voter"] for member in members):
             raise RuntimeError(f"{NEW} has no vote")
     print(
-        f"a member with an empty disk has a vote after {found.vote_seconds:.1f} s, {held / found.vote_seconds:,.0f} events/s; "
+        f"a member with an empty disk has a vote after {found.vote_seconds:.1f} s, {held / found.vote_seconds:,.0f} "
+        "events/s; "
         f"load {rate} updates/s and one session"
     )
     if nice:

@@ -222,8 +222,10 @@ def run(settings: Sequence[str], count: int, skewed_ms: float) -> dict[str, obje
     )
     if detection is not None:
         print(
-            f"n2 read by its wrong clock for at most {detection.distrusted_ms} ms after it was skewed, {detection.stale} of "
-            f"{detection.reads} reads stale; and by the right one again {detection.trusted_ms} ms after it was corrected"
+            f"n2 read by its wrong clock for at most {detection.distrusted_ms} ms after it was skewed, "
+            f"{detection.stale} of "
+            f"{detection.reads} reads stale; and by the right one again {detection.trusted_ms} ms after it was "
+            "corrected"
         )
         if any(cell.path == "clock" for cell in skewed):
             raise RuntimeError("a node read by a clock that is wrong")

@@ -72,15 +72,19 @@ class Cell:
     def __str__(self) -> str:
         theirs, ours = self.postgresql, self.boreal
         return (
-            f"{self.kind:13} {self.clients:7} {theirs.new_orders:9.0f} {ours.new_orders:9.0f} {theirs.transactions:9.1f} {ours.transactions:9.1f} "
-            f"{self.ratio:6.2f} {theirs.processor_ms:9.2f} {ours.processor_ms:9.2f} {ours.processor_ms / theirs.processor_ms:6.2f} "
+            f"{self.kind:13} {self.clients:7} {theirs.new_orders:9.0f} {ours.new_orders:9.0f} "
+            f"{theirs.transactions:9.1f} {ours.transactions:9.1f} "
+            f"{self.ratio:6.2f} {theirs.processor_ms:9.2f} {ours.processor_ms:9.2f} "
+            f"{ours.processor_ms / theirs.processor_ms:6.2f} "
             f"{theirs.retried:8} {ours.retried:7} {theirs.failed + ours.failed:7}"
         )
 
 
 HEADER = (
-    f"{'':21} {'new orders a minute':>19} {'transactions a second':>19} {'':4} {'CPU time, ms':>19} {'':6} {'retried':>16}\n"
-    f"{'transactions':13} {'clients':>7} {'PostgreSQL':>10} {'Boreal':>8} {'PostgreSQL':>10} {'Boreal':>8} {'ratio':>6} "
+    f"{'':21} {'new orders a minute':>19} {'transactions a second':>19} {'':4} {'CPU time, ms':>19} {'':6} "
+    f"{'retried':>16}\n"
+    f"{'transactions':13} {'clients':>7} {'PostgreSQL':>10} {'Boreal':>8} {'PostgreSQL':>10} {'Boreal':>8} "
+    f"{'ratio':>6} "
     f"{'PostgreSQL':>10} {'Boreal':>8} {'ratio':>6} {'PostgreSQL':>9} {'Boreal':>6} {'failed':>7}"
 )
 

@@ -69,7 +69,10 @@ def new_order(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
             "UPDATE district SET d_next_o_id = d_next_o_id + 1 WHERE d_w_id = %s AND d_id = %s", (warehouse, district)
         )
         connection.execute(
-            "INSERT INTO orders (o_id, o_d_id, o_w_id, o_c_id, o_entry_d, o_ol_cnt, o_all_local) VALUES (%s, %s, %s, %s, %s, %s, %s)",
+            (
+                "INSERT INTO orders (o_id, o_d_id, o_w_id, o_c_id, o_entry_d, o_ol_cnt, o_all_local) VALUES (%s, %s, "
+                "%s, %s, %s, %s, %s)"
+            ),
             (order, district, warehouse, customer, datetime.now(), count, int(is_local)),
         )
         connection.execute(
@@ -100,12 +103,14 @@ def _order_line(connection: Connection, key: tuple[object, ...], supplier: int, 
     )
     left = int(str(in_stock)) - quantity
     connection.execute(
-        "UPDATE stock SET s_quantity = %s, s_ytd = s_ytd + %s, s_order_cnt = s_order_cnt + 1, s_remote_cnt = s_remote_cnt + %s "
+        "UPDATE stock SET s_quantity = %s, s_ytd = s_ytd + %s, s_order_cnt = s_order_cnt + 1, s_remote_cnt = "
+        "s_remote_cnt + %s "
         "WHERE s_i_id = %s AND s_w_id = %s",
         (left if left >= 10 else left + 91, quantity, int(supplier != warehouse), item, supplier),
     )
     connection.execute(
-        "INSERT INTO order_line (ol_o_id, ol_d_id, ol_w_id, ol_number, ol_i_id, ol_supply_w_id, ol_quantity, ol_amount, ol_dist_info) "
+        "INSERT INTO order_line (ol_o_id, ol_d_id, ol_w_id, ol_number, ol_i_id, ol_supply_w_id, ol_quantity, "
+        "ol_amount, ol_dist_info) "
         "VALUES (%s, %s, %s, %s, %s, %s, %s, %s, %s)",
         (*key, item, supplier, quantity, amount, place),
     )
@@ -142,7 +147,10 @@ def payment(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
     def work(connection: Connection) -> None:
         warehouse_name, *_ = _one(
             connection,
-            "UPDATE warehouse SET w_ytd = w_ytd + %s WHERE w_id = %s RETURNING w_name, w_street_1, w_street_2, w_city, w_state, w_zip",
+            (
+                "UPDATE warehouse SET w_ytd = w_ytd + %s WHERE w_id = %s RETURNING w_name, w_street_1, w_street_2, "
+                "w_city, w_state, w_zip"
+            ),
             (amount, warehouse),
         )
         district_name, *_ = _one(
@@ -155,7 +163,8 @@ def payment(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
         key = home, home_district, customer
         credit, *_ = _one(
             connection,
-            "SELECT c_credit, c_first, c_middle, c_last, c_street_1, c_street_2, c_city, c_state, c_zip, c_phone, c_since, c_credit_lim, "
+            "SELECT c_credit, c_first, c_middle, c_last, c_street_1, c_street_2, c_city, c_state, c_zip, c_phone, "
+            "c_since, c_credit_lim, "
             "c_discount, c_balance FROM customer WHERE c_w_id = %s AND c_d_id = %s AND c_id = %s FOR UPDATE",
             key,
         )
@@ -165,18 +174,23 @@ def payment(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
             )
             data = f"{customer} {home_district} {home} {district} {warehouse} {amount} | {data}"[:500]
             connection.execute(
-                "UPDATE customer SET c_balance = c_balance - %s, c_ytd_payment = c_ytd_payment + %s, c_payment_cnt = c_payment_cnt + 1, "
+                "UPDATE customer SET c_balance = c_balance - %s, c_ytd_payment = c_ytd_payment + %s, c_payment_cnt = "
+                "c_payment_cnt + 1, "
                 "c_data = %s WHERE c_w_id = %s AND c_d_id = %s AND c_id = %s",
                 (amount, amount, data, *key),
             )
         else:
             connection.execute(
-                "UPDATE customer SET c_balance = c_balance - %s, c_ytd_payment = c_ytd_payment + %s, c_payment_cnt = c_payment_cnt + 1 "
+                "UPDATE customer SET c_balance = c_balance - %s, c_ytd_payment = c_ytd_payment + %s, c_payment_cnt = "
+                "c_payment_cnt + 1 "
                 "WHERE c_w_id = %s AND c_d_id = %s AND c_id = %s",
                 (amount, amount, *key),
             )
         connection.execute(
-            "INSERT INTO history (h_c_d_id, h_c_w_id, h_c_id, h_d_id, h_w_id, h_date, h_amount, h_data) VALUES (%s, %s, %s, %s, %s, %s, %s, %s)",
+            (
+                "INSERT INTO history (h_c_d_id, h_c_w_id, h_c_id, h_d_id, h_w_id, h_date, h_amount, h_data) VALUES "
+                "(%s, %s, %s, %s, %s, %s, %s, %s)"
+            ),
             (home_district, home, customer, district, warehouse, datetime.now(), amount, f"{warehouse_name}    {district_name}"),
         )  # fmt: skip
 
@@ -197,7 +211,10 @@ def order_status(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
         )
         order, *_ = _one(
             connection,
-            "SELECT o_id, o_entry_d, o_carrier_id FROM orders WHERE o_w_id = %s AND o_d_id = %s AND o_c_id = %s ORDER BY o_id DESC LIMIT 1",
+            (
+                "SELECT o_id, o_entry_d, o_carrier_id FROM orders WHERE o_w_id = %s AND o_d_id = %s AND o_c_id = %s "
+                "ORDER BY o_id DESC LIMIT 1"
+            ),
             (warehouse, district, customer),
         )
         connection.execute(
@@ -256,7 +273,8 @@ def stock_level(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
         )
         _one(
             connection,
-            "SELECT count(DISTINCT s_i_id) FROM order_line, stock WHERE ol_w_id = %s AND ol_d_id = %s AND ol_o_id < %s AND ol_o_id >= %s "
+            "SELECT count(DISTINCT s_i_id) FROM order_line, stock WHERE ol_w_id = %s AND ol_d_id = %s AND ol_o_id < "
+            "%s AND ol_o_id >= %s "
             "AND s_w_id = %s AND s_i_id = ol_i_id AND s_quantity < %s",
             (warehouse, district, next_order, int(str(next_order)) - 20, warehouse, threshold),
         )

@@ -7,7 +7,8 @@ only those columns, at 0.05 µs per value.
     table   ├── page ──┼── page ──┼── (written) ──┼── page ──┤     in key order; each page covers a key range
                                        └─ read from RocksDB and cached again
 
-Pages hold the newest state and are invalidated as soon as an event writes within their key range (`storage.cache.read_cache`).
+Pages hold the newest state and are invalidated as soon as an event writes within their key range
+(`storage.cache.read_cache`).
 Each page records the commit timestamp from which it is valid, so that older snapshots do not use it. Uncached ranges
 are read with an ordinary scan.
 

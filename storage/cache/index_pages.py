@@ -1,7 +1,8 @@
 """An in-memory cache of index key ranges, filled by index scans for use by later ones.
 
 A typical query that lists rows by date reads a few hundred index entries each time, at 1 to 2 µs per entry in RocksDB.
-The entries are cached in the same kind of page as table columns (`storage.cache.column_pages`), with keys and values as the two
+The entries are cached in the same kind of page as table columns (`storage.cache.column_pages`), with keys and values as
+the two
 columns, and then cost 0.1 µs each. Scans can start and end anywhere in a page and run in either direction.
 
 Hot path. Guarded by tests/storage/bench_storage.py.

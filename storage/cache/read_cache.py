@@ -1,4 +1,5 @@
-"""The read cache: rows reached through an index, short ranges of index entries, and table columns (`storage.cache.column_pages`).
+"""The read cache: rows reached through an index, short ranges of index entries, and table columns
+(`storage.cache.column_pages`).
 
 Applications such as a web shop read the same rows and the same customer's orders repeatedly. RocksDB caches their
 blocks, but finding a row there takes a seek through several files, 5 µs or more. A lookup in this cache takes 0.1 µs.
@@ -9,7 +10,8 @@ blocks, but finding a row there takes a seek through several files, 5 µs or mor
 
 **Correctness.** The cache holds only the newest state, and an entry is invalidated as soon as an event writes to it.
 Readers at older snapshots must not use it:
-- A row is cached only if it is not among the recent versions (`storage.cache.recent_writes`). It has then not been written since
+- A row is cached only if it is not among the recent versions (`storage.cache.recent_writes`). It has then not been
+  written since
   `known_since`, and is valid for that snapshot and all later ones.
 - A range records the commit timestamp from which it is valid.
 

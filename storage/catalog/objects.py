@@ -770,7 +770,9 @@ class Catalog:
             self.temporary_schema = item
 
     def schema(self, name: str) -> Schema | None:
-        """Look up a user schema by name. pg_catalog, information_schema and sys are in `frontend/sql/system_catalog`."""
+        """Look up a user schema by name. pg_catalog, information_schema and sys are in
+        `frontend/sql/system_catalog`.
+        """
         return self._schema_by_name.get(name)
 
     def relation(self, schema_oid: int, name: str) -> Relation | None:

@@ -1,7 +1,9 @@
 """Range scans of RocksDB at a snapshot.
 
-Scans run forward or backward, and can be merged with staged writes (`storage.mvcc.staged_writes`) or with the version archive
-(`storage.mvcc.version_archive`). A scan returns rows in batches so that its caller can yield between them, and seeks past long runs of
+Scans run forward or backward, and can be merged with staged writes (`storage.mvcc.staged_writes`) or with the version
+archive
+(`storage.mvcc.version_archive`). A scan returns rows in batches so that its caller can yield between them, and seeks
+past long runs of
 versions of one key.
 
 Hot path: `Scan.fetch` costs about 0.35 µs per visible row. Guarded by tests/storage/bench_storage.py.

@@ -7,7 +7,8 @@ RocksDB needs more than a second to write half a million rows. If they were writ
 later COMMIT would wait, because a snapshot sees a complete prefix of the journal. The rows are therefore staged while
 the transaction is still being sent, in a *layer*: a separate key range that no snapshot reads. Publishing only records
 the layer's commit timestamp together with the frontier. From then on, reads at that snapshot or a later one also
-consult the layer (`storage.mvcc.store`), until all its rows have been moved to their final keys. The end result is the same
+consult the layer (`storage.mvcc.store`), until all its rows have been moved to their final keys. The end result is the
+same
 as with ordinary writes, and older versions are never touched.
 
 A crash loses nothing. When the storage view is opened, the remaining rows of published layers are moved and unpublished

@@ -1,16 +1,19 @@
 """MVCC reads: find the versions (`storage.encoding.versions`) of a key or key range that a snapshot sees.
 
-Hot path: `VersionedStore.get` is one lookup among the recently written versions (`storage.cache.recent_writes`), plus one seek on a
+Hot path: `VersionedStore.get` is one lookup among the recently written versions (`storage.cache.recent_writes`), plus
+one seek on a
 miss (3 µs, up to 10 µs in a large storage view). Guarded by tests/storage/bench_storage.py.
 
 **Staged writes.** For the few seconds in which the rows of a large event are moved to their final keys
-(`storage.mvcc.staged_writes`), some of them exist only in the event's layer. Reads consult a layer only while it exists and only if
+(`storage.mvcc.staged_writes`), some of them exist only in the event's layer. Reads consult a layer only while it exists
+and only if
 their snapshot includes its event.
 
 **Direct loads.** Rows that a large transaction wrote into a table or index that it created are stored with timestamp 0
 (`storage.mvcc.staged_writes`).
 
-**Version archive.** Versions superseded some time ago are in a separate key range (`storage.mvcc.version_archive`), which only reads at
+**Version archive.** Versions superseded some time ago are in a separate key range (`storage.mvcc.version_archive`),
+which only reads at
 older snapshots consult.
 """
 

@@ -151,7 +151,10 @@ def explain(edge: Edge, transactions: Sequence[Transaction]) -> str:
         case EdgeKind.WR:
             return f"{source} → {target} (wr): {target} read {edge.key} = {before}, which {source} wrote"
         case EdgeKind.RW:
-            return f"{source} → {target} (rw): {source} read {edge.key} = {before} and did not see {after}, which {target} wrote"
+            return (
+                f"{source} → {target} (rw): {source} read {edge.key} = {before} and did not see {after}, which "
+                f"{target} wrote"
+            )
         case EdgeKind.SESSION:
             return f"{source} → {target} (session): {target} came after {source} in the same session"
         case EdgeKind.REAL_TIME:

@@ -103,7 +103,8 @@ def _without_incompatible(
         _check_elements(observations, of_key, reader, seen, findings)
         place = next(place for place, value in enumerate(seen) if value != order[place])
         what = (
-            f"element {place + 1} of {of_key.key} is {seen[place]} to T{reader} and {order[place]} to T{longest_reader}: "
+            f"element {place + 1} of {of_key.key} is {seen[place]} to T{reader} and {order[place]} to "
+            f"T{longest_reader}: "
             f"neither of {show_elements(seen)} and {show_elements(order)} begins the other"
         )
         findings.add(AnomalyKind.INCOMPATIBLE_ORDER, what, [reader, longest_reader], [of_key.key])
@@ -120,7 +121,10 @@ def _check_intermediate(
             continue
         final = of_key.written_by[writer][-1]
         if seen[-1] != final:
-            what = f"T{reader} read {of_key.key} up to {seen[-1]}, but T{writer} went on to append {final} before it committed"
+            what = (
+                f"T{reader} read {of_key.key} up to {seen[-1]}, but T{writer} went on to append {final} before it "
+                "committed"
+            )
             findings.add(AnomalyKind.G1B, what, [reader, writer], [of_key.key])
 
 

@@ -301,7 +301,10 @@ class _Proof:
         self._examined["reads compared"] += 1
         if seen != expected:
             snapshot_us = self._transactions[index].snapshot_us
-            what = f"T{index} read {key} = {_show(seen)}; replaying up to its snapshot {snapshot_us} gives {_show(expected)}"
+            what = (
+                f"T{index} read {key} = {_show(seen)}; replaying up to its snapshot {snapshot_us} gives "
+                f"{_show(expected)}"
+            )
             self._findings.add(AnomalyKind.WRONG_READ, what, [index], [key])
 
     def _check_contents(self, index: int, event: JournalEvent, written: Mapping[Key, Content]) -> None:
@@ -313,7 +316,8 @@ class _Proof:
                 what = f"event {event.position} of T{index} changes {key}, to which T{index} did not write"
             elif contents[key] != written[key]:
                 what = (
-                    f"event {event.position} of T{index} leaves {key} = {_show(contents[key])}; on its snapshot its operations "
+                    f"event {event.position} of T{index} leaves {key} = {_show(contents[key])}; on its snapshot its "
+                    "operations "
                     f"give {_show(written[key])}"
                 )
             else:
@@ -329,7 +333,8 @@ class _Proof:
             place = bisect_right(changes, snapshot_us)
             if place < len(changes) and changes[place] < event.commit_us:
                 what = (
-                    f"T{index} is SERIALIZABLE and read {key} at {snapshot_us}, which had changed at {changes[place]}, before "
+                    f"T{index} is SERIALIZABLE and read {key} at {snapshot_us}, which had changed at "
+                    f"{changes[place]}, before "
                     f"T{index} committed at {event.commit_us}"
                 )
                 self._findings.add(AnomalyKind.CHANGED_READ, what, [index], [key])

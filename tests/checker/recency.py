@@ -48,7 +48,8 @@ def _check_real_time(observations: Observations, versions: KeyVersions, findings
             late_us = began_us - transactions[due_writer].ended_us
             lost = due >= versions.unseen
             what = (
-                f"T{reader} began {late_us} µs after T{due_writer} had been acknowledged, but does not see its write to "
+                f"T{reader} began {late_us} µs after T{due_writer} had been acknowledged, but does not see its write "
+                "to "
                 f"{versions.key}{', and nobody ever does' if lost else ''}"
             )
             kind = AnomalyKind.LOST_WRITE if lost else AnomalyKind.STALE_READ
@@ -75,6 +76,9 @@ def _check_sessions(observations: Observations, versions: KeyVersions, findings:
         ):
             due, other = before.get(session, (0, index))
             if number < due:
-                what = f"T{index} sees an older version of {versions.key} than T{other} had {verb} before in the same session"
+                what = (
+                    f"T{index} sees an older version of {versions.key} than T{other} had {verb} before in the same "
+                    "session"
+                )
                 findings.add(kind, what, [index, other], [versions.key], order=Order.NONE)
         read[session] = max(read.get(session, (0, index)), (number, index))

@@ -117,7 +117,8 @@ def test_many_transactions_in_linear_time() -> None:
     small = seconds(count // 5)
     large = seconds(count)
     print(
-        f"{count} transactions: check {large[0]:.2f} s, proof {large[1]:.2f} s; a fifth: {small[0]:.2f} s, {small[1]:.2f} s"
+        f"{count} transactions: check {large[0]:.2f} s, proof {large[1]:.2f} s; a fifth: {small[0]:.2f} s, "
+        f"{small[1]:.2f} s"
     )
     # Five times the work, times three for cache and garbage collector effects. Quadratic growth would give 25.
     assert large[0] < 15 * small[0]

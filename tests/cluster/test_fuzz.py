@@ -69,7 +69,10 @@ QUERIES = (
     "BEGIN; SAVEPOINT a; SELECT count(*) FROM fuzzed; ROLLBACK TO a; COMMIT",
     "SELECT a.id, sum(b.amount) OVER (ORDER BY a.id) FROM fuzzed a JOIN fuzzed b USING (id) WHERE a.name LIKE '%1%'",
     "WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM r WHERE n < 5) SELECT array_agg(n) FROM r",
-    "SELECT date '2026-11-23' + interval '1 month', '{1,2,3}'::int[], '{\"a\": [1, 2]}'::jsonb -> 'a', 1.5::numeric(5,2)",
+    (
+        "SELECT date '2026-11-23' + interval '1 month', '{1,2,3}'::int[], '{\"a\": [1, 2]}'::jsonb -> 'a', "
+        "1.5::numeric(5,2)"
+    ),
     "SET statement_timeout = '2s'; SHOW all",
     "DECLARE c CURSOR WITH HOLD FOR SELECT * FROM fuzzed; FETCH 3 FROM c; CLOSE c",
     "SELECT relname FROM pg_class WHERE relkind = 'r' ORDER BY 1",

@@ -34,8 +34,10 @@ def here_and_there(cluster: LocalCluster) -> Iterator[tuple[Connection, Connecti
     with connect(cluster, first) as here, connect(cluster, second) as there:
         there.execute(
             "DROP SCHEMA IF EXISTS turns CASCADE; CREATE SCHEMA turns; "
-            "CREATE TABLE turns.pa (id int PRIMARY KEY, n int); CREATE TABLE turns.ch (id int PRIMARY KEY, p int REFERENCES turns.pa); "
-            "CREATE TABLE turns.t (id int PRIMARY KEY, v int); INSERT INTO turns.pa VALUES (1, 0); INSERT INTO turns.t VALUES (1, 0)"
+            "CREATE TABLE turns.pa (id int PRIMARY KEY, n int); CREATE TABLE turns.ch (id int PRIMARY KEY, p int "
+            "REFERENCES turns.pa); "
+            "CREATE TABLE turns.t (id int PRIMARY KEY, v int); INSERT INTO turns.pa VALUES (1, 0); INSERT INTO "
+            "turns.t VALUES (1, 0)"
         )
         for connection in (here, there):
             connection.execute("SET search_path = turns")

@@ -197,7 +197,8 @@ def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str]) -> Non
     assert done.returncode == 0, done.stderr
     with capfd.disabled():
         print(
-            f"\n{ROWS} rows and {transactions} transactions; restored to position {position} on three hosts in {restored_seconds:.1f} s, "
+            f"\n{ROWS} rows and {transactions} transactions; restored to position {position} on three hosts in "
+            f"{restored_seconds:.1f} s, "
             f"ready after {seconds:.1f} s"
         )
 

@@ -74,13 +74,19 @@ def test_subscriber_converges_despite_failures(tmp_path: Path) -> None:
         for node in cluster.nodes:
             cluster.start(node.name)
         cluster.wait_until_ready([node.name for node in cluster.nodes])
-        tables = "create table t (id int primary key, v int); create table log (id uuid primary key default gen_random_uuid(), a int, b int)"
+        tables = (
+            "create table t (id int primary key, v int); create table log (id uuid primary key default "
+            "gen_random_uuid(), a int, b int)"
+        )
         with psycopg.connect(full[0].dsn, autocommit=True) as connection:
             connection.execute(tables)
             connection.execute("insert into t select g, 0 from generate_series(0, %s) g", (ROWS - 1,))
             connection.execute("create publication p for all tables")
         ports = ",".join(str(node.pg_port) for node in full)
-        target = f"host=127.0.0.1,127.0.0.1 port={ports} user=postgres dbname=postgres load_balance_hosts=random connect_timeout=3"
+        target = (
+            f"host=127.0.0.1,127.0.0.1 port={ports} user=postgres dbname=postgres load_balance_hosts=random "
+            "connect_timeout=3"
+        )
         with Oracle(SETTINGS) as subscriber:
             with psycopg.connect(subscriber.dsn, autocommit=True) as theirs:
                 theirs.execute(tables)

@@ -1,6 +1,7 @@
 """Tests of a three-region cluster: two full nodes and a witness, as real processes with TLS on loopback.
 
-Method: the module shares one cluster (`deploy.sandbox.local_cluster`). Each test injects its faults and leaves the cluster healthy.
+Method: the module shares one cluster (`deploy.sandbox.local_cluster`). Each test injects its faults and leaves the
+cluster healthy.
 What a client observed is compared with the data on every full node afterwards. Durations are printed (use `-s`) and
 have generous limits, so that slow machines do not cause failures.
 """
@@ -400,7 +401,8 @@ def test_a_commit_that_is_cut_off_ends_and_names_its_transaction(cluster: LocalC
         with pytest.raises(psycopg.Error) as ended:
             client.execute("COMMIT")
         print(
-            f"ended with {ended.value.sqlstate} after {time.monotonic() - began:.2f} s: {ended.value.diag.message_detail}"
+            f"ended with {ended.value.sqlstate} after {time.monotonic() - began:.2f} s: "
+            f"{ended.value.diag.message_detail}"
         )
         assert ended.value.sqlstate in ("40001", "40003", "57P03")
         if ended.value.sqlstate == "40003":

@@ -37,7 +37,10 @@ SCRIPTS: dict[str, list[Step]] = {
     "one is missing": [("now", lines("{i}\t{i}\tc1\t\\N\t\\N") + ["701\t1000\tc1\t1\t1", "702\t1\tnone\t1\t1"])],
     "two columns": [("now", lines("{i}\t1\tc1\t3\t{half}"))],
     "the first row counts, not the first constraint": [
-        f"INSERT INTO now SELECT i, CASE WHEN i < 200 THEN 1 ELSE -i END, CASE WHEN i < 100 THEN 'c2' ELSE 'd' || i END FROM {ROWS}"
+        (
+            "INSERT INTO now SELECT i, CASE WHEN i < 200 THEN 1 ELSE -i END, CASE WHEN i < 100 THEN 'c2' ELSE 'd' || "
+            f"i END FROM {ROWS}"
+        )
     ],
     "a value that the parent's type does not hold": [("later", lines("{i}\t99999999999\tc1"))],
     "children before their parents": [

@@ -44,7 +44,8 @@ LITERAL: dict[str, tuple[str, Row, str]] = {
     "strings": (
         "INSERT INTO t (n, b, f, d, s, w, ok, day, at, j, u, a, m, x, y, i) VALUES",
         lambda i: (
-            f"('{i}', '-{i}', '{i}.5', '{i}.125', 'x{i}  ', 'it''s {i}', 'yes', '2024-02-{1 + i % 28}', '2024-02-01 10:00:0{i % 10}+02', '{{\"a\": {i}}}', "
+            f"('{i}', '-{i}', '{i}.5', '{i}.125', 'x{i}  ', 'it''s {i}', 'yes', '2024-02-{1 + i % 28}', '2024-02-01 "
+            f"10:00:0{i % 10}+02', '{{\"a\": {i}}}', "
             f"'00000000-0000-0000-0000-0000000000{i:02}', '{{{i},null}}', 'sad', '{i}', '\\x{i:02}', '{i} days')"
         ),
         "",
@@ -52,14 +53,16 @@ LITERAL: dict[str, tuple[str, Row, str]] = {
     "numbers, NULL, TRUE": (
         "INSERT INTO t (n, b, f, d, s, w, ok) VALUES ",
         lambda i: (
-            f"({i}, {-i if i % 2 else 'NULL'}, {i}.5e-1, {i if i % 3 else '1.005'}, {i}, -0{i}.50, {('TRUE', 'false', 'null')[i % 3]})"
+            f"({i}, {-i if i % 2 else 'NULL'}, {i}.5e-1, {i if i % 3 else '1.005'}, {i}, -0{i}.50, "
+            f"{('TRUE', 'false', 'null')[i % 3]})"
         ),
         " RETURNING *",
     ),
     "casts and escapes": (
         "insert into t(day, at, d, w, j, a, m) values",
         lambda i: (
-            f"({'NULL' if i % 4 else chr(39) + '2024-01-01' + chr(39) + '::date'}, '2024-01-01 00:00:00+00'::timestamp with time zone, {i}.255::numeric(5, 2), "
+            f"({'NULL' if i % 4 else chr(39) + '2024-01-01' + chr(39) + '::date'}, '2024-01-01 "
+            f"00:00:00+00'::timestamp with time zone, {i}.255::numeric(5, 2), "
             f"E'a\\n\\'{i}', '[{i}]'::jsonb, '{{1,2}}'::int4[], 'happy'::mood)"
         ),
         " returning n, day, at, d, w, j, a, m",
@@ -151,7 +154,8 @@ EXPRESSIONS: dict[str, tuple[str, Row, str]] = {
     "functions and operators": (
         "INSERT INTO t (n, w, at, d, a, j, b) VALUES",
         lambda i: (
-            f"({i} + 1, lower('X{i}') || '-' || md5('{i}'), '2024-01-01'::timestamptz + interval '{i} days', round({i}.255, 2), array[{i}, 2], "
+            f"({i} + 1, lower('X{i}') || '-' || md5('{i}'), '2024-01-01'::timestamptz + interval '{i} days', "
+            f"round({i}.255, 2), array[{i}, 2], "
             f"json_build_object('a', {i})::jsonb, abs({-i if i % 2 else i}))"
         ),
         " RETURNING *",
@@ -165,7 +169,8 @@ EXPRESSIONS: dict[str, tuple[str, Row, str]] = {
     "NULL beside values beside an expression": (
         "INSERT INTO t (n, w, ok, d, s) VALUES",
         lambda i: (
-            f"( {-i if i % 3 else 'NULL'} , {'null' if i % 2 else chr(39) + 'a' + chr(39)},{('TRUE', 'false', 'null')[i % 3]}, {i % 4}.5 , upper('s'))"
+            f"( {-i if i % 3 else 'NULL'} , {'null' if i % 2 else chr(39) + 'a' + chr(39)},"
+            f"{('TRUE', 'false', 'null')[i % 3]}, {i % 4}.5 , upper('s'))"
         ),
         " RETURNING *",
     ),
@@ -177,7 +182,8 @@ EXPRESSIONS: dict[str, tuple[str, Row, str]] = {
     "CASE, COALESCE, IN": (
         "INSERT INTO t (n, w) VALUES",
         lambda i: (
-            f"(coalesce(null, {i}), case when {i} in (1, {i % 5}, 7) then 'one' when {i} > 30 then 'many{i}' else 'few' end)"
+            f"(coalesce(null, {i}), case when {i} in (1, {i % 5}, 7) then 'one' when {i} > 30 then 'many{i}' else "
+            "'few' end)"
         ),
         " RETURNING n, w",
     ),

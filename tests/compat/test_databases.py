@@ -351,7 +351,10 @@ TEMPLATES = (
     "ROLLBACK",
     """SELECT nspname, relname, relkind, relacl IS NULL, obj_description(c.oid) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
         WHERE relname LIKE 'leak%' ORDER BY 1, 2""",
-    "SELECT pubname, (SELECT count(*) FROM pg_publication_rel WHERE prpubid = p.oid) FROM pg_publication p WHERE pubname LIKE 'leak%' ORDER BY 1",
+    (
+        "SELECT pubname, (SELECT count(*) FROM pg_publication_rel WHERE prpubid = p.oid) FROM pg_publication p WHERE "
+        "pubname LIKE 'leak%' ORDER BY 1"
+    ),
 )  # fmt: skip
 
 
@@ -470,7 +473,10 @@ def test_consumers_receive_only_their_own_database(tmp_path: Path) -> None:
             assert [each.payload for each in heard] == [name]
         assert streamed(server, "") == ["insert public.t"]
         assert streamed(server, "database=db1&format=transaction") == ["insert public.t"]
-        changes = "SELECT {} FROM pg_logical_slot_peek_binary_changes('of_db1', NULL, NULL, 'proto_version', '1', 'publication_names', 'p', 'messages', 'true')"
+        changes = (
+            "SELECT {} FROM pg_logical_slot_peek_binary_changes('of_db1', NULL, NULL, 'proto_version', '1', "
+            "'publication_names', 'p', 'messages', 'true')"
+        )
         assert sessions.step("postgres: " + changes.format("1")) == (
             "55000",
             'replication slot "of_db1" was not created in this database',

@@ -56,7 +56,9 @@ ANSWERS = {
     "'Ab'::citext = 'aB'::text": "false",
     "'true'::citext::boolean AND true::citext = 'TRUE'": "true",
     "'192.168.100.128'::inet::citext": "192.168.100.128/32",
-    "replace('abcABC'::citext, 'B', 'x') || strpos('abc'::citext, 'C') || split_part('aXbxc'::citext, 'x', 3)": "axcAxC3c",
+    (
+        "replace('abcABC'::citext, 'B', 'x') || strpos('abc'::citext, 'C') || split_part('aXbxc'::citext, 'x', 3)"
+    ): "axcAxC3c",
     "regexp_replace('Thomas'::citext, 'M', 'M', 'c') || regexp_replace('Thomas'::citext, 'M', 'M')": "ThomasThoMas",
     "unaccent('Hôtel ŒUVRE, Straße № ½ Łódź')": "Hotel OEUVRE, Strasse No  1/2 Lodz",
     """'a=>1, "b c"=>NULL,cc=>x,a=>2'::hstore""": '"a"=>"1", "cc"=>"x", "b c"=>NULL',
@@ -273,7 +275,10 @@ def test_password_hashes_and_pgp_messages(session: Connection) -> None:
         assert session.execute(made, (kind,)).fetchone() == (True, False)
     decrypted = session.execute("SELECT pgp_sym_decrypt(%s, 'key')", (bytes.fromhex(OF_POSTGRESQL),)).fetchone()
     assert decrypted == ("grüße",)
-    again = "SELECT pgp_sym_decrypt(pgp_sym_encrypt(%s, 'key', %s), 'key'), convert_from(dearmor(armor(convert_to(%s, 'utf8'))), 'utf8')"
+    again = (
+        "SELECT pgp_sym_decrypt(pgp_sym_encrypt(%s, 'key', %s), 'key'), convert_from(dearmor(armor(convert_to(%s, "
+        "'utf8'))), 'utf8')"
+    )
     for options in ("", "cipher-algo=aes192, compress-algo=1"):
         for text in ("", "grüße", "x" * 9000):
             assert session.execute(again, (text, options, text)).fetchone() == (text, text)

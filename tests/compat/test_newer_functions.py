@@ -2,7 +2,8 @@
 
 Method: `later.txt` lists calls, each followed by a line with PostgreSQL 18's result. The reference server of the other
 tests is too old for these functions, so the results are recorded. To update them, add the calls, run `python -m
-tests.compat.test_newer_functions`, and review the diff. The recording uses the PostgreSQL 18 that ships in the same wheel as the
+tests.compat.test_newer_functions`, and review the diff. The recording uses the PostgreSQL 18 that ships in the same
+wheel as the
 reference server.
 """
 

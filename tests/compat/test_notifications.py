@@ -55,7 +55,9 @@ PLAYS = {
     "pg_notify": """
         a: LISTEN "Mixed Case" | a: LISTEN x | b: SELECT pg_notify('Mixed Case', concat('ä ', 1)) | b: SELECT pg_notify('x', NULL)
         b: SELECT count(pg_notify('x', (g % 5)::text)) FROM generate_series(1, 1000) g | a?""",
-    "READ ONLY": "a: BEGIN READ ONLY | a: LISTEN x | a: COMMIT | b: BEGIN READ ONLY | b: NOTIFY x, 'read only' | b: COMMIT | a?",
+    "READ ONLY": (
+        "a: BEGIN READ ONLY | a: LISTEN x | a: COMMIT | b: BEGIN READ ONLY | b: NOTIFY x, 'read only' | b: COMMIT | a?"
+    ),
     "a failed transaction": "a: LISTEN x | b: BEGIN | b: NOTIFY x | b: SELECT 1 / 0 | b: NOTIFY x | b: COMMIT | a?",
     "several statements at once": "a: LISTEN x; NOTIFY x, '1'; NOTIFY x, '2' | a?",
     "what cannot be sent": """

@@ -141,23 +141,62 @@ def test_description(servers: tuple[str, str], command: str) -> None:
 
 
 SCRIPTS = {
-    "gdesc": "SELECT 1 AS a, 'x' AS b, now() AS c, NULL::numeric(5,2) AS d \\gdesc\nSELECT * FROM customer \\gdesc\nUPDATE customer SET name = name \\gdesc\n",
-    "bind": "SELECT $1::int + $2::int AS sum \\bind 1 2 \\g\nSELECT name FROM customer WHERE id = $1 \\bind 2 \\g\nSELECT $1::int \\bind x \\g\nSELECT 1 \\g\n",
-    "fetch_count": "\\set FETCH_COUNT 7\nSELECT i, i * i FROM generate_series(1, 20) i;\nSELECT * FROM customer WHERE false;\nSELECT 1/0;\nSELECT 5;\n",
-    "on_error_rollback": "\\set ON_ERROR_ROLLBACK on\nBEGIN;\nSELECT 1;\nSELECT 1/0;\nSELECT * FROM nothing;\nSELECT 2;\nCOMMIT;\n",
+    "gdesc": (
+        "SELECT 1 AS a, 'x' AS b, now() AS c, NULL::numeric(5,2) AS d \\gdesc\nSELECT * FROM customer \\gdesc\nUPDATE "
+        "customer SET name = name \\gdesc\n"
+    ),
+    "bind": (
+        "SELECT $1::int + $2::int AS sum \\bind 1 2 \\g\nSELECT name FROM customer WHERE id = $1 \\bind 2 \\g\nSELECT "
+        "$1::int \\bind x \\g\nSELECT 1 \\g\n"
+    ),
+    "fetch_count": (
+        "\\set FETCH_COUNT 7\nSELECT i, i * i FROM generate_series(1, 20) i;\nSELECT * FROM customer WHERE false;\n"
+        "SELECT 1/0;\nSELECT 5;\n"
+    ),
+    "on_error_rollback": (
+        "\\set ON_ERROR_ROLLBACK on\nBEGIN;\nSELECT 1;\nSELECT 1/0;\nSELECT * FROM nothing;\nSELECT 2;\nCOMMIT;\n"
+    ),
     "on_error_stop": "\\set ON_ERROR_STOP on\nSELECT 1;\nSELECT 1/0;\nSELECT 2;\n",
-    "transactions": "BEGIN;\nSELECT 1/0;\nSELECT 1;\nCOMMIT;\nCOMMIT;\nBEGIN;\nBEGIN;\nROLLBACK;\n\\set AUTOCOMMIT off\nSELECT 1;\nROLLBACK;\n",
-    "several": "SELECT 1\\; SELECT 2\\; SELECT 3;\nSELECT 1\\; SELECT 1/0\\; SELECT 2;\n\\set SHOW_ALL_RESULTS off\nSELECT 1\\; SELECT 2;\n",
-    "positions": "SELECT nothing FROM customer;\nSELECT 'x'::int;\nSELECT 1 +;\nSELECT\n  1,\n  lower(5, 6);\n\\set VERBOSITY verbose\n",
-    "gset": "SELECT 5 AS five, 'x y' AS text \\gset\n\\echo :five :'text'\nSELECT :five + 1;\nSELECT 'SELECT ' || i FROM generate_series(1, 2) i \\gexec\n",
+    "transactions": (
+        "BEGIN;\nSELECT 1/0;\nSELECT 1;\nCOMMIT;\nCOMMIT;\nBEGIN;\nBEGIN;\nROLLBACK;\n\\set AUTOCOMMIT off\nSELECT 1;\n"
+        "ROLLBACK;\n"
+    ),
+    "several": (
+        "SELECT 1\\; SELECT 2\\; SELECT 3;\nSELECT 1\\; SELECT 1/0\\; SELECT 2;\n\\set SHOW_ALL_RESULTS off\nSELECT "
+        "1\\; SELECT 2;\n"
+    ),
+    "positions": (
+        "SELECT nothing FROM customer;\nSELECT 'x'::int;\nSELECT 1 +;\nSELECT\n  1,\n  lower(5, 6);\n\\set VERBOSITY "
+        "verbose\n"
+    ),
+    "gset": (
+        "SELECT 5 AS five, 'x y' AS text \\gset\n\\echo :five :'text'\nSELECT :five + 1;\nSELECT 'SELECT ' || i FROM "
+        "generate_series(1, 2) i \\gexec\n"
+    ),
     "crosstab": "SELECT i, j, i * j FROM generate_series(1, 2) i, generate_series(1, 3) j \\crosstabview\n",
-    "formats": "\\x\nSELECT * FROM customer WHERE id = 0;\nSELECT 1 AS a, NULL AS b;\n\\x\n\\a\n\\pset null NULL\nSELECT 1 AS a, NULL AS b;\n\\pset format csv\nSELECT 1 AS a, 'x,y' AS b;\n",
+    "formats": (
+        "\\x\nSELECT * FROM customer WHERE id = 0;\nSELECT 1 AS a, NULL AS b;\n\\x\n\\a\n\\pset null NULL\nSELECT 1 AS "
+        "a, NULL AS b;\n\\pset format csv\nSELECT 1 AS a, 'x,y' AS b;\n"
+    ),
     "dependents": "DROP TABLE customer;\nDROP SCHEMA psql;\n",
     "errors": "\\set VERBOSITY verbose\nINSERT INTO customer (name, balance) VALUES ('x', -1);\n\\errverbose\n",
-    "copy": "CREATE TABLE copied (a int, b text);\n\\copy copied FROM STDIN\n1\tone\n2\t\\N\n\\.\n\\copy copied TO STDOUT\n\\copy copied (b) TO STDOUT WITH (FORMAT csv, HEADER)\nCOPY copied FROM STDIN WITH (FORMAT csv);\n3,\"x,y\"\n\\.\nSELECT * FROM copied ORDER BY a;\n\\copy copied FROM STDIN\nx\ty\n\\.\n\\copy (SELECT count(*) FROM copied) TO STDOUT\nDROP TABLE copied;\n",
-    "variables": "\\echo :SERVER_VERSION_NUM\nSELECT :'ENCODING';\n\\encoding\n\\set ECHO errors\n\\timing off\n\\prompt\n",
-    "cursor": "BEGIN;\nDECLARE c CURSOR FOR SELECT i FROM generate_series(1, 5) i;\nFETCH 2 FROM c;\nMOVE 1 FROM c;\nFETCH ALL FROM c;\nCLOSE c;\nCOMMIT;\n",
-    "status": "INSERT INTO customer (name) VALUES ('temp') RETURNING name;\nDELETE FROM customer WHERE name = 'temp';\n\\echo :ROW_COUNT :SQLSTATE :ERROR\nSELECT 1/0;\n\\echo :ROW_COUNT :SQLSTATE :ERROR :LAST_ERROR_MESSAGE\n",
+    "copy": (
+        "CREATE TABLE copied (a int, b text);\n\\copy copied FROM STDIN\n1\tone\n2\t\\N\n\\.\n\\copy copied TO STDOUT\n"
+        "\\copy copied (b) TO STDOUT WITH (FORMAT csv, HEADER)\nCOPY copied FROM STDIN WITH (FORMAT csv);\n3,\"x,y\"\n"
+        "\\.\nSELECT * FROM copied ORDER BY a;\n\\copy copied FROM STDIN\nx\ty\n\\.\n\\copy (SELECT count(*) FROM "
+        "copied) TO STDOUT\nDROP TABLE copied;\n"
+    ),
+    "variables": (
+        "\\echo :SERVER_VERSION_NUM\nSELECT :'ENCODING';\n\\encoding\n\\set ECHO errors\n\\timing off\n\\prompt\n"
+    ),
+    "cursor": (
+        "BEGIN;\nDECLARE c CURSOR FOR SELECT i FROM generate_series(1, 5) i;\nFETCH 2 FROM c;\nMOVE 1 FROM c;\nFETCH "
+        "ALL FROM c;\nCLOSE c;\nCOMMIT;\n"
+    ),
+    "status": (
+        "INSERT INTO customer (name) VALUES ('temp') RETURNING name;\nDELETE FROM customer WHERE name = 'temp';\n"
+        "\\echo :ROW_COUNT :SQLSTATE :ERROR\nSELECT 1/0;\n\\echo :ROW_COUNT :SQLSTATE :ERROR :LAST_ERROR_MESSAGE\n"
+    ),
 }  # fmt: skip
 
 

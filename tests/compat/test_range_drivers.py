@@ -100,7 +100,8 @@ def test_ranges_from_a_forked_worker(boreal: Server) -> None:
     """A long-running statement is offloaded to a forked worker, which returns the range values."""
     with boreal.connect() as connection:
         row = connection.execute(
-            "SELECT range_agg(int4range(n, n + 1 + n % 2)), max(length(repeat(int4range(n, n + 1)::text, 10))) FROM generate_series(1, 300000) n"
+            "SELECT range_agg(int4range(n, n + 1 + n % 2)), max(length(repeat(int4range(n, n + 1)::text, 10))) FROM "
+            "generate_series(1, 300000) n"
         ).fetchone()
         assert row == (Multirange([Range(1, 300001)]), 150)
 

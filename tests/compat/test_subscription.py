@@ -199,7 +199,8 @@ delete from keyless where n is null
 def test_user_defined_types(pair: Pair) -> None:
     """The subscriber resolves the types by name, and enum labels added later are replicated too."""
     pair.both(
-        "CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE DOMAIN positive AS int; CREATE TYPE place AS (street text, felt mood)"
+        "CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE DOMAIN positive AS int; CREATE TYPE place AS (street text, "
+        "felt mood)"
     )
     pair.both("CREATE TABLE person (id positive PRIMARY KEY, now mood, moods mood[], lives place)")
     pair.ours.execute("INSERT INTO person VALUES (1, 'ok', '{sad,ok}', ('a b', 'sad')), (2, NULL, NULL, NULL)")
@@ -230,7 +231,8 @@ def test_truncate_and_table_rewrite(pair: Pair) -> None:
     pair.wait_until_equal("parent")
     pair.theirs.execute("alter table parent alter a type bigint")
     pair.ours.execute(
-        "begin; update parent set a = 7 where id = 3; alter table parent alter a type bigint; delete from parent where id = 1; commit"
+        "begin; update parent set a = 7 where id = 3; alter table parent alter a type bigint; delete from parent "
+        "where id = 1; commit"
     )
     pair.ours.execute("insert into parent values (4, 4)")
     pair.wait_until_equal("parent")

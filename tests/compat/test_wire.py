@@ -309,7 +309,10 @@ CONVERSATIONS: dict[str, Sequence[bytes]] = {
         parse("EXPLAIN SELECT * FROM missing") + SYNC,
         parse("DECLARE c CURSOR FOR SELECT nothing FROM t") + SYNC,
         parse("CREATE TABLE made AS SELECT nothing FROM t") + SYNC,
-        query("PREPARE p AS CREATE TABLE made AS SELECT $1 AS a, $2::int AS b; EXECUTE p('x', 5); TABLE made; DROP TABLE made"),
+        query(
+            "PREPARE p AS CREATE TABLE made AS SELECT $1 AS a, $2::int AS b; EXECUTE p('x', 5); TABLE made; DROP TABLE "
+            "made"
+        ),
     ],
     "parse_errors": [
         parse("SELECT 1; SELECT 2") + SYNC,
@@ -383,7 +386,9 @@ CONVERSATIONS: dict[str, Sequence[bytes]] = {
         query("RESET ALL"),
     ],
     "formats": [
-        parse("SELECT 1::int4, 'x'::text, 1.5::numeric, true, NULL, '2024-01-02'::date, ARRAY[1, 2], '{\"a\": 1}'::jsonb", "f")
+        parse((
+            "SELECT 1::int4, 'x'::text, 1.5::numeric, true, NULL, '2024-01-02'::date, ARRAY[1, 2], '{\"a\": 1}'::jsonb"
+        ), "f")
         + bind(name="f") + execute() + bind(name="f", results=[1]) + execute()
         + bind(name="f", results=[1, 0, 1, 0, 1, 0, 1, 0]) + describe("P") + execute() + SYNC,
     ],

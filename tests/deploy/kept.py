@@ -49,9 +49,10 @@ MADE = (
 
 ASKED: dict[str, object] = {
     "SELECT string_agg(name, ',' ORDER BY id) FROM shop.item": "apple,pear,plum,large",
-    "SELECT price::text || mood || amount || tags::text || facts::text || span || raw::text FROM shop.item WHERE id = 1": (
-        '1.25ok3{red,round}{"a": [1, null]}[1,5)\\x00ff'
-    ),
+    (
+        "SELECT price::text || mood || amount || tags::text || facts::text || span || raw::text FROM shop.item WHERE "
+        "id = 1"
+    ): ('1.25ok3{red,round}{"a": [1, null]}[1,5)\\x00ff'),
     "SELECT count(*) FROM shop.sale WHERE item = 1 AND number > 100": 50,
     "SELECT name || price FROM shop.dear": "pear5.50",
     "SELECT n FROM shop.counted": 0,

@@ -227,7 +227,8 @@ async def main() -> None:
             if profile is not None:
                 profile.disable()
             print(
-                f"{script:14} {count / (perf_counter() - began):8.0f}/s   loop {own:7.1f} µs   process {total:7.1f} µs   "
+                f"{script:14} {count / (perf_counter() - began):8.0f}/s   loop {own:7.1f} µs   process {total:7.1f} "
+                "µs   "
                 f"retried {100 * bench.retried / count:4.1f} %",
                 flush=True,
             )

@@ -90,7 +90,10 @@ class Machine:
             f"systemd-nspawn --quiet --boot --directory={self.root} --machine={self.name} --network-bridge=bridge0"
         )
         options = "--register=no --keep-unit --console=read-only --resolv-conf=off --timezone=off --link-journal=no"
-        inside = f"echo $$ > {self._group}/cgroup.procs; exec nsenter --net=/run/netns/{self._namespace} {container} {options}"
+        inside = (
+            f"echo $$ > {self._group}/cgroup.procs; exec nsenter --net=/run/netns/{self._namespace} {container} "
+            f"{options}"
+        )
         with (self._directory / "console").open("wb") as console:
             self._process = subprocess.Popen(
                 ["bash", "-c", inside],

@@ -67,7 +67,8 @@ class Operator:
         """Return a connection string that tries these nodes in order, with a password and verified TLS."""
         password = (self.kept / "postgres.password").read_text().strip()
         return (
-            f"host={','.join(ADDRESSES[name] for name in names)} port={port} user=postgres dbname=postgres password={password} "
+            f"host={','.join(ADDRESSES[name] for name in names)} port={port} user=postgres dbname=postgres "
+            f"password={password} "
             f"sslmode=verify-full sslrootcert={self.kept}/clients/ca.pem tcp_user_timeout=3000 "
             "keepalives_idle=1 keepalives_interval=1"
         )

@@ -1,6 +1,8 @@
-"""Run random histories on PostgreSQL and on nodes with different optimizations; print a reduced script for each difference.
+"""Run random histories on PostgreSQL and on nodes with different optimizations; print a reduced script for each
+difference.
 
-The exit status is 1 if there was a difference. `--seed N --histories 1` repeats the history of seed N on the same nodes.
+The exit status is 1 if there was a difference. `--seed N --histories 1` repeats the history of seed N on the same
+nodes.
 """
 
 from __future__ import annotations

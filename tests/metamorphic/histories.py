@@ -1,6 +1,7 @@
 """A grammar of histories: tables and their contents, then DML, queries, DDL, transactions and changes of role.
 
-A history is written while PostgreSQL runs it, so each step knows the tables' sizes, the role and the transaction's state.
+A history is written while PostgreSQL runs it, so each step knows the tables' sizes, the role and the transaction's
+state.
 Steps may fail, as long as they fail under every plan. These rules keep outcomes independent of the order of rows:
 
 - Only `KEY_COLUMNS` are ever in a unique index. An UPDATE of one is left out if a row would take the value that another
@@ -90,7 +91,9 @@ class _View:
 
 
 class Histories(Queries):
-    """Writes the history of one seed. `oracle` is the session in which the caller runs each step before asking for the next."""
+    """Writes the history of one seed. `oracle` is the session in which the caller runs each step before asking for the
+    next.
+    """
 
     def __init__(self, seed: int, oracle: Session) -> None:
         super().__init__(Random(seed))
@@ -332,7 +335,10 @@ class Histories(Queries):
         step = Step(f"update {target} as r set {assignments}{where}{returning}", many_rows=True)
         if first.sql not in KEY_COLUMNS:
             return step
-        pairs = f"select coalesce(lower(r.{first.sql}::text), '') as old, coalesce(lower(({values[first.sql]})::text), '') as new"
+        pairs = (
+            f"select coalesce(lower(r.{first.sql}::text), '') as old, coalesce(lower(({values[first.sql]})::text), '') "
+            "as new"
+        )
         overlap = f"""with pairs as ({pairs} from {target} as r{where})
             select exists (select new from pairs where new <> old intersect select old from pairs) and exists (
                 select from pg_index where indrelid = '{table}'::regclass and indisunique
@@ -378,7 +384,8 @@ class Histories(Queries):
             "'a' || i", "'a' || i", f"case when i % 2 = 0 then 'a' else 'A' end || i % {self.pick(21, 301)}"
         )
         return (
-            f"select i, i % 4, i % {period}, {text}, {self.pick('nullif(i / 2, 0)', 'i % 3 + 1', cycle(20))}, {cycle(8)},"
+            f"select i, i % 4, i % {period}, {text}, {self.pick('nullif(i / 2, 0)', 'i % 3 + 1', cycle(20))}, "
+            f"{cycle(8)},"
             f" {cycle(11)}, {cycle(32)} / 4.0, date '2024-01-01' + {cycle(10)},"
             f" timestamp '2024-01-01' + {cycle(40)} * interval '6 hours', array[i % 8, i % 5]"
             f" from generate_series({ids[0]}, ⟦{ids[-1]}¦{ids[:5][-1]}⟧) as i"
@@ -417,7 +424,8 @@ class Histories(Queries):
             items = [key, "1", key, *[self._stored(f"c{place}", kinds[place]) for place in (1, 2)]]
             rows = self.query(replace(scope, depth=1), kinds)
             source = (
-                f"(id, g, u, {others[0].sql}, {others[1].sql}) select {self.pick('distinct on (1) ', '')}{', '.join(items)}"
+                f"(id, g, u, {others[0].sql}, {others[1].sql}) select "
+                f"{self.pick('distinct on (1) ', '')}{', '.join(items)}"
                 f" from ({rows}) as q where c0 is not null order by 1, 4, 5 limit 20"
             )
         returning = self._returning(row_scope) if returning is None else returning

@@ -291,7 +291,9 @@ class Queries:
             (0.7, lambda: "({1} is null or {0} = {1})".format(left, self.value(kind, 0.5))),
             (1, lambda: f"{left} is {self.pick('', 'not ')}null"),
             (0.3, lambda: f"{left} is {negation}distinct from {self.operand(scope, kind)}"),
-            (2, lambda: f"{self.pick(left, self.expression(scope, kind, 1))} {operator} {self.expression(scope, kind, 1)}"),
+            (2, lambda: (
+                f"{self.pick(left, self.expression(scope, kind, 1))} {operator} {self.expression(scope, kind, 1)}"
+            )),
             (0.5, lambda: row(lambda other: f"{operator} ({value()}, {self.value(other.kind)})")),
             (4 * (kind == "text"), lambda: f"{left} {negation}like '{self.pick('a%', 'a1%', 'A_', '%1', 'b2')}'"),
             (kind == "text", lambda: f"lower({left}) = {value()}"),
@@ -404,7 +406,10 @@ class Queries:
             ]
             listed = ", ".join(dict.fromkeys(key.sql for key in keys))
             having = f" ⟦having {self.aggregate(inner, 'small')} > {self.value('small')}¦⟧" if self.chance(0.2) else ""
-            return f"select {_select_list(items)} {source} group by {self.pick(*[listed] * 7, f'rollup ({listed})')}{having}"
+            return (
+                f"select {_select_list(items)} {source} group by "
+                f"{self.pick(*[listed] * 7, f'rollup ({listed})')}{having}"
+            )
 
         def windowed() -> str:
             items = [self.operand(inner, kind) for kind in kinds[:-1]]

@@ -1,6 +1,7 @@
 """Runs histories on PostgreSQL and on nodes with different optimizations, and reduces those that differ.
 
-Seeds are taken in rounds of `ROUND_HISTORIES`. A round starts four nodes (defaults, all switches off, tiny thresholds, and
+Seeds are taken in rounds of `ROUND_HISTORIES`. A round starts four nodes (defaults, all switches off, tiny thresholds,
+and
 a random mix), runs each history on each in a schema of its own, and ends with `boreal verify` of every node.
 """
 

@@ -105,7 +105,8 @@ def main() -> None:
     assert rows("SELECT count(*)::int FROM analytics.orders_latest") == [(100,)]
     dbt("docs", "generate")
     print(
-        "built four times: seed, view, tables, incremental by delete and by MERGE, materialized view, snapshot, tests; catalogue read"
+        "built four times: seed, view, tables, incremental by delete and by MERGE, materialized view, snapshot, "
+        "tests; catalogue read"
     )
 
 

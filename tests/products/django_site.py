@@ -300,7 +300,8 @@ def main() -> None:
     call_command("flush", interactive=False)
     call_command("migrate", "shop", "zero", verbosity=0)
     print(
-        f"two migrations; tests in databases of their own; {EDITORS} editors at once create users, log in and edit {EDITORS * ROUNDS} books in the admin"
+        f"two migrations; tests in databases of their own; {EDITORS} editors at once create users, log in and edit "
+        f"{EDITORS * ROUNDS} books in the admin"
     )
 
 

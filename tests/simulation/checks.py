@@ -92,7 +92,10 @@ def _check_presence(found: list[Transaction], history: History) -> Iterator[str]
     by_txid: dict[int, Transaction] = {}
     for transaction in found:
         if transaction.txid in by_txid:
-            yield f"transaction {transaction.txid} is in the log twice: {by_txid[transaction.txid].position}, {transaction.position}"
+            yield (
+                f"transaction {transaction.txid} is in the log twice: {by_txid[transaction.txid].position}, "
+                f"{transaction.position}"
+            )
         by_txid[transaction.txid] = transaction
         attempt = history.attempts.get(transaction.txid)
         if attempt is None and transaction.given_up:
@@ -109,7 +112,10 @@ def _check_presence(found: list[Transaction], history: History) -> Iterator[str]
             elif (event.position, event.commit_ts) != (attempt.position, attempt.commit_ts):
                 yield f"transaction {txid} was acknowledged at position {attempt.position} and is at {event.position}"
         elif attempt.outcome is not None and event is not None:
-            yield f"transaction {txid} was refused ({attempt.outcome.name}) at {attempt.node} and is in the log at {event.position}"
+            yield (
+                f"transaction {txid} was refused ({attempt.outcome.name}) at {attempt.node} and is in the log at "
+                f"{event.position}"
+            )
         if attempt.resolved == "committed" and event is None:
             yield f"transaction {txid} was said to have committed, and has not"
         if attempt.resolved == "aborted" and event is not None:

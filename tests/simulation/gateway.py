@@ -2,7 +2,8 @@
 
     client ─▶ SimulatedNetwork ─▶ PostgresConnection ─▶ Session ─▶ Gateway ─▶ StorageView (RocksDB), Replica
 
-The components are wired as in `deploy.node.server`, without TLS, authentication and HTTP. RocksDB is the only lower layer that
+The components are wired as in `deploy.node.server`, without TLS, authentication and HTTP. RocksDB is the only lower
+layer that
 is not simulated; its files are in a temporary directory. It is deterministic in this use, because a storage view is
 read only from its own thread. A crash is simulated externally: the storage view is either restored from a copy of its
 files taken at the last flush, or deleted and replayed.

@@ -173,7 +173,8 @@ class RaftObserver:
         """Check that the term, vote and entries that a node reported to its peers survived its restart."""
         if log.last_index < self._acknowledged_ends.get(name, 0):
             self._violation(
-                f"{name} comes back with entries to {log.last_index}, and had acknowledged {self._acknowledged_ends[name]}"
+                f"{name} comes back with entries to {log.last_index}, and had acknowledged "
+                f"{self._acknowledged_ends[name]}"
             )
         told = self._sent_terms.get(name, 0)
         term = max(log.getCurrentTerm(), log._term_at(log.last_index) if log.last_index >= log.first_index else 0)

@@ -3,7 +3,8 @@
 Goal: a wrong clock is used neither for clock-based reads nor to advance the closed timestamp.
 
 Method: in a simulated cluster whose hosts all report good clocks, a follower's clock is set back or the leader's is set
-forward, and later corrected. tests/journal/reads/test_clock_skew.py tests the skew detector in isolation; this module tests
+forward, and later corrected. tests/journal/reads/test_clock_skew.py tests the skew detector in isolation; this module
+tests
 it together with messages, leases and closed timestamps.
 """
 

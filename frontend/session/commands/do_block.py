@@ -4,7 +4,8 @@
           ▲               └ block with EXCEPTION: savepoint ─▶ error ─▶ roll back to it ─▶ handler
           └─ write conflict with another region: retry the whole body
 
-Like any other statement, each statement in the body sees committed data and waits for locks (`frontend.session.state.retry`).
+Like any other statement, each statement in the body sees committed data and waits for locks
+(`frontend.session.state.retry`).
 """
 
 from __future__ import annotations

@@ -7,7 +7,8 @@
     SHARE and stronger         waits, in all regions    wait                    this transaction gets 40001
 
 Readers never wait, and see previously committed data. LOCK TABLE requests queue like advisory locks
-(`frontend.session.state.advisory_locks`), which go through the journal in a multi-node cluster. Writers on this node are
+(`frontend.session.state.advisory_locks`), which go through the journal in a multi-node cluster. Writers on this node
+are
 blocked by a lock on the table's definition, as with DDL. Writers in other regions cannot be blocked, so COMMIT checks
 the table's whole key range for conflicts.
 """

@@ -110,7 +110,10 @@ class StatementTimer:
             "duration_ms": round(seconds * 1000, 3),
             "statement": shown(self._client.current_sql),
         }
-        form = "process %(process)d, role %(role)s, database %(database)s: duration: %(duration_ms).3f ms  statement: %(statement)s"
+        form = (
+            "process %(process)d, role %(role)s, database %(database)s: duration: %(duration_ms).3f ms  statement: "
+            "%(statement)s"
+        )
         logger.info(form, facts, extra={"facts": facts})
 
 

@@ -235,7 +235,10 @@ class SessionLocks:
             SqlError(
                 "57P01",
                 "terminating connection because its advisory locks were lost",
-                detail="This node lost contact with a quorum of the cluster for too long, so its locks can be granted to other sessions.",
+                detail=(
+                    "This node lost contact with a quorum of the cluster for too long, so its locks can be granted to "
+                    "other sessions."
+                ),
                 severity="FATAL",
             )
         )
@@ -270,7 +273,7 @@ class SessionLocks:
             held.session_count = count if is_kept else 0
             self._kept.add(held)
 
-    # ── transactions (`frontend.session.state.transaction_block.Participant`) ────────────────────────────────────────────────────────
+    # ── transactions (`frontend.session.state.transaction_block.Participant`) ─────────────────────────────────────────
 
     def mark(self) -> int:
         """Return the number of transaction-level acquisitions so far (see `Participant`)."""

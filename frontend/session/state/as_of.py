@@ -221,7 +221,10 @@ def _snapshot(context: SessionContext, clause: syntax.AsOf, wanted: int) -> int:
         raise SqlError(
             "72000",
             "snapshot too old",
-            detail="Row versions that the snapshot needs have been removed because they were superseded more than retention_hours ago.",
+            detail=(
+                "Row versions that the snapshot needs have been removed because they were superseded more than "
+                "retention_hours ago."
+            ),
             position=clause.position or None,
         )
     return snapshot

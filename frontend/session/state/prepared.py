@@ -37,7 +37,9 @@ _ROWS: Final = syntax.Select()
 """Placeholder syntax tree of a statement with a long VALUES list (`frontend.gateway.bulk_values`)."""
 
 LONG: Final = syntax.Select()
-"""Placeholder syntax tree of a query or DML statement too long to keep (`frontend.session.commands.large_statements`)."""
+"""Placeholder syntax tree of a query or DML statement too long to keep
+(`frontend.session.commands.large_statements`).
+"""
 
 
 class PreparedStatement:

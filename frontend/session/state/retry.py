@@ -178,7 +178,10 @@ class StatementRetry:
             raise SqlError(
                 "40001",
                 "could not serialize access due to concurrent update",
-                detail="Another transaction has a row that this statement needs, and part of its result has been sent already.",
+                detail=(
+                    "Another transaction has a row that this statement needs, and part of its result has been sent "
+                    "already."
+                ),
             )
         block.undo_statement()
         if isinstance(busy, WritesTooMuch):

@@ -1,4 +1,5 @@
-"""A session's replication slot operations, used by replication commands and by `frontend.session.system.slot_functions`.
+"""A session's replication slot operations, used by replication commands and by
+`frontend.session.system.slot_functions`.
 
 Each operation that waits for the journal is a generator that yields the maximum number of seconds to sleep before it
 checks again.

@@ -1,6 +1,7 @@
 """The session side of PostgreSQL's replication slot functions.
 
-Their SQL definitions are in `frontend.sql.functions.replication_slots`. A forked worker forwards these calls to the session
+Their SQL definitions are in `frontend.sql.functions.replication_slots`. A forked worker forwards these calls to the
+session
 in the node, because they affect shared state.
 """
 

@@ -260,7 +260,10 @@ def _assign_field(
     if fields is None:
         raise SqlError(
             "42804",
-            f'cannot assign to field "{name}" of column "{column.name}" because its type {types.name(column.type)} is not a composite type',
+            (
+                f'cannot assign to field "{name}" of column "{column.name}" because its type {types.name(column.type)} '
+                "is not a composite type"
+            ),
             position=written.position or None,
         )
     if all(field.name != name for field in fields):

@@ -187,7 +187,8 @@ def _resolve_anycompatible_family(
         kind = types.range_type(known[oids.ANYCOMPATIBLERANGE])
         if kind is None or kind.subtype != chosen:
             raise _refuse(
-                f"{_COMPATIBLE_RANGES[oid]} type {types.name(known[oid])} does not match anycompatible type {types.name(chosen)}"
+                f"{_COMPATIBLE_RANGES[oid]} type {types.name(known[oid])} does not match anycompatible type "
+                f"{types.name(chosen)}"
             )
 
 

@@ -3,7 +3,8 @@
     reading   TableSource.build ──barrier──▶ a Filter below the statement's own conditions (`logical.Filter.security`)
     writing   INSERT, UPDATE    ──row_checks▶ conditions that each new row must pass before its constraints (42501)
 
-The policies are those of the role that reads or writes the relation (`frontend.sql.plan.required_privileges`). Superusers
+The policies are those of the role that reads or writes the relation (`frontend.sql.plan.required_privileges`).
+Superusers
 and roles with BYPASSRLS are exempt, as are owners unless the table has FORCE ROW LEVEL SECURITY. Each plan belongs to
 one role and contains only the policies selected for it.
 

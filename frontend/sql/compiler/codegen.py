@@ -32,7 +32,8 @@ FunctionKind = Literal["plain", "rows", "value"]
 EMPTY: list[Any] = []
 WORK_MAX = 512  # Inner loop steps between two ticks.
 _WEIGHT = 10
-"""Cost of compiling one character of source, in the unit of `check_value_size` (bytes of a value). Compiling 100 KiB takes up to
+"""Cost of compiling one character of source, in the unit of `check_value_size` (bytes of a value). Compiling 100 KiB
+takes up to
 0.2 s.
 """
 

@@ -190,7 +190,10 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
     wanted = frozenset(
         [place for column, place in zip(node.columns, node.positions, strict=True) if column.id in needed]
     )
-    reading = f"{module.bind(Reading, 'Reading')}(({''.join(conditions)}), {module.bind(wanted, 'wanted')}, {node.path.reverse})"
+    reading = (
+        f"{module.bind(Reading, 'Reading')}(({''.join(conditions)}), {module.bind(wanted, 'wanted')}, "
+        f"{node.path.reverse})"
+    )
     batch = module.fresh("c")
     with function.block(f"for {batch} in {relation}.batches({function.need('context')}, {reading}):"):
         with function.block(f"for {row} in {batch}:"):

@@ -743,7 +743,8 @@ class _WriterSource:
                     function.line(f"{names.unique_new} = {unique}")
                     with function.block(f"if {names.new} != {names.old} and {names.unique_new}:"):
                         function.line(
-                            f"if transaction.find({names.new}) is not None: {_LOCK_OLD_ROW}{self._duplicate(bound, values, 'new', names.new)}"
+                            f"if transaction.find({names.new}) is not None: "
+                            f"{_LOCK_OLD_ROW}{self._duplicate(bound, values, 'new', names.new)}"
                         )
 
             self._with_predicate(function, bound, "old", of_old)

@@ -190,5 +190,6 @@ def _require_unselected(environment: DdlEnvironment, record: CompositeType, name
         with_texts(item, expression, query)
         if found:
             raise unsupported(
-                f'changing attribute "{name}" of type {record.name} while "{item.name}" references a field with that name'
+                f'changing attribute "{name}" of type {record.name} while "{item.name}" references a field with that '
+                "name"
             )

@@ -1,12 +1,14 @@
 """CREATE, ALTER and DROP DATABASE.
 
-A database is a catalog record plus the records that refer to it (`storage.catalog.databases`). These statements are therefore
+A database is a catalog record plus the records that refer to it (`storage.catalog.databases`). These statements are
+therefore
 ordinary transactions, and their effect becomes visible to all sessions atomically. As in PostgreSQL, they cannot run
 inside a transaction block.
 
 No other session may be connected to a database that is dropped, renamed or copied. A node knows its own sessions
 exactly, and learns with a delay of a second or two which databases are in use on other nodes
-(`frontend.gateway.database_usage`). A session that this check misses is terminated when its node learns that the database is
+(`frontend.gateway.database_usage`). A session that this check misses is terminated when its node learns that the
+database is
 gone (`frontend.session.protocol.dropped_databases`).
 """
 
@@ -184,7 +186,10 @@ def _wait_until_unused(
         yield Sleep(WAIT_SECONDS)
     count, nodes = len(_other_sessions(environment, database)), system.other_nodes_in(database.oid)
     if count:
-        detail = f"There {'is' if count == 1 else 'are'} {count} other session{'' if count == 1 else 's'} using the database."
+        detail = (
+            f"There {'is' if count == 1 else 'are'} {count} other session{'' if count == 1 else 's'} using the "
+            "database."
+        )
         raise SqlError("55006", message, detail=detail)
     detail = f"There are sessions at {nodes} other node{'' if nodes == 1 else 's'} using the database."
     raise SqlError("55006", message, detail=detail, hint="DROP DATABASE … WITH (FORCE) terminates these sessions.")

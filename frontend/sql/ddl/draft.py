@@ -6,14 +6,16 @@
 A catalog change is an ordinary row, so COMMIT, savepoints (the write buffer's undo list), adjudication, replay and `AS
 OF` need no special handling for DDL. The draft writes these keys, all under the reserved storage id 1:
 
-- Index 0: OID → the record (`storage.catalog.objects.encode_object`), empty once dropped. This is the catalog itself. Two DDL
+- Index 0: OID → the record (`storage.catalog.objects.encode_object`), empty once dropped. This is the catalog itself.
+  Two DDL
   transactions on the same object conflict, and the first committer wins.
 - Index 1: (namespace OID, name) → OID. Makes two concurrent `CREATE TABLE x` conflict although their OIDs differ.
 - Index 2: storage id → table OID. Prevents reuse of a storage id even after a DROP, because older snapshots can still
   read the dropped table's rows.
 - Index 3: OID → no value. Prevents reuse of an OID by any kind of object, because statistics, settings and open
   transactions may still refer to the former object.
-- Index 4: type number → OID. Does the same for the numbers that type OIDs are built from (`storage/catalog/type_oids.py`).
+- Index 4: type number → OID. Does the same for the numbers that type OIDs are built from
+  (`storage/catalog/type_oids.py`).
 - Index 5: (database OID, kind, name) → OID. Like index 1, for the schemas, publications and extensions of databases
   other than `postgres`.
 

@@ -282,7 +282,9 @@ def check_indexable(types: Types, type_oid: int, method: IndexMethod = "btree") 
         raise SqlError(
             "42704",
             f'data type {types.name(type_oid)} has no default operator class for access method "{method}"',
-            hint="You must specify an operator class for the index or define a default operator class for the data type.",
+            hint=(
+                "You must specify an operator class for the index or define a default operator class for the data type."
+            ),
         )
     if not keys.is_indexable(type_oid):
         raise unsupported(f"an index on values of type {types.name(type_oid)}")

@@ -250,7 +250,10 @@ def duplicate_relation(name: str) -> SqlError:
 def require_no_type(environment: DdlEnvironment, schema: int, name: str) -> None:
     """Raise 42710 if an existing type has the name that a new relation's row type would get."""
     if environment.draft.catalog.type(schema, name) is not None:
-        hint = "A relation has an associated type of the same name, so you must use a name that doesn't conflict with any existing type."
+        hint = (
+            "A relation has an associated type of the same name, so you must use a name that doesn't conflict with any "
+            "existing type."
+        )
         raise SqlError("42710", f'type "{name}" already exists', hint=hint)
 
 

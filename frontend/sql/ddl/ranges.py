@@ -49,7 +49,10 @@ def create_range(environment: DdlEnvironment, node: syntax_types.CreateRange) ->
         raise SqlError(
             "42P17",
             "cannot specify a canonical function without a pre-created shell type",
-            hint="Create the type as a shell type, then create its canonicalization function, then do a full CREATE TYPE.",
+            hint=(
+                "Create the type as a shell type, then create its canonicalization function, then do a full CREATE "
+                "TYPE."
+            ),
         )
     difference = _difference(types, subtype, options.get("subtype_diff"))
     try:
@@ -89,7 +92,10 @@ def _operator_class(types: Types, subtype: int, named: TypeName | None) -> int:
     if named is None:
         found = default_operator_class(subtype)
         if not found:
-            hint = "You must specify an operator class for the range type or define a default operator class for the subtype."
+            hint = (
+                "You must specify an operator class for the range type or define a default operator class for the "
+                "subtype."
+            )
             message = f'data type {types.name(subtype)} has no default operator class for access method "btree"'
             raise SqlError("42704", message, hint=hint)
         return found

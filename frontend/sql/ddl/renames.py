@@ -160,7 +160,10 @@ def _rename_column(environment: DdlEnvironment, node: syntax_commands.Rename) ->
         raise SqlError(
             "42809",
             f'cannot rename columns of relation "{found.name}"',
-            detail=f"This operation is not supported for {names.kind_name(found)}{'es' if isinstance(found, Index) else 's'}.",
+            detail=(
+                "This operation is not supported for "
+                f"{names.kind_name(found)}{'es' if isinstance(found, Index) else 's'}."
+            ),
         )
     names.require_owner(environment, found)
     old = node.object or ""

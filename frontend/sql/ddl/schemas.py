@@ -77,7 +77,10 @@ def _inside(element: syntax.Statement, schema: str) -> syntax.Statement:
         if element.relation.schema not in (None, schema):
             raise SqlError(
                 "42P15",
-                f"CREATE specifies a schema ({element.relation.schema}) different from the one being created ({schema})",
+                (
+                    f"CREATE specifies a schema ({element.relation.schema}) different from the one being created "
+                    f"({schema})"
+                ),
             )
         element.relation.schema = schema
         return element

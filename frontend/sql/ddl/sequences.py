@@ -1,6 +1,7 @@
 """CREATE SEQUENCE and ALTER SEQUENCE, and the sequences of serial and identity columns.
 
-A sequence's definition is a catalog record. Its state is a separate row, which `sequence_allocator.py` writes outside of
+A sequence's definition is a catalog record. Its state is a separate row, which `sequence_allocator.py` writes outside
+of
 transactions. ALTER SEQUENCE and RESTART IDENTITY are transactional. A restart assigns a new `generation`, whose state
 row does not exist yet and is therefore unaffected by values that other sessions take from the old generation in the
 meantime. A new sequence also gets a new generation, because a rolled-back sequence may have had the same OID.

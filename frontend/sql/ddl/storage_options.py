@@ -122,7 +122,10 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
                 kinds = ("unlogged", "logged") if unlogged else ("logged", "unlogged")
                 raise SqlError(
                     "42P16",
-                    f'could not change table "{table.name}" to {kinds[0]} because it references {kinds[1]} table "{other.name}"',
+                    (
+                        f'could not change table "{table.name}" to {kinds[0]} because it references {kinds[1]} table '
+                        f'"{other.name}"'
+                    ),
                     schema=schema,
                     table=table.name,
                     constraint=constraint.name,

@@ -129,7 +129,10 @@ class ExpressionFormatter:
         order = ", ".join([self._text(key.expression) + (" DESC" if key.descending else "") for key in call.order_by])
         text = f"{call.signature.split('(', 1)[0]}({inner}"
         if call.within_group:
-            text = f"{call.signature.split('(', 1)[0]}({', '.join([self._text(item) for item in call.direct])}) WITHIN GROUP (ORDER BY {order}"
+            text = (
+                f"{call.signature.split('(', 1)[0]}({', '.join([self._text(item) for item in call.direct])}) WITHIN "
+                f"GROUP (ORDER BY {order}"
+            )
         elif order:
             text += f" ORDER BY {order}"
         return f"{text})" + (f" FILTER (WHERE {self._text(call.filter)})" if call.filter is not None else "")

@@ -19,7 +19,8 @@ reports what it needs in order to do so.
 1. Add its pg_proc entry from that release to `frontend/builtin/newer_functions.py`. The test environment includes
    PostgreSQL 18 (`INSTALLED_LATER` in loadtest/postgresql.py), whose `share/postgresql/postgres.bki` has the OID.
 2. Implement it in this package, as above.
-3. Add some calls and that release's results to `tests/compat/later.txt`. `tests/compat/test_newer_functions.py` records them.
+3. Add some calls and that release's results to `tests/compat/later.txt`. `tests/compat/test_newer_functions.py` records
+them.
 4. List its name in `docs/compatibility.md` under "Functions of later releases".
 """
 

@@ -123,7 +123,9 @@ def array_cat(left: Array | None, right: Array | None) -> Array | None:
         raise SqlError(
             "2202E",
             "cannot concatenate incompatible arrays",
-            detail=f"Arrays of {len(left_shape)} and {len(right_shape)} dimensions are not compatible for concatenation.",
+            detail=(
+                f"Arrays of {len(left_shape)} and {len(right_shape)} dimensions are not compatible for concatenation."
+            ),
         )
     if difference == 0 and left_shape[1:] == right_shape[1:]:
         return left + right

@@ -1,7 +1,8 @@
 """The citext extension (PostgreSQL manual, F.9): text that compares case-insensitively.
 
 A value keeps the case in which it was written. Row and key encoding, sorting and hashing recognize the type by its OID
-(`storage/catalog/type_oids.py`); this module has its operators and functions. Pattern matching ignores case in the same way as
+(`storage/catalog/type_oids.py`); this module has its operators and functions. Pattern matching ignores case in the same
+way as
 `~~*` and `~*`.
 """
 

@@ -1,7 +1,8 @@
 """System information, settings, sequence and administration functions (PostgreSQL manual, 9.17, 9.26, 9.27).
 
 The functions here only need the session (`Context`). Those that need the names of catalog objects (privileges,
-visibility, definitions, comments, relation sizes) are registered by `frontend.sql.system_catalog`. Functions for replication,
+visibility, definitions, comments, relation sizes) are registered by `frontend.sql.system_catalog`. Functions for
+replication,
 files, snapshot export and advisory locks either have their own modules or are not implemented and raise 0A000.
 """
 

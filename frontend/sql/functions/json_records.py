@@ -174,7 +174,10 @@ def columns_of_row_type(context: Context, oid: int, function: str, base: tuple[A
         raise SqlError(
             "0A000",
             f"could not determine row type for result of {function}",
-            hint="Provide a non-null record argument, or call the function in the FROM clause using a column definition list.",
+            hint=(
+                "Provide a non-null record argument, or call the function in the FROM clause using a column definition "
+                "list."
+            ),
         )
     return [(name, kind, -1) for name, kind in zip(field_names(base), field_types(base), strict=True)]
 

@@ -8,7 +8,8 @@ r"""Translation of PostgreSQL's advanced regular expressions (AREs; manual, 9.7.
 * **Match selection.** PostgreSQL picks the longest match at the leftmost start, or the shortest if the first quantifier
   is non-greedy, whereas the engines pick the first alternative that succeeds. The parser detects patterns where this
   can differ: alternatives that may start with the same character, a mix of greedy and non-greedy quantifiers, or a
-  repetition that can consume the start of a later optional part. For those, `frontend.sql.functions.regex_engine` determines
+  repetition that can consume the start of a later optional part. For those, `frontend.sql.functions.regex_engine`
+      determines
   the end of the match before it captures groups.
 * **Running time.** RE2 uses finite automata, as PostgreSQL does. It lacks back references and look-around, so such
   patterns go to `re`, which backtracks and can take arbitrarily long. `re` can be interrupted, and the caller is

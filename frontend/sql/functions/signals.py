@@ -82,7 +82,8 @@ def _may_signal(context: Context, process_id: int, signal: _Signal) -> bool:
     else:
         allowed = principal.has_privileges_of(role) or principal.has_privileges_of(SIGNAL_BACKEND_ROLE_OID)
         detail = (
-            f'Only roles with privileges of the role {signal.whose} or with privileges of the "pg_signal_backend" role may '
+            f'Only roles with privileges of the role {signal.whose} or with privileges of the "pg_signal_backend" '
+            "role may "
             f"{signal.of_this}."
         )
     if not allowed:

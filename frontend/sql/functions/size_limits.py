@@ -6,7 +6,8 @@
 
 A function whose result is about as large as one of its arguments needs no check, because that argument has already been
 checked or came from a protocol message or a table. `||` does need one, since a recursive query can double a value with
-every row. `tests/frontend/offload/test_large_values.py` exercises the other functions, and calls any that it does not know with
+every row. `tests/frontend/offload/test_large_values.py` exercises the other functions, and calls any that it does not
+know with
 arguments that would make their results grow.
 """
 

@@ -50,7 +50,8 @@ _VALUE = re.compile(
     r"""(?<=-)[0-9]++(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?|(?<=\$)[0-9]++|"""
     r"""(?<=[nN])[uU][lL][lL]|(?<=[tT])[rR][uU][eE]|(?<=[fF])[aA][lL][sS][eE]|(?<=[dD])[eE][fF][aA][uU][lL][tT]|"""
     r"""(?<=[eE])'(?:[^'\\]|\\.|'')*+'))"""
-    r"""((?:::(?i:double precision|character varying|bit varying|(?:timestamp|time) with(?:out)? time zone|[a-z_][a-z0-9_.]*+)"""
+    r"""((?:::(?i:double precision|character varying|bit varying|(?:timestamp|time) with(?:out)? time """
+    r"""zone|[a-z_][a-z0-9_.]*+)"""
     r"""(?:\([0-9, ]*+\))?(?:\[\])*+)?)""",
     re.DOTALL,
 )

@@ -395,7 +395,8 @@ class Scan(Plan):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VirtualScan(Plan):
-    """A scan of a relation in pg_catalog, information_schema or sys, whose rows `frontend.sql.system_catalog` generates.
+    """A scan of a relation in pg_catalog, information_schema or sys, whose rows `frontend.sql.system_catalog`
+    generates.
 
     `relation` has a `name` and a method `rows(context)` that yields tuples in declared column order. `positions[i]` is
     the index of `columns[i]` in those tuples. For relations that support predicate pushdown, the planner sets `path` to

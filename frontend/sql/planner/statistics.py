@@ -1,6 +1,7 @@
 """Table statistics for the planner: row counts and column value distributions.
 
-Rows are counted as they are written (`storage.mvcc.row_counts`). Value distributions come from samples. ANALYZE stores its
+Rows are counted as they are written (`storage.mvcc.row_counts`). Value distributions come from samples. ANALYZE stores
+its
 results as ordinary rows in a reserved statistics relation, so they are replicated through the journal. In addition,
 each node samples a table locally after many changes (`frontend.gateway.auto_analyze`). The newer result is used.
 

@@ -320,7 +320,10 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
         elif part.nulls_first:
             text += " NULLS FIRST"
         keys.append(text)
-    text = f"CREATE {'UNIQUE ' if index.unique else ''}INDEX {quote_identifier(index.name)} ON {name} USING {index.method} ({', '.join(keys)})"
+    text = (
+        f"CREATE {'UNIQUE ' if index.unique else ''}INDEX {quote_identifier(index.name)} ON {name} USING "
+        f"{index.method} ({', '.join(keys)})"
+    )
     if index.include:
         text += f" INCLUDE ({column_list(table.columns, index.include)})"
     if index.nulls_not_distinct:

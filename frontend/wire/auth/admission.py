@@ -160,7 +160,10 @@ class Admission:
         what = "no pg_hba.conf entry for" if rule is None else "pg_hba.conf rejects connection for"
         hint = None
         if is_open:
-            hint = "Connections from other machines need TLS: connect with sslmode=require, or set tls_required = false in the node's configuration."
+            hint = (
+                "Connections from other machines need TLS: connect with sslmode=require, or set tls_required = false "
+                "in the node's configuration."
+            )
         raise SqlError("28000", f"{what} {client}", hint=hint, severity="FATAL")
 
     def is_mapped(self, rule: AccessRule, name: str, user: str) -> bool:

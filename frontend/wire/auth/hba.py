@@ -299,7 +299,8 @@ def _method(method: str, connection: str) -> Method:
         raise Fault("cert authentication is only supported on hostssl connections")
     if method in _SECRET_METHODS and connection not in ("local", "hostssl"):
         raise Fault(
-            f"{method} authentication is only supported on hostssl and local connections: it sends the {method} in cleartext"
+            f"{method} authentication is only supported on hostssl and local connections: it sends the {method} in "
+            "cleartext"
         )
     return cast(Method, method)
 

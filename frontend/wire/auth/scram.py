@@ -187,7 +187,8 @@ class ScramExchange:
         if flag in ("n", "y"):
             if self.plus:
                 raise _malformed(
-                    "The client selected SCRAM-SHA-256-PLUS, but the SCRAM message does not include channel binding data."
+                    "The client selected SCRAM-SHA-256-PLUS, but the SCRAM message does not include channel binding "
+                    "data."
                 )
             if flag == "y" and self.end_point is not None:
                 raise SqlError(

@@ -75,6 +75,7 @@ def table(gaps: Sequence[Gap]) -> list[str]:
         after = sorted(gap.after_ms for gap in of_kind)
         middle = len(of_kind) // 2
         lines.append(
-            f"{name:<20} {len(of_kind):>7}  {during[-1]:>13.0f} {during[middle]:>7.0f}  {after[-1]:>12.0f} {after[middle]:>7.0f}"
+            f"{name:<20} {len(of_kind):>7}  {during[-1]:>13.0f} {during[middle]:>7.0f}  {after[-1]:>12.0f} "
+            f"{after[middle]:>7.0f}"
         )
     return lines

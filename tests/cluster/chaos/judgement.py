@@ -109,7 +109,8 @@ def ask_gateways(
                 problems.append(f"{node.name}: TPC-B sums of history, accounts, tellers, branches differ: {sums}")
             if not acknowledged <= count <= acknowledged + lost:
                 problems.append(
-                    f"{node.name}: {count} rows of TPC-B history; pgbench was told of {acknowledged} and lost {lost} connections"
+                    f"{node.name}: {count} rows of TPC-B history; pgbench was told of {acknowledged} and lost {lost} "
+                    "connections"
                 )
             _read_all(connection, node.name, recorder, keys)
     return problems

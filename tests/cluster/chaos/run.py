@@ -264,13 +264,18 @@ class _Run:
         refusals = ", ".join(f"{state} × {count}" for state, count in sorted(recorder.refusals.items()))
         outcomes = recorder.outcomes
         lines = [
-            f"seed {self._plan.seed}: {len(strikes)} faults in {seconds:.0f} s, one in {seconds / max(1, len(strikes)):.1f} s; "
+            f"seed {self._plan.seed}: {len(strikes)} faults in {seconds:.0f} s, one in "
+            f"{seconds / max(1, len(strikes)):.1f} s; "
             f"load average at the end {self._load:.1f} on {os.cpu_count()} processors",
             f"transactions: {outcomes[Outcome.COMMITTED]} committed ({len(recorder.commits)} of them wrote), "
-            f"{outcomes[Outcome.ABORTED]} not, {outcomes[Outcome.UNKNOWN]} unknown; of {unknown[0]} unknown that wrote, "
+            f"{outcomes[Outcome.ABORTED]} not, {outcomes[Outcome.UNKNOWN]} unknown; of {unknown[0]} unknown that "
+            "wrote, "
             f"{unknown[1]} had committed",
             f"pgbench: {acknowledged} acknowledged, {sum(each.lost for each in self._pgbench)} connections lost",
-            f"sequences: {self._allocations.drawn_count} values drawn; {len(self._allocations.outcomes)} tables, columns and batches",
+            (
+                f"sequences: {self._allocations.drawn_count} values drawn; {len(self._allocations.outcomes)} tables, "
+                "columns and batches"
+            ),
             f"refusals: {refusals or 'none'}; connections lost: {recorder.gone}",
             f"events: {events}, the same on every member" if events else "no events",
             "",

@@ -47,7 +47,8 @@ def main() -> int:
             count += found
             print(
                 f"seed {seed}: {run.statements} statements ({run.with_rows} with rows, {run.with_errors} with errors), "
-                f"{found} differences, {run.explained.total()} on the list, {time.monotonic() - began:.0f} s; in all {statements} and {count}",
+                f"{found} differences, {run.explained.total()} on the list, {time.monotonic() - began:.0f} s; in all "
+                f"{statements} and {count}",
                 flush=True,
             )
     for reason, times in explained.most_common():

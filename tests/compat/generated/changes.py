@@ -44,7 +44,8 @@ class ConstrainedTables:
             )
             further = "".join(f", {column.name} {column.type}" for column in table.columns[4:])
             script.append(
-                f"create table changed.{name} (id int primary key, up int{above}, u int unique deferrable initially deferred"
+                f"create table changed.{name} (id int primary key, up int{above}, u int unique deferrable initially "
+                "deferred"
                 f" check (u <> 7), v int unique{further})"
             )
             script += [
@@ -58,11 +59,13 @@ class ConstrainedTables:
                 ]
                 unique = "null" if chance.random() < 0.3 else str(identifier + 100)
                 script.append(
-                    f"insert into changed.{name} values ({', '.join([str(identifier), 'null', unique, unique, *values])})"
+                    f"insert into changed.{name} values "
+                    f"({', '.join([str(identifier), 'null', unique, unique, *values])})"
                 )
             if number:
                 script.append(
-                    f"update changed.{name} set up = (select min(id) from changed.k{number - 1} p where p.id >= changed.{name}.id)"
+                    f"update changed.{name} set up = (select min(id) from changed.k{number - 1} p where p.id >= "
+                    f"changed.{name}.id)"
                 )
             tables.append(table)
         return cls(tables, script)
@@ -76,7 +79,8 @@ class ConstrainedTables:
         for number, table in enumerate(self.tables):
             for column in ("id", "u", "v"):
                 if rows(
-                    f"select {column} from changed.{table.name} where {column} is not null group by {column} having count(*) > 1"
+                    f"select {column} from changed.{table.name} where {column} is not null group by {column} having "
+                    "count(*) > 1"
                 ):
                     yield f"{table.name}.{column} is not unique"
             if rows(f"select from changed.{table.name} where u = 7"):
@@ -146,7 +150,10 @@ class Changes:
         if chance.random() < 0.5:
             return f"{made} insert into {table.name} (id) select moved.id + {ID_MAX} from moved"
         assigned = self._assignments(table, scope) or ["u = null"]
-        return f"{made} update {table.name} set {', '.join(assigned)} where {table.name}.id in (select moved.id from moved)"
+        return (
+            f"{made} update {table.name} set {', '.join(assigned)} where {table.name}.id in (select moved.id from "
+            "moved)"
+        )
 
     def _copy(self, table: Table, scope: Scope) -> str:
         """Build an INSERT … SELECT whose ids are offset by ID_MAX, beyond those of the initial rows."""
@@ -159,7 +166,10 @@ class Changes:
             self._number() + "::int",
             *(self._generator.value(column.type, inner, 1) for column in further),
         ]
-        return f"insert into {table.name} ({', '.join(names)}) select {', '.join(values)} from {other.name} o where {self._generator.condition(inner, 2)}"
+        return (
+            f"insert into {table.name} ({', '.join(names)}) select {', '.join(values)} from {other.name} o where "
+            f"{self._generator.condition(inner, 2)}"
+        )
 
     def _assignments(self, table: Table, scope: Scope) -> list[str]:
         columns = [column for column in table.columns[4:] if self._chance.random() < 0.3]
@@ -212,4 +222,7 @@ class Changes:
         return f"update {table.name} set {', '.join(assigned)} where id = {self._chance.randint(1, ID_MAX)}"
 
     def _delete(self, table: Table, scope: Scope) -> str:
-        return f"delete from {table.name} where {self._generator.condition(scope, 2)} and id % 3 = {self._chance.randint(0, 2)}"
+        return (
+            f"delete from {table.name} where {self._generator.condition(scope, 2)} and id % 3 = "
+            f"{self._chance.randint(0, 2)}"
+        )

@@ -177,11 +177,20 @@ class Generator:
             f"{first} {chance.choice(COMPARISONS)} {self.mark(kind)}",
             f"{first} is {chance.choice(('', 'not '))}null",
             f"{first} {chance.choice(('', 'not '))}between {self.mark(kind)} and {self.value(kind, scope, 0)}",
-            f"{first} {chance.choice(('', 'not '))}in ({self.mark(kind)}, {self.mark(kind)}, {self.value(kind, scope, 0)})",
+            (
+                f"{first} {chance.choice(('', 'not '))}in ({self.mark(kind)}, {self.mark(kind)}, "
+                f"{self.value(kind, scope, 0)})"
+            ),
             f"{self.value('bool', scope, 0)}",
-            f"{self.value('bool', scope, 0)} is {chance.choice(('', 'not '))}{chance.choice(('true', 'false', 'unknown'))}",
+            (
+                f"{self.value('bool', scope, 0)} is "
+                f"{chance.choice(('', 'not '))}{chance.choice(('true', 'false', 'unknown'))}"
+            ),
             f"{self.value('text', scope, 0)} {chance.choice(('', 'not '))}like '%a%'",
-            f"{self.value('int', scope, 0)} {chance.choice(('= any', '<> all', '> any', '= all'))} ({self.value('int[]', scope, 0)})",
+            (
+                f"{self.value('int', scope, 0)} {chance.choice(('= any', '<> all', '> any', '= all'))} "
+                f"({self.value('int[]', scope, 0)})"
+            ),
             f"({self.value('int', scope, 0)}, {self.value('text', scope, 0)}) {chance.choice(('=', '<>', '<', '>='))} "
             f"({self.mark('int')}, {self.value('text', scope, 0)})",
         ]
@@ -212,8 +221,14 @@ class Generator:
             return f"{first} {chance.choice(('', 'not '))}in (select {column} from {source}{where})"
         if roll < 0.9:
             pair = f"({first}, {self.value('int', scope, 0)})"
-            return f"{pair} {chance.choice(('', 'not '))}in (select {column}, {self.value('int', inner, 0)} from {source}{where})"
-        return f"{first} {chance.choice(('=', '<>', '<', '>='))} {chance.choice(('any', 'all'))} (select {column} from {source}{where})"
+            return (
+                f"{pair} {chance.choice(('', 'not '))}in (select {column}, {self.value('int', inner, 0)} from "
+                f"{source}{where})"
+            )
+        return (
+            f"{first} {chance.choice(('=', '<>', '<', '>='))} {chance.choice(('any', 'all'))} (select {column} from "
+            f"{source}{where})"
+        )
 
     def where(self, scope: Scope, depth: int, *, always: bool = False) -> str:
         """Return a WHERE clause or, occasionally and unless `always` is set, an empty string."""
@@ -246,7 +261,10 @@ class Generator:
             other, second = self.item((), 0)
             operator = self.chance.choice(("union", "union all", "except", "intersect", "except all"))
             parts = (
-                f"select {self.column('int', scope)} as a, {self.value('text', scope, 0)} as b from {items}{self.where(scope, depth)}"
+                (
+                    f"select {self.column('int', scope)} as a, {self.value('text', scope, 0)} as b from "
+                    f"{items}{self.where(scope, depth)}"
+                )
                 for items, scope in ((source, inner), (other, second))
             )
             numbered = f"select row_number() over (order by a, b) as id, a, b from ({f' {operator} '.join(parts)}) u"

@@ -55,7 +55,10 @@ class Selects(Generator):
             keys = [value.code for value in scope if value.code.endswith(".id")]
             first = self.column("int", scope)
             return (
-                f"select distinct on (({first})) {', '.join(targets)} from {source}{where} order by ({first}), {', '.join(keys)}",
+                (
+                    f"select distinct on (({first})) {', '.join(targets)} from {source}{where} order by ({first}), "
+                    f"{', '.join(keys)}"
+                ),
                 True,
             )
         ending, ordered = self._ending(scope)
@@ -173,7 +176,10 @@ class Selects(Generator):
     def _with(self, depth: int) -> tuple[str, bool]:
         source, scope = self.ranges(depth - 1)
         key = next(value.code for value in scope if value.code.endswith(".id"))
-        made = f"select {key} as id, {self.value('int', scope, 0)} as a, {self.value('text', scope, 0)} as b from {source}{self.where(scope, 1)}"
+        made = (
+            f"select {key} as id, {self.value('int', scope, 0)} as a, {self.value('text', scope, 0)} as b from "
+            f"{source}{self.where(scope, 1)}"
+        )
         name = f"w{self.alias()}"
         first, second = self.alias(), self.alias()
         inner = tuple(
@@ -193,12 +199,17 @@ class Selects(Generator):
         below, inner = self.item((), 0)
         name, last = f"w{self.alias()}", self.alias()
         step = (Value(f"{last}.id", "int"), Value(f"{last}.a", "int"), Value(f"{last}.b", "text"))
-        first = f"select {scope[0].code}, {self.value('int', scope, 0)}, {self.value('text', scope, 0)}, 0 from {source}{self.where(scope, 1)}"
+        first = (
+            f"select {scope[0].code}, {self.value('int', scope, 0)}, {self.value('text', scope, 0)}, 0 from "
+            f"{source}{self.where(scope, 1)}"
+        )
         join = chance.choice(("join", "left join"))
         both = inner + step
         following = (
-            f"select {self.column('int', both)}, {self.value('int', both, 0)}, {self.value('text', both, 0)}, {last}.n + 1 "
-            f"from {name} {last} {join} {below} on {self.column('int', inner)} = {last}.a where {last}.n < {chance.randint(1, 3)}"
+            f"select {self.column('int', both)}, {self.value('int', both, 0)}, {self.value('text', both, 0)}, "
+            f"{last}.n + 1 "
+            f"from {name} {last} {join} {below} on {self.column('int', inner)} = {last}.a where {last}.n < "
+            f"{chance.randint(1, 3)}"
         )
         if chance.random() < 0.5:
             following += f" and {self.condition(both, chance.choice((0, 1)))}"
@@ -207,7 +218,10 @@ class Selects(Generator):
         outer = (Value(f"{final}.id", "int"), Value(f"{final}.a", "int"), Value(f"{final}.b", "text"))
         if chance.random() < 0.3:
             return (
-                f"{made} select {final}.n, count(*), {self._aggregate(outer, 0)} from {name} {final} group by {final}.n",
+                (
+                    f"{made} select {final}.n, count(*), {self._aggregate(outer, 0)} from {name} {final} group by "
+                    f"{final}.n"
+                ),
                 False,
             )
         joined, scope = self.item((), depth - 1)

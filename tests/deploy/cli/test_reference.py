@@ -27,7 +27,10 @@ def committed(name: str) -> str:
 
 def test_pages_are_current() -> None:
     # Generate the pages in a separate process, so that the imports of other tests cannot add entries.
-    script = "import json; from deploy.cli import reference; print(json.dumps({name: make() for name, make in reference.PAGES.items()}))"
+    script = (
+        "import json; from deploy.cli import reference; print(json.dumps({name: make() for name, make in "
+        "reference.PAGES.items()}))"
+    )
     made = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, text=True, check=True, cwd=reference.ROOT
     )

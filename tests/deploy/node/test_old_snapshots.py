@@ -65,7 +65,8 @@ def test_a_long_repeatable_read(server: Server, changes: bool) -> None:
         connection.execute("begin isolation level repeatable read")
         connection.execute("select count(*) from other")
         connection.execute(
-            f"insert into other select n, 0 from generate_series({1000 + changes * ROWS}, {999 + ROWS + changes * ROWS}) n"
+            f"insert into other select n, 0 from generate_series({1000 + changes * ROWS}, "
+            f"{999 + ROWS + changes * ROWS}) n"
         )
         if changes:
             with server.connect() as faster:

@@ -1,6 +1,7 @@
 """Tests of strong reads: which read path is chosen, whether a read must wait, and what it waits for.
 
-Method: run `ReplicaReads` over a fake replica whose state each test sets. tests/journal/reads/test_strong_reads.py checks the
+Method: run `ReplicaReads` over a fake replica whose state each test sets. tests/journal/reads/test_strong_reads.py
+checks the
 journal's side of each path; this module checks the choice between them.
 """
 

@@ -93,7 +93,10 @@ class Writer(threading.Thread):
             f"update t set c = -c where id = {row}",
             "update t set a = a + 1 where id = 7",  # A row that all writers contend for.
             f"delete from t where id = {row}",
-            f"update t set b = 'z' || {new}, id = {new} where id = {row} and not exists (select from t where id = {new})",
+            (
+                f"update t set b = 'z' || {new}, id = {new} where id = {row} and not exists (select from t where id = "
+                f"{new})"
+            ),
         )
         if draw(3):
             connection.execute(self.random.choice(statements))  # type: ignore[arg-type]

@@ -520,7 +520,10 @@ def test_schema_changes_and_restart() -> None:
                     "select a from t where a = 2 as of position {}",
                 ):
                     assert rows(connection, sql.format(with_b)) == [(2,)]
-                listed = "select string_agg(attname, ',' order by attnum) from pg_attribute where attnum > 0 and not attisdropped and attrelid = 't'::regclass"
+                listed = (
+                    "select string_agg(attname, ',' order by attnum) from pg_attribute where attnum > 0 and not "
+                    "attisdropped and attrelid = 't'::regclass"
+                )
                 assert rows(connection, f"{listed} as of position {with_b}") == [("a,b,c",)]
                 assert rows(connection, listed) == [("z",)]
 

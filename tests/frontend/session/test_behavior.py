@@ -576,7 +576,8 @@ def test_waiter_continues_when_the_lock_holder_ends(open_connection: Callable[..
         blocking = f"select pg_blocking_pids({waiting.info.backend_pid})"
         wait_until(lambda: value(observer, blocking) == [holder.info.backend_pid])
         locks = observer.execute(
-            "select w.pid, h.pid from pg_locks w join pg_locks h using (transactionid) where not w.granted and h.granted"
+            "select w.pid, h.pid from pg_locks w join pg_locks h using (transactionid) where not w.granted and "
+            "h.granted"
         )
         assert locks.fetchall() == [(waiting.info.backend_pid, holder.info.backend_pid)]
         activity = f"select wait_event_type from pg_stat_activity where pid = {waiting.info.backend_pid}"

@@ -261,7 +261,10 @@ def test_importing_the_snapshot_of_an_open_transaction_is_not_a_historical_read(
 ) -> None:
     admin.execute(f"{TABLE}; {BY_MEMBER}")
     admin.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
-    begin = f"BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '{value(admin, 'SELECT pg_export_snapshot()')}'"
+    begin = (
+        "BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT "
+        f"'{value(admin, 'SELECT pg_export_snapshot()')}'"
+    )
     eve.execute(begin)
     assert value(eve, "SELECT ssn FROM t") == SECRET
     eve.execute("COMMIT")
@@ -348,7 +351,10 @@ def test_a_new_grant_does_not_expose_earlier_changes(
         return [line["error"]["code"] async for line in lines if "heartbeat" not in line]
 
     assert run(named()) == ["42501"]
-    peek = f"SELECT data FROM pg_logical_slot_peek_binary_changes('{slot}', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
+    peek = (
+        f"SELECT data FROM pg_logical_slot_peek_binary_changes('{slot}', NULL, NULL, 'proto_version', '1', "
+        "'publication_names', 'p')"
+    )
     with pytest.raises(InsufficientPrivilege):
         eve.execute(peek)
     admin.execute("GRANT HISTORY ON t TO eve")

@@ -137,8 +137,10 @@ _SESSION_BEFORE = query(
     "select nextval('s'), pg_advisory_lock(1), pg_advisory_lock(2), pg_advisory_lock(2)"
 )
 _SESSION_AFTER = query(
-    "select * from e order by a; select current_setting('my.tenant'); select name from pg_prepared_statements order by 1; "
-    "set client_min_messages = error; select k, pg_advisory_unlock(k), pg_advisory_unlock(k) from generate_series(1, 3) k"
+    "select * from e order by a; select current_setting('my.tenant'); select name from pg_prepared_statements order "
+    "by 1; "
+    "set client_min_messages = error; select k, pg_advisory_unlock(k), pg_advisory_unlock(k) from generate_series(1, "
+    "3) k"
 )
 for _name, _change in _SESSION_CHANGES.items():
     _text = f"with x as materialized (select {_change} as v) update t set b = v::text from x where a = 2 returning b"
@@ -176,7 +178,8 @@ CASES |= {
         1,
         (
             query(
-                "do $$ begin alter table t drop constraint if exists k; alter table t add constraint k check (a > 0); end $$"
+                "do $$ begin alter table t drop constraint if exists k; alter table t add constraint k check (a > 0); "
+                "end $$"
             ),
         ),
     ),
@@ -186,7 +189,8 @@ CASES |= {
         (
             _SESSION_BEFORE,
             query(
-                "do $$ begin raise notice '%', setval('s', nextval('s') + 100); insert into e select count(*), 'once' from e; "
+                "do $$ begin raise notice '%', setval('s', nextval('s') + 100); insert into e select count(*), 'once' "
+                "from e; "
                 f"lock e; {_WAITS}; end $$"
             ),
             query("select *, nextval('s') from e"),
@@ -284,7 +288,10 @@ def test_random_blocks_that_wait(boreal: Server, oracle: Oracle, seed: int) -> N
 
 def test_a_handler_catches_a_lock_timeout(boreal: Server, oracle: Oracle) -> None:
     """Migrations that must not wait long use this pattern."""
-    body = "do $$ begin insert into e values (1, 'tried'); {}; exception when lock_not_available then insert into e values (2, 'caught'); end $$"
+    body = (
+        "do $$ begin insert into e values (1, 'tried'); {}; exception when lock_not_available then insert into e "
+        "values (2, 'caught'); end $$"
+    )
     for dsn in (oracle.dsn, boreal.dsn):
         with psycopg.connect(dsn, autocommit=True) as waiter, psycopg.connect(dsn) as holder:
             waiter.execute(f"{FIXTURE}; set search_path = {SCHEMA}; set lock_timeout = 20", prepare=False)

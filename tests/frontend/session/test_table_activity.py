@@ -64,7 +64,8 @@ def test_analyze_is_recorded(server: Server) -> None:
         connection.execute("insert into a values (3)")
         assert activity(connection, "a") == (3, 3, 0, 0, 1, 1)
         when = connection.execute(
-            "select last_analyze between %s and clock_timestamp(), last_autoanalyze, last_analyze = pg_stat_get_last_analyze_time(relid)"
+            "select last_analyze between %s and clock_timestamp(), last_autoanalyze, last_analyze = "
+            "pg_stat_get_last_analyze_time(relid)"
             " from pg_stat_user_tables where relname = 'a'",
             began,
         )
@@ -80,14 +81,16 @@ def test_rows_of_a_temporary_table_are_counted(server: Server) -> None:
 
 VALUES = [
     "create table v (id int primary key, kind text, price numeric(10,2), day date not null, secret int)",
-    "insert into v select i, case when i % 2 = 0 then 'even' when i % 3 = 0 then 'third' else 'other' end, nullif(i % 5, 0) * 1.5,"
+    "insert into v select i, case when i % 2 = 0 then 'even' when i % 3 = 0 then 'third' else 'other' end, nullif(i % "
+    "5, 0) * 1.5,"
     " date '2024-01-01' + i, 7 from generate_series(1, 300) i",
     "analyze v",
     "create role reader",
     "grant select (kind, price) on v to reader",
 ]
 STATISTICS = (
-    "select schemaname, tablename, attname, inherited, null_frac, n_distinct, most_common_vals::text, most_common_freqs,"
+    "select schemaname, tablename, attname, inherited, null_frac, n_distinct, most_common_vals::text, "
+    "most_common_freqs,"
     " histogram_bounds::text, correlation is null from pg_stats where tablename = 'v' order by attname"
 )
 

@@ -3,7 +3,8 @@
 Goal: the client knows the transaction ID in advance (txid_current) or from error 40003. The reported outcome is correct
 and never changes.
 
-Method: a running node. tests/journal/proposals/test_transaction_status.py tests the outcomes with several journal members.
+Method: a running node. tests/journal/proposals/test_transaction_status.py tests the outcomes with several journal
+members.
 """
 
 from __future__ import annotations

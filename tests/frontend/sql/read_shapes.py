@@ -259,10 +259,16 @@ _STATEMENTS = (
     "SELECT id FROM (SELECT * FROM event ORDER BY at) s LIMIT $(5)",
     "SELECT count(*) FROM (SELECT FROM event WHERE plain > $(5) LIMIT $(50)) s",
     "DELETE FROM event WHERE id IN (SELECT id FROM event ORDER BY at LIMIT $(5)) RETURNING id",
-    "UPDATE event SET plain = 0 WHERE id = (SELECT id FROM event WHERE state = $('open') ORDER BY at LIMIT 1 FOR UPDATE) RETURNING id",
+    (
+        "UPDATE event SET plain = 0 WHERE id = (SELECT id FROM event WHERE state = $('open') ORDER BY at LIMIT 1 FOR "
+        "UPDATE) RETURNING id"
+    ),
     "UPDATE event SET plain = 0 FROM person WHERE person.id = owner AND email = $('p5@example.org') RETURNING event.id",
     "DELETE FROM event USING pick WHERE pick.owner = event.owner RETURNING id",
-    "MERGE INTO event USING (VALUES ($(5)::int), ($(6))) v (id) ON event.id = v.id WHEN MATCHED THEN UPDATE SET plain = 0",
+    (
+        "MERGE INTO event USING (VALUES ($(5)::int), ($(6))) v (id) ON event.id = v.id WHEN MATCHED THEN UPDATE SET "
+        "plain = 0"
+    ),
     "INSERT INTO pick SELECT owner, name FROM event WHERE at > now() - $('5 hours')::interval RETURNING owner",
     "SELECT DISTINCT owner FROM event ORDER BY owner LIMIT $(5)",
     "SELECT DISTINCT day FROM event LIMIT $(5) -- any",
@@ -285,7 +291,10 @@ _STATEMENTS = (
     "SELECT email, events FROM person JOIN totals ON owner = id ORDER BY id LIMIT $(5)",
     "SELECT id, place FROM ranked WHERE owner = $(5)",
     "SELECT id FROM ranked WHERE owner < $(5) AND place = $(1)",
-    "SELECT id FROM (SELECT id, owner, rank() OVER (PARTITION BY owner ORDER BY at) r FROM event) s WHERE r = $(1) ORDER BY owner LIMIT $(5)",
+    (
+        "SELECT id FROM (SELECT id, owner, rank() OVER (PARTITION BY owner ORDER BY at) r FROM event) s WHERE r = $(1) "
+        "ORDER BY owner LIMIT $(5)"
+    ),
     "SELECT id FROM (SELECT id, row_number() OVER (ORDER BY at) r FROM event) s WHERE r <= $(10)",
     "SELECT id FROM (SELECT id, row_number() OVER (ORDER BY at) r FROM event) s WHERE r BETWEEN $(11) AND $(20)",
     "SELECT id FROM (SELECT id, rank() OVER (ORDER BY day) r FROM event) s WHERE r < $(10)",
@@ -299,9 +308,18 @@ _STATEMENTS = (
     "SELECT * FROM (SELECT owner FROM event UNION SELECT owner FROM archive) s WHERE owner = $(5)",
     "SELECT * FROM (SELECT owner FROM event INTERSECT SELECT owner FROM archive) s WHERE owner < $(3)",
     "SELECT id, at FROM event UNION ALL SELECT id, at FROM archive ORDER BY at DESC LIMIT $(10)",
-    "SELECT id, 'e' FROM event UNION ALL SELECT id, 'a' FROM archive UNION ALL SELECT id, 'p' FROM person ORDER BY 1 DESC LIMIT $(10)",
-    "SELECT id FROM event UNION ALL SELECT id FROM archive ORDER BY 1 LIMIT $(9223372036854775807) OFFSET {n} * 2 - $(3)",
-    "SELECT * FROM (SELECT id, 'e' AS t FROM event UNION ALL SELECT id, 'p' FROM person WHERE id < 5) s WHERE t = $('p')",
+    (
+        "SELECT id, 'e' FROM event UNION ALL SELECT id, 'a' FROM archive UNION ALL SELECT id, 'p' FROM person ORDER BY "
+        "1 DESC LIMIT $(10)"
+    ),
+    (
+        "SELECT id FROM event UNION ALL SELECT id FROM archive ORDER BY 1 LIMIT $(9223372036854775807) OFFSET {n} * 2 "
+        "- $(3)"
+    ),
+    (
+        "SELECT * FROM (SELECT id, 'e' AS t FROM event UNION ALL SELECT id, 'p' FROM person WHERE id < 5) s WHERE t = "
+        "$('p')"
+    ),
     "(SELECT id FROM event ORDER BY at LIMIT $(3)) UNION (SELECT id FROM archive ORDER BY at LIMIT $(3))",
     "SELECT e.id, email FROM event e JOIN person p ON p.id = owner ORDER BY at DESC LIMIT $(10)",
     "SELECT e.id, email FROM event e JOIN person p ON p.id = owner ORDER BY email, e.id LIMIT $(10)",
@@ -309,14 +327,26 @@ _STATEMENTS = (
     "SELECT e.id, email FROM person p LEFT JOIN event e ON p.id = owner ORDER BY email, e.id LIMIT $(10)",
     "SELECT e.id, email FROM event e RIGHT JOIN person p ON p.id = owner WHERE team = $(3)",
     "SELECT e.id, a.id FROM event e JOIN archive a USING (owner) LIMIT $(10) -- any",
-    "SELECT e.id, a.id FROM event e JOIN archive a USING (owner) WHERE e.at > now() - $('2 hours')::interval AND e.kind = $(1)",
+    (
+        "SELECT e.id, a.id FROM event e JOIN archive a USING (owner) WHERE e.at > now() - $('2 hours')::interval AND "
+        "e.kind = $(1)"
+    ),
     "SELECT e.id, a.id FROM event e JOIN archive a USING (owner) WHERE $(1) = 0",
     "SELECT e.id, a.id FROM event e JOIN archive a ON a.at BETWEEN e.at AND e.at + interval '20 min' WHERE e.id < $(5)",
     "SELECT e.id, o.id FROM event e JOIN event o ON o.day = e.local - interval '20 years' WHERE e.id < $(30)",
     "SELECT e.id, a.id FROM event e JOIN archive a ON a.owner = e.owner OR a.id = e.seq WHERE e.id = $(5)",
-    "SELECT p.id, e.id, a.id FROM person p LEFT JOIN (event e JOIN archive a ON a.id = e.id + {n}) ON e.owner = p.id WHERE team = $(3)",
-    "SELECT p.id, e.id FROM person p, LATERAL (SELECT id FROM event WHERE owner = p.id ORDER BY at DESC LIMIT $(2)) e WHERE team = $(3)",
-    "SELECT p.id, e.id FROM person p LEFT JOIN LATERAL (SELECT id FROM event WHERE owner = p.id ORDER BY at LIMIT 1) e ON true ORDER BY email LIMIT $(5)",
+    (
+        "SELECT p.id, e.id, a.id FROM person p LEFT JOIN (event e JOIN archive a ON a.id = e.id + {n}) ON e.owner = "
+        "p.id WHERE team = $(3)"
+    ),
+    (
+        "SELECT p.id, e.id FROM person p, LATERAL (SELECT id FROM event WHERE owner = p.id ORDER BY at DESC LIMIT "
+        "$(2)) e WHERE team = $(3)"
+    ),
+    (
+        "SELECT p.id, e.id FROM person p LEFT JOIN LATERAL (SELECT id FROM event WHERE owner = p.id ORDER BY at LIMIT "
+        "1) e ON true ORDER BY email LIMIT $(5)"
+    ),
     "SELECT e.id FROM unnest($('{{4,5,6}}')::int[]) u JOIN event e ON e.owner = u",
     "SELECT e.id FROM generate_series($(1)::int, $(5)::int) g LEFT JOIN event e ON e.seq = g",
     "SELECT id FROM person p WHERE EXISTS (SELECT FROM event WHERE owner = p.id) ORDER BY email LIMIT $(5)",
@@ -330,7 +360,10 @@ _STATEMENTS = (
     "SELECT count(*) FROM pick LEFT JOIN event ON event.id = pick.owner",
     "WITH recent AS MATERIALIZED (SELECT id FROM event WHERE at > now() - $('5 hours')::interval) SELECT * FROM recent",
     "WITH everything AS MATERIALIZED (SELECT id FROM event) SELECT * FROM everything LIMIT $(5) -- any",
-    "WITH e AS NOT MATERIALIZED (SELECT * FROM event) SELECT a.id, b.id FROM e a JOIN e b ON b.seq = a.id WHERE a.id = $(5)",
+    (
+        "WITH e AS NOT MATERIALIZED (SELECT * FROM event) SELECT a.id, b.id FROM e a JOIN e b ON b.seq = a.id WHERE "
+        "a.id = $(5)"
+    ),
     "WITH RECURSIVE up AS (SELECT id, seq, 0 AS depth FROM event WHERE id = $(5) UNION ALL"
     " SELECT e.id, e.seq, depth + 1 FROM up JOIN event e ON e.id = up.seq WHERE depth < $(5)) SELECT id FROM up",
     "WITH RECURSIVE kinds AS (SELECT min(kind) AS k FROM event UNION ALL"

@@ -223,7 +223,8 @@ def test_column_statistics_match_postgresql(sides: Sides) -> None:
     sides.connection.execute("ANALYZE")
     rows = sides.connection.execute(
         "SELECT tablename, attnum, n_distinct, null_frac, avg_width, most_common_vals::text, correlation, reltuples"
-        " FROM pg_stats JOIN pg_class ON relname = tablename JOIN pg_attribute ON attrelid = pg_class.oid AND pg_attribute.attname = pg_stats.attname"
+        " FROM pg_stats JOIN pg_class ON relname = tablename JOIN pg_attribute ON attrelid = pg_class.oid AND "
+        "pg_attribute.attname = pg_stats.attname"
         " WHERE schemaname = 'public'"
     ).fetchall()
     assert len(rows) == 37
@@ -251,28 +252,63 @@ def test_column_statistics_match_postgresql(sides: Sides) -> None:
 
 ORDERED = [
     "select o.id, c.id from customer_order o join customer c on c.id = o.customer_id order by o.id limit 7 offset 3",
-    "select o.id, c.id from customer_order o left join customer c on c.id = o.customer_id and c.is_active order by o.id desc limit 40",
-    "select o.id, i.id from customer_order o join order_item i on i.order_id = o.id where o.total > 500 order by o.id, i.id limit 9",
-    "select o.id, i.id from order_item i right join customer_order o on i.order_id = o.id order by o.id desc, i.id desc limit 9",
-    "select o.placed_at, o.id, p.sku from order_item i join customer_order o on o.id = i.order_id join product p on p.id = i.product_id"
+    (
+        "select o.id, c.id from customer_order o left join customer c on c.id = o.customer_id and c.is_active order by "
+        "o.id desc limit 40"
+    ),
+    (
+        "select o.id, i.id from customer_order o join order_item i on i.order_id = o.id where o.total > 500 order by "
+        "o.id, i.id limit 9"
+    ),
+    (
+        "select o.id, i.id from order_item i right join customer_order o on i.order_id = o.id order by o.id desc, i.id "
+        "desc limit 9"
+    ),
+    "select o.placed_at, o.id, p.sku from order_item i join customer_order o on o.id = i.order_id join product p on "
+    "p.id = i.product_id"
     " order by o.placed_at desc, i.id limit 11",
     "select distinct o.customer_id from customer_order o join order_item i on i.order_id = o.id order by 1 limit 5",
     "select distinct o.customer_id from customer_order o order by 1 desc limit 5 offset 2",
-    "select customer_id, count(*), sum(total), max(placed_at) from customer_order group by customer_id order by customer_id limit 6",
-    "select customer_id, status, count(*) from customer_order group by customer_id, status order by customer_id desc, status limit 17",
+    (
+        "select customer_id, count(*), sum(total), max(placed_at) from customer_order group by customer_id order by "
+        "customer_id limit 6"
+    ),
+    (
+        "select customer_id, status, count(*) from customer_order group by customer_id, status order by customer_id "
+        "desc, status limit 17"
+    ),
     "select customer_id, count(*) from customer_order group by 1 having count(*) > 12 order by 1 limit 5",
-    "select c.id, c.email, count(o.id), count(distinct o.status) from customer c left join customer_order o on o.customer_id = c.id"
+    "select c.id, c.email, count(o.id), count(distinct o.status) from customer c left join customer_order o on "
+    "o.customer_id = c.id"
     " and o.total > 900 group by c.id order by c.id desc limit 8",
     "select parent_id, count(*) from category group by parent_id order by parent_id nulls first limit 3",
     "select parent_id, count(*) from category group by parent_id order by parent_id desc limit 3",
     "select parent_id, id from category order by parent_id desc, id desc limit 13",
     "select parent_id, id from category order by parent_id, id limit 95",
-    "select c.id from customer c where not exists (select 1 from review r where r.customer_id = c.id and r.rating > 1) order by c.id limit 4",
-    "select c.id from customer c where c.id in (select customer_id from customer_order where total < 20) order by c.id desc limit 4",
-    "select o.id from customer_order o, (select max(id) - 100 as high from customer_order) h where o.id < h.high order by o.id desc limit 3",
-    "select o.id, x.n from customer_order o cross join lateral (select count(*) n from order_item i where i.order_id = o.id) x order by o.id limit 3",
-    "select * from (select id, customer_id from customer_order order by id desc limit 50) t order by customer_id, id limit 5",
-    "select o.id from customer_order o where (o.customer_id = 5 and o.total > 10) or (o.customer_id = 5 and o.status = 'open') order by o.id",
+    (
+        "select c.id from customer c where not exists (select 1 from review r where r.customer_id = c.id and r.rating "
+        "> 1) order by c.id limit 4"
+    ),
+    (
+        "select c.id from customer c where c.id in (select customer_id from customer_order where total < 20) order by "
+        "c.id desc limit 4"
+    ),
+    (
+        "select o.id from customer_order o, (select max(id) - 100 as high from customer_order) h where o.id < h.high "
+        "order by o.id desc limit 3"
+    ),
+    (
+        "select o.id, x.n from customer_order o cross join lateral (select count(*) n from order_item i where "
+        "i.order_id = o.id) x order by o.id limit 3"
+    ),
+    (
+        "select * from (select id, customer_id from customer_order order by id desc limit 50) t order by customer_id, "
+        "id limit 5"
+    ),
+    (
+        "select o.id from customer_order o where (o.customer_id = 5 and o.total > 10) or (o.customer_id = 5 and "
+        "o.status = 'open') order by o.id"
+    ),
     "select customer_id, count(*) from customer_order where false group by customer_id order by customer_id limit 5",
     "select id from customer_order order by placed_at desc, id limit 0",
 ]
@@ -290,9 +326,15 @@ PAGES = [
     "select id from customer_order where (id, customer_id) > (2000, 0) order by id, customer_id limit 20",
     "select id from customer_order where (2000, 1000) >= (id, customer_id) order by id desc limit 20",
     "select id from customer_order where (placed_at, id) < ('2025-01-01', 0) order by placed_at desc, id desc limit 20",
-    "select count(*) from (select o.id, count(i.id) from customer_order o left join order_item i on i.order_id = o.id group by o.id limit 20) t",
+    (
+        "select count(*) from (select o.id, count(i.id) from customer_order o left join order_item i on i.order_id = "
+        "o.id group by o.id limit 20) t"
+    ),
     "select distinct on (id) id, status from customer_order order by id, status limit 10",
-    "select o.id, c.id from customer c right join customer_order o on o.customer_id = c.id order by o.id desc limit 20 offset 40",
+    (
+        "select o.id, c.id from customer c right join customer_order o on o.customer_id = c.id order by o.id desc "
+        "limit 20 offset 40"
+    ),
 ]
 
 

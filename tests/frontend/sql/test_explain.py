@@ -67,7 +67,10 @@ PLANS = [
     ),
     (
         "select a.x from loose a left join loose b on a.x = b.y",
-        "Hash Left Join\n  Hash Cond: (a.x = b.y)\n  ->  Seq Scan on loose a\n  ->  Hash\n        ->  Seq Scan on loose b",
+        (
+            "Hash Left Join\n  Hash Cond: (a.x = b.y)\n  ->  Seq Scan on loose a\n  ->  Hash\n        ->  Seq Scan on "
+            "loose b"
+        ),
     ),
     ("select x, count(*) from loose group by x", "HashAggregate\n  Group Key: x\n  ->  Seq Scan on loose"),
     ("select 1", "Result"),
@@ -77,7 +80,10 @@ PLANS = [
     ),
     (
         "select max(k) from big",
-        "Aggregate\n  ->  Limit\n        ->  Index Scan Backward using big_k on big\n              Index Cond: (k IS NOT NULL)",
+        (
+            "Aggregate\n  ->  Limit\n        ->  Index Scan Backward using big_k on big\n              Index Cond: (k "
+            "IS NOT NULL)"
+        ),
     ),
     (
         "select id from emp where id = 1 or id = 3",
@@ -111,15 +117,25 @@ PLANS = [
     ("select b from pair where b = 'x'", "Seq Scan on pair\n  Filter: (b = 'x'::text)"),
     (
         "select k from pair p join big b on b.id = p.a where p.a = 1 and p.b = 'x'",
-        "Nested Loop\n  ->  Index Scan using pair_pkey on pair p\n        Index Cond: ((a = 1) AND (b = 'x'::text))\n  ->  Index Scan using big_pkey on big b\n        Index Cond: (id = 1)\n        Filter: (id = p.a)",
+        (
+            "Nested Loop\n  ->  Index Scan using pair_pkey on pair p\n        Index Cond: ((a = 1) AND (b = "
+            "'x'::text))\n  ->  Index Scan using big_pkey on big b\n        Index Cond: (id = 1)\n        Filter: (id "
+            "= p.a)"
+        ),
     ),
     (
         "select * from (select dept_id, count(*) c from emp group by dept_id) s where dept_id = 1 and c > 2",
-        "HashAggregate\n  Group Key: dept_id\n  Filter: (count(*) > 2)\n  ->  Index Scan using emp_dept on emp\n        Index Cond: (dept_id = 1)",
+        (
+            "HashAggregate\n  Group Key: dept_id\n  Filter: (count(*) > 2)\n  ->  Index Scan using emp_dept on emp\n   "
+            "     Index Cond: (dept_id = 1)"
+        ),
     ),
     (
         "select id from emp e where exists (select 1 from dept d where d.budget = e.salary and d.budget > 5)",
-        "Hash Semi Join\n  Hash Cond: (e.salary = d.budget)\n  ->  Seq Scan on emp e\n  ->  Hash\n        ->  Seq Scan on dept d\n              Filter: (budget > '5'::numeric)",
+        (
+            "Hash Semi Join\n  Hash Cond: (e.salary = d.budget)\n  ->  Seq Scan on emp e\n  ->  Hash\n        ->  Seq "
+            "Scan on dept d\n              Filter: (budget > '5'::numeric)"
+        ),
     ),
     (  # each employee has at most one department, so either join order is valid
         "select id from emp e where exists (select 1 from dept d where d.id = e.dept_id and d.budget > 5)",
@@ -128,11 +144,17 @@ PLANS = [
     ),
     (
         "select e.id from emp e left join dept d on d.id = e.dept_id where d.name = 'x'",
-        "Nested Loop\n  ->  Index Scan using dept_name_key on dept d\n        Index Cond: (name = 'x'::text)\n  ->  Index Scan using emp_dept on emp e\n        Index Cond: (dept_id = d.id)",
+        (
+            "Nested Loop\n  ->  Index Scan using dept_name_key on dept d\n        Index Cond: (name = 'x'::text)\n  -> "
+            " Index Scan using emp_dept on emp e\n        Index Cond: (dept_id = d.id)"
+        ),
     ),
     (
         "select q.id from (select id, k from big union all select id, salary from emp) q where q.id = 5",
-        "Append\n  ->  Index Scan using big_pkey on big\n        Index Cond: (id = 5)\n  ->  Index Scan using emp_pkey on emp\n        Index Cond: (id = 5)",
+        (
+            "Append\n  ->  Index Scan using big_pkey on big\n        Index Cond: (id = 5)\n  ->  Index Scan using "
+            "emp_pkey on emp\n        Index Cond: (id = 5)"
+        ),
     ),
     (
         "with q as (select id, k from big) select * from q where id = 7",
@@ -140,11 +162,15 @@ PLANS = [
     ),
     (
         "select x from loose where z = (select max(v) from big)",
-        "Seq Scan on loose\n  Filter: (z = $0)\n  InitPlan 1 (returns $0)\n    ->  Aggregate\n          ->  Seq Scan on big",
+        (
+            "Seq Scan on loose\n  Filter: (z = $0)\n  InitPlan 1 (returns $0)\n    ->  Aggregate\n          ->  Seq "
+            "Scan on big"
+        ),
     ),
     (
         "select d.name, (select count(*) from loose where z = d.name and y > 0) from dept d",
-        "Seq Scan on dept d\n  SubPlan 1\n    ->  Aggregate\n          ->  Hash Lookup\n                Hash Cond: (z = d.name)\n"
+        "Seq Scan on dept d\n  SubPlan 1\n    ->  Aggregate\n          ->  Hash Lookup\n                Hash Cond: (z "
+        "= d.name)\n"
         "                ->  Seq Scan on loose\n                      Filter: (y > 0)",
     ),
     (
@@ -157,7 +183,11 @@ PLANS = [
     ),
     (
         "select count(*) from emp e, big b, dept d where e.dept_id = d.id and b.id = e.salary",
-        "Aggregate\n  ->  Nested Loop\n        ->  Hash Join\n              Hash Cond: (e.dept_id = d.id)\n              ->  Seq Scan on emp e\n              ->  Hash\n                    ->  Seq Scan on dept d\n        ->  Index Scan using big_pkey on big b\n              Index Cond: (id = e.salary)",
+        (
+            "Aggregate\n  ->  Nested Loop\n        ->  Hash Join\n              Hash Cond: (e.dept_id = d.id)\n        "
+            "      ->  Seq Scan on emp e\n              ->  Hash\n                    ->  Seq Scan on dept d\n        "
+            "->  Index Scan using big_pkey on big b\n              Index Cond: (id = e.salary)"
+        ),
     ),
 ]
 
@@ -191,7 +221,10 @@ def test_plan(engine: Engine, sql: str, expected: str) -> None:
         "select e.id from emp e join dept d on d.id = e.dept_id where e.salary > 100",
         "select 1 limit 1",
         "select id from emp where salary = 100 order by id limit 1",
-        "select id, (select name from dept d where d.id = dept_id limit 1) from emp order by name desc limit 3 offset 1",
+        (
+            "select id, (select name from dept d where d.id = dept_id limit 1) from emp order by name desc limit 3 "
+            "offset 1"
+        ),
     ],
 )
 def test_analyze_counts_rows(engine: Engine, sql: str) -> None:

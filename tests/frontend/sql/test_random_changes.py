@@ -62,7 +62,10 @@ def statement(chance: random.Random) -> str:
     return chance.choice(
         [
             f"insert into k values ({number()}, {number()}, {number()}, '{chance.choice('abmxyz')}') returning *",
-            f"insert into k select x, x + 1, x % 3, 'q' from generate_series({number()}, {number()}) x on conflict do nothing",
+            (
+                f"insert into k select x, x + 1, x % 3, 'q' from generate_series({number()}, {number()}) x on conflict "
+                "do nothing"
+            ),
             f"insert into k values ({number()}, {number()}, {number()}, 'z') on conflict (id) do update"
             " set b = excluded.b + 1, a = k.a + 20 returning id, b",
             f"insert into k values ({number()}, {number()}, {number()}, 'z') on conflict (a) do update"

@@ -32,7 +32,10 @@ create index q_b on q (b desc);
 create table w (a int, b int, s text, primary key (a, b));
 """
 DATA = [
-    "insert into r select i, nullif(i % 5, 0), nullif(i % 3, 1), nullif('s' || i % 4, 's2') from generate_series(1, 30) i",
+    (
+        "insert into r select i, nullif(i % 5, 0), nullif(i % 3, 1), nullif('s' || i % 4, 's2') from "
+        "generate_series(1, 30) i"
+    ),
     "insert into q select i, nullif(i % 7, 3), i % 4, nullif('s' || i, 's5') from generate_series(1, 20) i",
     "insert into w select i % 6, i, case when i % 2 = 0 then 's' || i % 3 end from generate_series(1, 24) i",
 ]
@@ -144,7 +147,10 @@ def select(draw: st.DrawFn) -> str:
     one, two = draw(columns(aliases)), draw(columns(aliases))
     if shape == 0:
         having = f" having count(*) > {draw(st.integers(0, 4))}" if draw(st.booleans()) else ""
-        return f"select {one}, count(*), sum({two}), min({two}), count(distinct {two}) from {text}{where} group by {one}{having}"
+        return (
+            f"select {one}, count(*), sum({two}), min({two}), count(distinct {two}) from {text}{where} group by "
+            f"{one}{having}"
+        )
     if shape == 1:
         return f"select distinct {one}, {two} from {text}{where}"
     if shape == 2:

@@ -67,8 +67,14 @@ STATEMENTS = (
     "select c from t intersect all select c from u",
     "select c from t except select c from u",
     "select c, rank() over (order by c), lag(n) over (partition by n % 5 order by c, n) from t",
-    "select n, sum(n) over w, count(c) over w, dense_rank() over w, row_number() over w from t window w as (partition by n % 3 order by c)",
-    "select n, max(n) over (order by c rows unbounded preceding), string_agg(n::text, ',') filter (where n < 30) over (partition by c) from t",
+    (
+        "select n, sum(n) over w, count(c) over w, dense_rank() over w, row_number() over w from t window w as "
+        "(partition by n % 3 order by c)"
+    ),
+    (
+        "select n, max(n) over (order by c rows unbounded preceding), string_agg(n::text, ',') filter (where n < 30) "
+        "over (partition by c) from t"
+    ),
     "select x.c, y.n from t x, u y where x.n < y.n and y.n < 20",
     "select t.n, u.n from t left join u on t.n > u.n + 300",
     "select array(select c from t), n from u where n < 10",
@@ -138,8 +144,14 @@ def run(engine: Engine, sql: str, work_bytes_max: int) -> Any:
 def test_spilling_does_not_change_results(engine: Engine, opened: list[TemporaryFile], kind: str) -> None:
     chance = random.Random(f"{kind} 3")
     factor, modulus, missing = chance.randrange(1, 999), chance.randrange(50, 400), chance.randrange(5, 30)
-    values = f"select n, case when n % {missing} > 0 then {TYPES[kind]} end c from (select i * {factor}::int8 % {{}} n from generate_series(1, {ROWS}) i) s"
-    tables = f"with t as materialized ({values.format(modulus)}), u as materialized ({values.format(modulus + 40)} where n % 3 = 0) "
+    values = (
+        f"select n, case when n % {missing} > 0 then {TYPES[kind]} end c from (select i * {factor}::int8 % {{}} n from "
+        f"generate_series(1, {ROWS}) i) s"
+    )
+    tables = (
+        f"with t as materialized ({values.format(modulus)}), u as materialized ({values.format(modulus + 40)} where n "
+        "% 3 = 0) "
+    )
     for sql in chance.sample(STATEMENTS, 4):
         text = tables + sql
         expected = run(engine, text, WORK_BYTES_MAX)

@@ -140,17 +140,22 @@ def test_pushed_down_conditions_do_not_change_results(connection: Connection) ->
     """The results are compared with the same conditions on an ordinary table that holds all rows."""
     connection.execute("drop table if exists everything, moments")
     connection.execute(
-        'create table everything as select position, lsn, committed_at, schema, "table", operation, key from sys.journal'
+        'create table everything as select position, lsn, committed_at, schema, "table", operation, key from '
+        "sys.journal"
     )
     connection.execute(
-        "create table moments as select position, min(committed_at) as at, min(lsn) as lsn from everything group by position"
+        "create table moments as select position, min(committed_at) as at, min(lsn) as lsn from everything group by "
+        "position"
     )
     last = rows(connection, "select max(position) from moments")[0][0]
     draw = random.Random(7)
     for _ in range(40):
         low, high = sorted([draw.randint(1, last), draw.randint(1, last)])
         chosen = " and ".join(draw.sample(CONDITIONS, draw.randint(1, 3))).format(low, high)
-        counted = f"select count(*), min(lsn), max(lsn), count(key), max(key ->> 'id') from {{}} where position <= {last} and {chosen}"
+        counted = (
+            f"select count(*), min(lsn), max(lsn), count(key), max(key ->> 'id') from {{}} where position <= {last} "
+            f"and {chosen}"
+        )
         assert rows(connection, counted.format("sys.journal")) == rows(connection, counted.format("everything")), chosen
         latest = f"select position from {{}} where position <= {last} and {chosen} order by position desc limit 3"
         assert rows(connection, latest.format("sys.journal")) == rows(connection, latest.format("everything")), chosen
@@ -198,14 +203,20 @@ def test_privileges_restrict_visible_tables_and_columns(node: Server, connection
     assert rows(connection, 'select distinct "table" from sys.journal order by 1') == [("accounts",), ("customers",)]
     assert rows(
         connection,
-        "select key, before, after from sys.journal where \"table\" = 'customers' and operation = 'update' order by position limit 1",
+        (
+            "select key, before, after from sys.journal where \"table\" = 'customers' and operation = 'update' order "
+            "by position limit 1"
+        ),
     ) == [({"id": 4}, {"id": 4, "holder": "carol"}, {"id": 4, "holder": "Carol"})]
     connection.execute("reset role")
     connection.execute("revoke select (id) on customers from auditor")
     connection.execute("set role auditor")
     assert rows(
         connection,
-        "select key, after from sys.journal where \"table\" = 'customers' and operation = 'update' order by position limit 1",
+        (
+            "select key, after from sys.journal where \"table\" = 'customers' and operation = 'update' order by "
+            "position limit 1"
+        ),
     ) == [(None, {"holder": "Carol"})]
     connection.execute("reset role")
     connection.execute("set role everybody")
@@ -229,7 +240,10 @@ def test_conflicts(node: Server, connection: Connection) -> None:
         with pytest.raises(errors.SerializationFailure):
             loser.execute("commit")
         won = rows(winner, "select max(txid) from sys.journal where \"table\" = 'hot' and operation = 'update'")[0][0]
-    query = 'select kind, isolation, "table", key, txid, username, application, winner_txid, winner_username, winner_application from sys.conflicts where txid = %s'
+    query = (
+        'select kind, isolation, "table", key, txid, username, application, winner_txid, winner_username, '
+        "winner_application from sys.conflicts where txid = %s"
+    )
     expected = ("row", "repeatable read", "hot", {"id": 1}, txid, "postgres", "slow", won, "postgres", "fast")
     assert rows(connection, query, txid) == [expected]
     connection.execute("set role watcher")

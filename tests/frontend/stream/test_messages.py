@@ -59,10 +59,14 @@ def _run(connection: psycopg.Connection[Any]) -> None:
         "select set_config('boreal.metadata', '{\"made\": \"' || 'here' || '\"}', false)",
         "insert into t select g, repeat('x', 1000) from generate_series(1000, 3000) g",
         "set boreal.metadata = ''",
-        "begin; insert into t values (5, 'messages'); notify nobody, 'nothing'; select pg_logical_emit_message(true, 'a', 'first');"
+        "begin; insert into t values (5, 'messages'); notify nobody, 'nothing'; select pg_logical_emit_message(true, "
+        "'a', 'first');"
         " savepoint s; select pg_logical_emit_message(true, 'a', 'undone'); rollback to s;"
         " select pg_logical_emit_message(true, 'b', '\\x00ff'::bytea); commit",
-        "begin; select pg_logical_emit_message(true, 'a', 'undone'); select pg_logical_emit_message(false, 'now', 'stays'); rollback",
+        (
+            "begin; select pg_logical_emit_message(true, 'a', 'undone'); select pg_logical_emit_message(false, 'now', "
+            "'stays'); rollback"
+        ),
         "begin read only; select pg_logical_emit_message(true, 'read only', 'as well'); commit",
         "select pg_logical_emit_message(true, 'rows', g::text) from generate_series(1, 5) g",
         "set application_name = 'billing'",

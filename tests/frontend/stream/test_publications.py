@@ -202,7 +202,10 @@ def test_rows_as_pgoutput_sends_them(publisher: psycopg.Connection[Any], catalog
             publisher.execute(*statement(change))
     for names in SETS:
         sent = publisher.execute(
-            "SELECT data FROM pg_logical_slot_peek_binary_changes('published', NULL, NULL, 'proto_version', '1', 'publication_names', %s)",
+            (
+                "SELECT data FROM pg_logical_slot_peek_binary_changes('published', NULL, NULL, 'proto_version', '1', "
+                "'publication_names', %s)"
+            ),
             [",".join(names)],
         ).fetchall()
         theirs = list(decode([data for (data,) in sent]))
@@ -212,7 +215,8 @@ def test_rows_as_pgoutput_sends_them(publisher: psycopg.Connection[Any], catalog
         assert bool(ours) == (names != ["nothing"])
     with pytest.raises(psycopg.errors.FeatureNotSupported) as refused:
         publisher.execute(
-            "SELECT data FROM pg_logical_slot_peek_binary_changes('published', NULL, NULL, 'proto_version', '1', 'publication_names', 'pair,listed')"
+            "SELECT data FROM pg_logical_slot_peek_binary_changes('published', NULL, NULL, 'proto_version', '1', "
+            "'publication_names', 'pair,listed')"
         )
     with pytest.raises(SqlError) as ours_refused:
         Publications(catalog, ["pair", "listed"]).table(tables["narrow"])

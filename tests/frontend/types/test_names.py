@@ -46,7 +46,8 @@ REFUSED: dict[str, tuple[str, list[str]]] = {
 def test_format_type_matches_postgresql(oracle: Oracle) -> None:
     with psycopg.connect(oracle.dsn) as connection:
         rows = connection.execute(
-            "select oid, format_type(oid, null), format_type(oid, -1) from pg_type where typnamespace = 'pg_catalog'::regnamespace"
+            "select oid, format_type(oid, null), format_type(oid, -1) from pg_type where typnamespace = "
+            "'pg_catalog'::regnamespace"
         ).fetchall()
     facts = type_facts()
     known = [row for row in rows if row[0] in facts and (facts[row[0]].element or row[0]) in facts]

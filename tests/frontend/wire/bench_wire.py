@@ -122,7 +122,8 @@ async def over_loopback() -> None:
                 count = await loop.run_in_executor(pool, drive, port, data, depth, client_count, 2.0)
             used = time.process_time() - started
             print(
-                f"{name}, loopback, {client_count} clients, depth {depth}: {count / 2:,.0f}/s, {count / used:,.0f} per second of server CPU"
+                f"{name}, loopback, {client_count} clients, depth {depth}: {count / 2:,.0f}/s, {count / used:,.0f} "
+                "per second of server CPU"
             )
     await listener.drain(1)
 

@@ -131,7 +131,8 @@ def test_implicit_and_assignment_casts(connection: psycopg.Connection[Any]) -> N
         name = target.replace('"', "").replace("[]", "_array")
         implicit.append(f"select pg_temp.take_{name}(null::{source})")
         assigned.append(
-            f"with x as (select 1) select 1 from (select null::{source}) s where false; insert into into_{name} select null::{source}"
+            f"with x as (select 1) select 1 from (select null::{source}) s where false; insert into into_{name} "
+            f"select null::{source}"
         )
     accepted = [outcome == "1" for outcome in attempt(connection, implicit)]
     report = [
@@ -139,7 +140,9 @@ def test_implicit_and_assignment_casts(connection: psycopg.Connection[Any]) -> N
         for (source, target), expected in zip(pairs, accepted, strict=True)
         if (find_cast(type_by_name(source).oid, type_by_name(target).oid, "implicit") is not None) != expected
     ]
-    outcomes = attempt(connection, [f"insert into into_{target.replace(chr(34), '').replace('[]', '_array')} select null::{source} returning 1" for source, target in pairs])  # fmt: skip
+    outcomes = attempt(connection, [(
+        f"insert into into_{target.replace(chr(34), '').replace('[]', '_array')} select null::{source} returning 1"
+    ) for source, target in pairs])  # fmt: skip
     report += [
         f"{source} -> {target}: assignment {outcome}"
         for (source, target), outcome in zip(pairs, outcomes, strict=True)

@@ -201,12 +201,18 @@ def _of_rows(proc: Proc, over: str = "") -> str:
     names = [f"c{number}" for number in range(len(columns))]
     source = f"(values {rows}) as given({', '.join(['n', *names])})"
     if over:
-        return f"(select string_agg(made, '; ' order by n) from (select n, ({proc.name}({', '.join(names)}) over {over})::text as made from {source}) as each)"
+        return (
+            f"(select string_agg(made, '; ' order by n) from (select n, ({proc.name}({', '.join(names)}) over "
+            f"{over})::text as made from {source}) as each)"
+        )
     facts = procs.aggregate_by_oid(proc.oid)
     if facts.kind == "n":
         return f"(select {proc.name}({', '.join(names) or '*'}{' order by n' if names else ''}) from {source})"
     direct = [VALUES[procs.type_name(oid)][0] for oid in proc.argument_types[: facts.direct_argument_count]]
-    return f"(select {proc.name}({', '.join(direct)}) within group (order by {', '.join(names[len(direct) :] or ['n'])}) from {source})"
+    return (
+        f"(select {proc.name}({', '.join(direct)}) within group (order by {', '.join(names[len(direct) :] or ['n'])}) "
+        f"from {source})"
+    )
 
 
 def calls() -> Iterator[str]:

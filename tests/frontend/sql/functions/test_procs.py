@@ -25,7 +25,8 @@ def test_procs_match_postgresql(oracle: Oracle) -> None:
         facts = {
             row[0]: row[1:]
             for row in connection.execute(
-                "select oid::int8, proname, prokind, proisstrict, proretset, prorettype::int8, proargtypes::oid[]::int8[]"
+                "select oid::int8, proname, prokind, proisstrict, proretset, prorettype::int8, "
+                "proargtypes::oid[]::int8[]"
                 " from pg_proc where pronamespace = 'pg_catalog'::regnamespace"
             )
         }

@@ -118,5 +118,6 @@ def test_callback_after_disconnect_or_timeout_is_ignored(served: Served, roles: 
 
 def served_connection(served: Served, user: str) -> psycopg.Connection[tuple[object, ...]]:
     return psycopg.connect(
-        f"host=127.0.0.1 port={served.port} user={user} password=pass dbname=postgres gssencmode=disable sslmode=disable"
+        f"host=127.0.0.1 port={served.port} user={user} password=pass dbname=postgres gssencmode=disable "
+        "sslmode=disable"
     )
