@@ -49,11 +49,11 @@ class Side:
 
     def __init__(self, target: Target) -> None:
         self.target = target
-        self._sessions = {True: connect(target, values_in_text=True), False: connect(target, values_in_text=False)}
+        self.sessions = {True: connect(target, values_in_text=True), False: connect(target, values_in_text=False)}
 
     def session(self, query: Query) -> Connection:
         """Return the connection that sends parameters the way the query's ORM does."""
-        return self._sessions[query.mapper == "django"]
+        return self.sessions[query.mapper == "django"]
 
     def answer(self, query: Query) -> list[str]:
         """Run the query and return its rows as sorted strings, so that both servers' results can be compared."""

@@ -1,0 +1,199 @@
+"""Measures what each optimization gains, by running a workload on a node with its switch off and on one with it on.
+
+    python -m loadtest.switches                       measure all, and write docs/reference/optimization-gains.md
+    python -m loadtest.switches row_cache row_hints   measure these switches and only print the results
+    python -m loadtest.switches --standard row_hints  run the standard benchmarks with all named switches off together
+    python -m loadtest.switches --directory DIR       keep the loaded data in DIR and reuse it in the next run
+
+The nodes run a commit (HEAD, unless `--commit` names another), not the working tree. Each starts on a copy of one data
+directory. Every switch gets its own node, because most workloads depend on several optimizations.
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from loadtest.applications import Side
+from loadtest.builds import ROOT, checkout, start_command, wait_until_idle
+from loadtest.compare import boreal_server
+from loadtest.cpu_time import cpu_time_seconds
+from loadtest.datasets import connect, loaded_servers
+from loadtest.single_node import memory_bytes
+from loadtest.switches.workloads import DATA_SET, STANDARD, WORKLOADS, Workload, load
+
+PAGE = ROOT / "docs" / "reference" / "optimization-gains.md"
+ROUND_SECONDS = 0.1
+"""CPU time for which one node repeats the operation before the other node takes its turn."""
+WARM_UP_ROUNDS = 2
+ROUNDS_MIN, ROUNDS_MAX = 2, 9
+CLEAR_RATIO = 1.5
+"""A measurement ends after `ROUNDS_MIN` rounds if no round has a smaller ratio than this."""
+SAMPLE_SECONDS = 0.005
+
+HEADER = """\
+# What each optimization gains
+
+`python -m loadtest.switches` wrote this page for commit {commit}.
+
+Each [optimization](optimizations.md) has a workload of the kind that it exists for. The workload runs alternately on a
+node with the switch off and on a node with all switches on. The figures are medians of up to {rounds} rounds, per
+operation; a pgbench run is one operation. They are the CPU time of the node and its forked workers, unless the workload
+names another measure. The data is {data}.
+
+A ratio says what one optimization gains on one workload, not how much faster an application becomes. An optimization
+that stays below 1.1 here and on the standard benchmarks (`--standard`) should be deleted.
+
+| switch | workload | off | on | off / on |
+| --- | --- | ---: | ---: | ---: |
+"""
+
+
+class Result(NamedTuple):
+    """The medians of a workload's measure with a switch off and on, and the median of the rounds' ratios."""
+
+    workload: Workload
+    off: float
+    on: float
+    ratio: float
+
+    def row(self, switch: str) -> str:
+        """Format the result as a row of a Markdown table."""
+        description, _, _, measure = self.workload
+        unit = "MB" if measure == "peak memory" else "ms"
+        note = "" if measure == "CPU time" else f" ({measure})"
+        off, on, ratio = (f"{each:,.{2 if each < 10 else 0}f}" for each in self[1:])
+        return f"| `{switch}` | {description}{note} | {off} {unit} | {on} {unit} | {ratio} |"
+
+
+@contextmanager
+def node(tree: Path, data: Path, off: Sequence[str]) -> Iterator[Side]:
+    """Run the source tree `tree` on a copy of the data directory, with the switches `off` disabled."""
+    with tempfile.TemporaryDirectory(prefix="boreal-switches-") as copy:
+        subprocess.run(["cp", "-a", "--sparse=always", f"{data}/.", copy], check=True)
+        with boreal_server(start_command(tree), {"BOREAL_OPTIMIZATIONS_OFF": ",".join(off)}, Path(copy)) as target:
+            side = Side(target)
+            with side.sessions[True], side.sessions[False]:
+                yield side
+
+
+def cpu_time_ms(side: Side, workload: Workload, chance: Random) -> float:
+    """Repeat the operation for about `ROUND_SECONDS` of CPU time, and return the mean CPU time of one."""
+    before, count, used = cpu_time_seconds(side.target.process), 0, 0.0
+    while used < ROUND_SECONDS:
+        for _ in range(more := count // 2 + 1):  # reading the CPU time takes longer than a short statement
+            workload.operation(side, chance)
+        count += more
+        used = cpu_time_seconds(side.target.process) - before
+    return used * 1000 / count
+
+
+def _highest(sample: Callable[[], float], side: Side, workload: Workload, chance: Random) -> float:
+    """Run the operation once, and return the highest value that `sample` had in the meantime."""
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(workload.operation, side, chance)
+        highest = sample()
+        while not running.done():
+            time.sleep(SAMPLE_SECONDS)
+            highest = max(highest, sample())
+        running.result()
+    return highest
+
+
+def peak_memory_mb(side: Side, workload: Workload, chance: Random) -> float:
+    """Return the highest resident memory, without mapped files, of the node or a worker during the operation."""
+    process = side.target.process
+
+    def largest() -> float:
+        sizes = [memory_bytes(process, "RssAnon")]
+        for worker in Path(f"/proc/{process}/task/{process}/children").read_text().split():
+            with suppress(OSError, RuntimeError):  # the worker has just exited
+                sizes.append(memory_bytes(int(worker), "RssAnon"))
+        return max(sizes) / 1e6
+
+    return _highest(largest, side, workload, chance)
+
+
+def longest_wait_ms(side: Side, workload: Workload, chance: Random) -> float:
+    """Return the highest latency of `SELECT 1` in another session while the operation runs."""
+    with connect(side.target) as other:
+
+        def latency() -> float:
+            began = time.perf_counter()
+            other.execute("SELECT 1")
+            return (time.perf_counter() - began) * 1000
+
+        return _highest(latency, side, workload, chance)
+
+
+MEASURES = {"CPU time": cpu_time_ms, "peak memory": peak_memory_mb, "longest wait of another session": longest_wait_ms}
+
+
+def compare(workload: Workload, off: Side, on: Side) -> Result:
+    """Run a workload alternately on both nodes."""
+    measure = MEASURES[workload.measure]
+    for side in (off, on):
+        side.sessions[False].execute("RESET search_path")
+        for statement in filter(None, workload.setup.split(";")):
+            side.sessions[False].execute(statement.encode())
+    rounds: list[tuple[float, float]] = []
+    for number in range(-WARM_UP_ROUNDS, ROUNDS_MAX):
+        found = {side: measure(side, workload, Random(number)) for side in ((off, on) if number % 2 else (on, off))}
+        if number >= 0:
+            rounds.append((found[off], found[on]))
+        if len(rounds) >= ROUNDS_MIN and all(slow > CLEAR_RATIO * fast for slow, fast in rounds):
+            break
+    medians = [statistics.median(each) for each in zip(*rounds, strict=True)]
+    return Result(workload, medians[0], medians[1], statistics.median(slow / fast for slow, fast in rounds))
+
+
+def table_rows(tree: Path, data: Path, names: Sequence[str], *, standard: bool) -> Iterator[str]:
+    """Measure the named switches, and yield one table row for each workload."""
+    if standard:
+        with node(tree, data, names) as off, node(tree, data, ()) as on:
+            for workload in STANDARD:
+                yield compare(workload, off, on).row(",".join(names))
+        return
+    for name in names:
+        with node(tree, data, [name]) as off, node(tree, data, ()) as on:
+            yield compare(WORKLOADS[name], off, on).row(name)
+
+
+def main() -> None:
+    """Run the benchmark from the command line."""
+    parser = argparse.ArgumentParser(prog="python -m loadtest.switches", description="what each optimization gains")
+    parser.add_argument("names", nargs="*", metavar="NAME", help="switches to measure (default: all)")
+    parser.add_argument("--standard", action="store_true", help="run the standard benchmarks with these switches off")
+    parser.add_argument("--commit", default="HEAD", help="the commit that the nodes run")
+    parser.add_argument("--directory", type=Path, help="keep the loaded data here and reuse it in the next run")
+    arguments = parser.parse_args()
+    if unknown := [name for name in arguments.names if name not in WORKLOADS]:
+        parser.error(f"unknown switch {unknown[0]!r}; use any of {', '.join(WORKLOADS)}")
+    if arguments.standard and not arguments.names:
+        parser.error("--standard needs the names of the switches to turn off")
+    rows = []
+    with ExitStack() as stack:
+        tree = stack.enter_context(checkout(arguments.commit))
+        describe = ["git", "-C", str(ROOT), "rev-parse", "--short", arguments.commit]
+        commit = subprocess.run(describe, capture_output=True, text=True, check=True).stdout.strip()
+        directory = arguments.directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="boreal-")))
+        with loaded_servers(DATA_SET, load, directory, boreal_alone=True) as (loader,):
+            wait_until_idle(loader)
+        for row in table_rows(tree, directory / "boreal", arguments.names or [*WORKLOADS], standard=arguments.standard):
+            rows.append(row)
+            print(row, flush=True)
+    if not arguments.names:
+        PAGE.write_text(HEADER.format(commit=commit, rounds=ROUNDS_MAX, data=DATA_SET) + "\n".join(rows) + "\n", "utf-8")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,348 @@
+"""The data set, and for each optimization switch a workload of the kind that the optimization exists for.
+
+A workload is one operation that an application could send, at an ordinary size. The operation takes its values from a
+random generator, so that repeating it resembles many requests.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from random import Random
+from typing import Literal, NamedTuple
+
+from loadtest import shop, tpch
+from loadtest.application_queries import QUERIES, Query
+from loadtest.applications import Side
+from loadtest.compare import SCRIPTS, run
+from loadtest.datasets import Connection, connect
+from loadtest.tpch_queries import TPCH_QUERIES, text
+
+TPCH_SCALE = 0.02
+ACCOUNTS = 200_000
+DATA_SET = f"a shop with {shop.ORDERS:,} orders, TPC-H at scale {TPCH_SCALE} and pgbench with {ACCOUNTS:,} accounts"
+
+_MORE_TABLES = f"""
+CREATE TABLE article (id bigint PRIMARY KEY, title text NOT NULL, tags int[] NOT NULL, day date NOT NULL, score int);
+INSERT INTO article SELECT i, 'Title ' || i, ARRAY[i % 500, 500 + i % 37], date '2022-01-01' + i / 20, i * 7919 % 1000
+    FROM generate_series(1, 20000) i;
+CREATE INDEX ON article USING gin (tags);
+CREATE INDEX ON article (day, id);
+CREATE INDEX ON article (title);
+CREATE INDEX ON article (score) WHERE score > 900;
+CREATE TABLE pgbench_branches (bid int NOT NULL, bbalance int, filler char(88));
+CREATE TABLE pgbench_tellers (tid int NOT NULL, bid int, tbalance int, filler char(84));
+CREATE TABLE pgbench_accounts (aid int NOT NULL, bid int, abalance int, filler char(84));
+CREATE TABLE pgbench_history (tid int, bid int, aid int, delta int, mtime timestamp, filler char(22));
+INSERT INTO pgbench_branches SELECT i, 0 FROM generate_series(1, {ACCOUNTS // 100_000}) i;
+INSERT INTO pgbench_tellers SELECT i, 1 + (i - 1) / 10, 0 FROM generate_series(1, {ACCOUNTS // 10_000}) i;
+INSERT INTO pgbench_accounts SELECT i, 1 + (i - 1) / 100000, 0, '' FROM generate_series(1, {ACCOUNTS}) i;
+ALTER TABLE pgbench_branches ADD PRIMARY KEY (bid);
+ALTER TABLE pgbench_tellers ADD PRIMARY KEY (tid);
+ALTER TABLE pgbench_accounts ADD PRIMARY KEY (aid)
+"""
+
+
+def load(connection: Connection) -> None:
+    """Create and fill all tables. Those of TPC-H are in the schema `tpch`."""
+    shop.load(connection, shop.Shop())
+    for statement in _MORE_TABLES.split(";"):
+        connection.execute(statement.encode())
+    connection.execute("CREATE SCHEMA tpch; SET search_path = tpch")
+    tpch.load(connection, TPCH_SCALE)
+
+
+Operation = Callable[[Side, Random], object]
+Measure = Literal["CPU time", "peak memory", "longest wait of another session"]
+
+
+class Workload(NamedTuple):
+    """An operation to repeat, the statements (separated by ";") that prepare it, and what is measured."""
+
+    description: str
+    operation: Operation
+    setup: str = ""
+    measure: Measure = "CPU time"
+
+
+_VALUES: dict[str, Callable[[Random], object]] = {
+    "order": lambda chance: chance.randint(1, shop.ORDERS),
+    "customer": lambda chance: chance.randint(1, 15_000),
+    "active": lambda chance: 97 * chance.randint(1, 150),  # one of the customers who are using the shop right now
+    "product": lambda chance: chance.randint(1, 5000),
+    "category": lambda chance: chance.randint(1, 100),
+    "day": lambda chance: f"2023-{chance.randint(1, 12):02}-{chance.randint(1, 28):02}",
+    "prefix": lambda chance: f"Title {chance.randint(100, 199)}",
+    "nothing": lambda _: None,
+}
+
+
+def sql(description: str, statement: str, setup: str = "", *, in_text: bool = False) -> Workload:
+    """Build a workload from a statement in which `{name}` stands for a value from `_VALUES`.
+
+    The statement is prepared, unless `in_text` has the client write the values into its text.
+    """
+    names = re.findall(r"\{(\w+)\}", statement)
+    template = re.sub(r"\{\w+\}", "%s", statement.replace("%", "%%")).encode()
+
+    def operation(side: Side, chance: Random) -> None:
+        side.sessions[in_text].execute(template, [_VALUES[name](chance) for name in names])
+
+    return Workload(description, operation, setup)
+
+
+def script(description: str, *statements: str) -> Workload:
+    """Build a workload from statements that run in separate transactions."""
+    return Workload(description, lambda side, _: [side.sessions[True].execute(each.encode()) for each in statements])
+
+
+def _application(query: Query) -> Workload:
+    return Workload(
+        f"{query.mapper}: {query.name}", lambda side, _: side.session(query).execute(query.text.encode(), query.values)
+    )
+
+
+APPLICATIONS = {query.name: _application(query) for query in QUERIES}
+TPCH = {
+    query.number: sql(f"TPC-H query {query.number}", text(query, TPCH_SCALE), "SET search_path = tpch")
+    for query in TPCH_QUERIES
+}
+
+
+def pgbench(name: str, protocol: str, transactions: int, clients: int = 8) -> Workload:
+    """Build a workload in which each pgbench client runs `transactions` transactions."""
+    options = ["-n", *SCRIPTS[name], "-M", protocol, "-c", str(clients), "-t", str(transactions), "--max-tries=100"]
+    return Workload(f"pgbench {name}, {protocol}", lambda side, _: run("pgbench", side.target, *options))
+
+
+_ITEMS = (
+    "DROP TABLE IF EXISTS item; "
+    "CREATE TABLE item (id bigint PRIMARY KEY, product_id bigint NOT NULL {}, quantity int, price numeric(10,2))"
+)
+
+
+def _copy_items(description: str, rows: int, references: str = "") -> Workload:
+    lines = "".join(f"{i}\t{1 + i * 7 % 500}\t{1 + i % 5}\t{i % 500}.25\n" for i in range(rows))
+
+    def operation(side: Side, _: Random) -> None:
+        side.sessions[True].execute("TRUNCATE item")
+        with side.sessions[True].cursor().copy("COPY item FROM STDIN") as copy:
+            copy.write(lines)
+
+    return Workload(description, operation, _ITEMS.format(references))
+
+
+def _insert_values(side: Side, chance: Random) -> None:
+    first = chance.getrandbits(48) << 10
+    rows = ", ".join(f"({first + i}, {chance.randint(1, 5000)}, 1, {chance.randint(1, 500)}.25)" for i in range(1000))
+    side.sessions[True].execute(f"INSERT INTO item VALUES {rows}".encode())
+
+
+def _new_session(side: Side, _: Random) -> None:
+    with connect(side.target) as session:
+        for query in QUERIES[6:11]:
+            session.execute(query.text.encode(), query.values)
+
+
+_COPY = _copy_items("COPY of 20,000 rows into a table with a primary key", 20_000)
+_INSERT = Workload("INSERT with 1,000 rows of literals", _insert_values, _ITEMS.format(""))
+_INDEX = script("CREATE INDEX on 30,000 rows", "CREATE INDEX made ON review (created_at)", "DROP INDEX made")
+_POINT_READ = "SELECT * FROM customer_order WHERE id = {order}"
+_REVIEWS = "CREATE TABLE copied (id bigint NOT NULL, rating int, body text)"
+_FILL = "INSERT INTO copied SELECT id, rating, body FROM review"
+
+WORKLOADS: dict[str, Workload] = {
+    # Planner rewrites
+    "constant_folding": TPCH[6],
+    "boolean_simplification": sql(
+        "optional filters, `$1 IS NULL OR …`",
+        "SELECT id FROM review WHERE ({nothing}::int IS NULL OR rating = {nothing}::int) "
+        "AND ({product}::int IS NULL OR product_id = {product})",
+    ),
+    "or_to_in_list": sql(
+        "filter of ten equalities joined by OR",
+        "SELECT count(*) FROM review WHERE " + " OR ".join(f"customer_id % 100 = {7 * i}" for i in range(10)),
+    ),
+    "or_factoring": sql(
+        "OR whose arms repeat the join condition",
+        "SELECT count(*) FROM product p, category c WHERE (c.id = p.category_id AND c.parent_id = 1 AND p.stock < 9) "
+        "OR (c.id = p.category_id AND c.parent_id = 2 AND p.stock < 99) OR (c.id = p.category_id AND p.price > 490)",
+    ),
+    "date_comparisons": TPCH[6],
+    "cte_inlining": sql(
+        "WITH query filtered by its user",
+        "WITH good AS (SELECT * FROM review WHERE rating > 3) SELECT * FROM good WHERE product_id = {product}",
+    ),
+    "filter_pushdown": APPLICATIONS["products of a category by slug"],
+    "subquery_joins": sql(
+        "IN with a selective subquery",
+        "SELECT * FROM product WHERE id IN (SELECT product_id FROM review WHERE customer_id = {customer})",
+    ),
+    "anti_joins": sql(
+        "customers without an order, by LEFT JOIN … IS NULL",
+        "SELECT c.id FROM customer c LEFT JOIN customer_order o ON o.customer_id = c.id "
+        "WHERE o.id IS NULL AND c.id <= 500",
+    ),
+    "outer_join_reduction": APPLICATIONS["findMany, by a relation's field"],
+    "implied_conditions": sql(
+        "one customer joined with a grouped subquery",
+        "SELECT c.email, r.n FROM customer c FULL JOIN (SELECT customer_id, count(*) n FROM review GROUP BY 1) r "
+        "ON r.customer_id = c.id WHERE c.id = {customer}",
+    ),
+    "or_side_conditions": TPCH[7],
+    "transitive_equalities": TPCH[5],
+    "limit_pushdown": sql(
+        "page of a view with a computed column",
+        "SELECT * FROM (SELECT id, (SELECT avg(rating) FROM review WHERE product_id = p.id) "
+        "FROM (SELECT id FROM product ORDER BY id) p) q LIMIT 20 OFFSET 200",
+    ),
+    "negation_pushdown": sql("Django's exclude() on a key", "SELECT * FROM review WHERE NOT (id <= 29980)"),
+    "one_time_filters": sql(
+        "report guarded by a setting",
+        "SELECT count(*) FROM review WHERE rating = 1 AND current_setting('application_name') = 'admin'",
+    ),
+    "early_stop": sql(
+        "first page of numbered rows", "SELECT * FROM (SELECT id, row_number() OVER (ORDER BY id) FROM review) q LIMIT 20"
+    ),
+    "repeated_limits": sql(
+        "newest rows of a UNION ALL", "SELECT id FROM review UNION ALL SELECT id FROM article ORDER BY 1 DESC LIMIT 20"
+    ),
+    # Access paths
+    "primary_key_scans": sql("one order by its key", _POINT_READ),
+    "index_scans": APPLICATIONS["average rating of a product"],
+    "list_scans": APPLICATIONS["include, one statement for each table"],
+    "prefix_scans": sql("LIKE with a fixed prefix", "SELECT id FROM article WHERE title LIKE 'Title 123%'"),
+    "converted_keys": sql("LIKE with a parameter", "SELECT id FROM article WHERE title LIKE {prefix} || '%'"),
+    "compound_bounds": sql(
+        "keyset page by a row comparison",
+        "SELECT * FROM article WHERE (day, id) > ({day}::date, 0) ORDER BY day, id LIMIT 20",
+    ),
+    "implied_predicates": sql("range within a partial index", "SELECT id FROM article WHERE score > 995"),
+    "inverted_index_scans": sql("articles with a tag", "SELECT id FROM article WHERE tags @> ARRAY[{category}::int]"),
+    "or_scans": APPLICATIONS["or: two ways to be found"],
+    "ordered_scans": APPLICATIONS["findMany, newest"],
+    "incremental_sort": sql(
+        "newest articles, ties by score", "SELECT * FROM article ORDER BY day DESC, score DESC LIMIT 20"
+    ),
+    "ordered_groups": APPLICATIONS["customers with number of orders"],
+    "min_max_scans": sql("first and last day", "SELECT min(day), max(day) FROM article"),
+    "catalog_lookups": sql(
+        "columns of one table, as an ORM reads them",
+        "SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 'review'::regclass",
+    ),
+    "partial_catalogs": script(
+        "migration step: DDL, then the table's columns",
+        "ALTER TABLE category ALTER name SET DEFAULT ''",
+        "SELECT attname FROM pg_attribute WHERE attrelid = 'category'::regclass",
+    ),
+    "hash_lookups": sql(
+        "correlated count without an index",
+        "SELECT id, (SELECT count(*) FROM product WHERE stock = c.id) FROM category c",
+    ),
+    "hashed_exists": sql(
+        "EXISTS in the select list, without an index",
+        "SELECT id, EXISTS (SELECT FROM customer WHERE created_at = p.created_at) FROM product p",
+    ),
+    # Joins
+    "join_reordering": APPLICATIONS["products that a customer bought"],
+    "join_search": TPCH[7],
+    "hash_joins": sql("join without an index", "SELECT count(*) FROM category c JOIN product p ON p.stock = c.parent_id"),
+    "index_joins": APPLICATIONS["items with their products"],
+    "unique_joins": TPCH[18],
+    "lateral_flattening": sql(
+        "LATERAL subquery with a selective filter",
+        "SELECT p.name, r.rating FROM product p, LATERAL (SELECT rating FROM review "
+        "WHERE product_id = p.id AND customer_id = {customer}) r",
+    ),
+    "parameterized_subplans": APPLICATIONS["orderBy a relation's count"],
+    "deduplicated_semi_joins": sql(
+        "IN with a selective subquery",
+        "SELECT * FROM product WHERE id IN (SELECT product_id FROM order_item WHERE order_id = {order})",
+    ),
+    # Compiler and executor
+    "inline_plans": pgbench("select-only", "prepared", 500),
+    "subquery_memoization": sql(
+        "products that cost more than their category's average",
+        "SELECT count(*) FROM product p WHERE price > (SELECT avg(price) FROM product WHERE category_id = p.category_id)",
+    ),
+    "hashed_subqueries": sql(
+        "IN (SELECT …) under OR",
+        "SELECT count(*) FROM product WHERE stock = 0 OR id IN (SELECT product_id FROM review WHERE id < 500)",
+    ),
+    "hashed_lists": sql(
+        "NOT IN with 50 values",
+        f"SELECT count(*) FROM review WHERE product_id NOT IN ({', '.join(['{product}'] * 50)})",
+    ),
+    "invariant_hoisting": sql(
+        "filter on `now() - interval`", "SELECT count(*) FROM review WHERE created_at > now() - interval '30 days'"
+    ),
+    "precompiled_patterns": sql("search with LIKE '%…%'", "SELECT count(*) FROM customer WHERE email LIKE '%4711%'"),
+    "top_n_sort": sql("ten best of 20,000 rows", "SELECT * FROM article ORDER BY score DESC, title LIMIT 10"),
+    "numeric_cache": TPCH[1],
+    "spilling": sql(
+        "sort of 300,000 rows", "SELECT * FROM order_item ORDER BY price, product_id OFFSET 299990"
+    )._replace(measure="peak memory"),
+    # Writes
+    "bulk_inserts": _COPY,
+    "bulk_foreign_keys": _copy_items("COPY of 20,000 rows with a foreign key", 20_000, "REFERENCES product"),
+    "bulk_unique_checks": _COPY,
+    "narrow_updates": sql(
+        "UPDATE of a column without an index", "UPDATE product SET stock = stock + 1 WHERE category_id = {category}"
+    ),
+    "write_only_buffers": _INDEX,
+    "clustered_keys": sql(
+        "range of 100 primary keys",
+        "SELECT sum(rating) FROM (SELECT rating FROM copied WHERE id > {customer} ORDER BY id LIMIT 100) q",
+        f"{_REVIEWS}; ALTER TABLE copied ADD PRIMARY KEY (id); {_FILL}; ANALYZE copied",
+    ),
+    "late_keys": script(
+        "load of 30,000 rows, then ADD PRIMARY KEY, as in pg_restore",
+        _REVIEWS,
+        _FILL,
+        "ALTER TABLE copied ADD PRIMARY KEY (id)",
+        "DROP TABLE copied",
+    ),
+    # Storage
+    "recent_writes": pgbench("tpcb-like", "prepared", 100, clients=1),
+    "row_cache": APPLICATIONS["order list with two joins"],
+    "range_cache": sql("orders of an active customer", "SELECT * FROM customer_order WHERE customer_id = {active}"),
+    "index_pages": APPLICATIONS["orders of a week"],
+    "column_pages": TPCH[6],
+    "batched_reads": APPLICATIONS["orders of a week"],
+    "tombstone_skip": sql(
+        "job queue: take the oldest job and add one",
+        "WITH done AS (DELETE FROM job WHERE id = (SELECT min(id) FROM job)) INSERT INTO job DEFAULT VALUES",
+        "CREATE TABLE job (id bigserial PRIMARY KEY, task text); INSERT INTO job (task) SELECT '' FROM category",
+    ),
+    "row_hints": pgbench("select-only", "prepared", 2000),
+    "row_counts": APPLICATIONS["number of orders"],
+    # Sessions
+    "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
+    "plan_cache": Workload("five queries on a new connection", _new_session),
+    "plan_variants": sql(
+        "optional filter, `$1 IS NULL OR …`", "SELECT id FROM review WHERE {product}::int IS NULL OR product_id = {product}"
+    ),
+    "custom_plans": sql(
+        "report whose parameters decide the join order",
+        "SELECT count(*) FROM customer_order o JOIN order_item i ON i.order_id = o.id JOIN product p "
+        "ON p.id = i.product_id WHERE o.total > 997 + {category} % 2 AND p.price > {category} % 2",
+    ),
+    "bulk_values": _INSERT,
+    "extended_fast_path": pgbench("select-only", "prepared", 500),
+    "optimistic_execution": APPLICATIONS["does a customer have orders"],
+    "forking": sql(
+        "regular expression over a long text", "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))"
+    )._replace(measure="longest wait of another session"),
+}  # fmt: skip
+
+STANDARD = (
+    *APPLICATIONS.values(),
+    *[pgbench("select-only", protocol, 1000) for protocol in ("simple", "prepared")],
+    pgbench("simple-update", "prepared", 100),
+    pgbench("tpcb-like", "prepared", 100, clients=1),
+    _COPY,
+    _INSERT,
+    _INDEX,
+    *TPCH.values(),
+)
+"""The standard benchmarks as workloads: `loadtest.applications`, pgbench, bulk loads and TPC-H."""
