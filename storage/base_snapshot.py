@@ -24,6 +24,7 @@ from pathlib import Path
 from rocksdict import Checkpoint
 
 from journal.event import Event
+from storage.comparison import contents
 from storage.view import StorageView
 
 CACHE_BYTES = 8 << 20
@@ -99,7 +100,7 @@ async def rebuild(base: Path, view: StorageView) -> None:
     shutil.rmtree(links)
     copied = open_base(copy)
     try:
-        for number, _ in enumerate(copied.contents()):
+        for number, _ in enumerate(contents(copied)):
             if number % READ_VERSIONS == 0:
                 await asyncio.sleep(READ_PAUSE_SECONDS)
     finally:

@@ -11,22 +11,13 @@ never repaired: opening a damaged or foreign directory raises CorruptData, and t
 **Write batching.** Several events are written to RocksDB together, because a batch of one row costs almost as much as a
 batch of ten. Buffered events are written soon after they exceed `_WAITING_WRITES` writes, or when a reader needs more
 than the recent versions held in memory (`storage.cache.recent_writes`). `StorageView.written_database` writes them
-before it returns
-the handle.
+before it returns the handle.
 
 A large event arrives in parts. Its rows are written part by part under its commit timestamp, which is above the
 frontier and therefore invisible, and the frontier advances with the last part. If its rows were staged before it
 committed, only its final writes remain (`publish`; see `storage.mvcc.staged_writes`).
 
-**Garbage collection.** An event that supersedes versions adds records to the garbage queue: (reserved storage id 0,
-index 1, commit timestamp, part and number) → a batch of keys. `collect` processes the queue in order. For a key
-superseded at ts, once ts is older than the retention period, it deletes all versions before ts, and the version at ts
-too if that is a tombstone. Storage ids that no table owns any more (after DROP, TRUNCATE or a rewrite) are queued in
-the same way (index 2) and deleted as a key range, as are the entries of dropped indexes (index 10).
-
-**Horizon.** `horizon` is the newest commit timestamp up to which versions may be missing. `collect` stores it (index 3)
-before it deletes anything, so it is also correct after a crash. A snapshot at or after the horizon reads exactly what
-was committed at that time; a request for an older snapshot (AS OF) must be rejected.
+Old versions are removed by `storage.mvcc.garbage`, and `storage.comparison` checks a storage view against a replay.
 
 Hot path: applying a single-row event. Guarded by tests/storage/bench_storage.py.
 """
@@ -34,10 +25,9 @@ Hot path: applying a single-row event. Guarded by tests/storage/bench_storage.py
 from __future__ import annotations
 
 import asyncio
-import heapq
 import shutil
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -52,7 +42,6 @@ from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
 from storage.catalog.history import CatalogHistory
 from storage.catalog.objects import (
     CATALOG_STORAGE_ID,
-    FIRST_USER_STORAGE_ID,
     Catalog,
     CatalogObject,
     Index,
@@ -61,16 +50,15 @@ from storage.catalog.objects import (
 )
 from storage.encoding import keys
 from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
-    DIRECT_LOAD_SUFFIX,
     SENTINEL,
     damage,
     failure,
     inverted,
     timestamp_of,
+    write_batch,
 )
-from storage.mvcc import version_archive
-from storage.mvcc.row_counts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites, record_key
+from storage.mvcc.garbage import GarbageCollector, dropped_record
+from storage.mvcc.row_counts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites
 from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, StagedWrites
 from storage.mvcc.store import VersionedStore
 
@@ -85,21 +73,12 @@ _WAITING_WRITES_MAX = 1000  # with this many buffered writes, write without dela
 _KEYS_PER_RECORD = 500  # keys per garbage queue record; a record is processed in one step
 
 _U64 = struct.Struct(">Q")
-_FIRST_USER_STORAGE = struct.pack(">I", FIRST_USER_STORAGE_ID)
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
 
 BLOCK_BYTES = 8 << 10
 LEVEL0_FILES_MAX = 12  # level-0 files are not compacted yet, so every read consults all of them
 
 META_KEY = keys.prefix(0, 0)
-DROPPED_PREFIX = keys.prefix(0, 2)
-DROPPED_INDEXES_PREFIX = keys.prefix(0, 10)
-"""Prefix of the queue of dropped indexes.
-
-It is separate from DROPPED_PREFIX because earlier releases treat every entry of that queue as a storage id.
-"""
-
-HORIZON_KEY = keys.prefix(0, 3)
 CATALOG_PREFIX = keys.prefix(CATALOG_STORAGE_ID, 0)
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -114,7 +93,6 @@ class Frontier(NamedTuple):
 
 
 _decode_frontier = msgspec.msgpack.Decoder(Frontier).decode
-_decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 def _options(cache_bytes: int, write_buffer_bytes: int) -> Options:
@@ -162,7 +140,6 @@ class StorageView:
 
     Attributes:
         catalogs: The catalogs at the frontier.
-        horizon: Commit timestamp (µs). Versions needed by older snapshots may have been garbage-collected.
         observers: Callbacks that receive the applied events, in order, as soon as reads can see them. A large event is
             passed without its staged rows. The callbacks must not raise.
 
@@ -190,7 +167,6 @@ class StorageView:
         write_options: Any = WriteOptions()
         write_options.disable_wal = True
         self._database.set_write_options(write_options)
-        self._write = self._database.write
         self._ask_bytes: Callable[[bytes, bytes], int] | None = None
         self._waiting: list[Event] = []  # applied but not yet written to RocksDB
         self._waiting_writes = 0
@@ -213,9 +189,8 @@ class StorageView:
             counts = self._stored_row_counts()
             is_uncounted = not counts and self.frontier.position > 0  # created by a release without row counts
             self._row_counts = RowCounts(counts)
-            self.horizon = self._load_horizon()
-            self._archived: bytes = self._database.get(version_archive.RECORD_KEY) or b""
-            self.layers = StagedWrites(self._database, path, self._is_known)
+            self.layers = StagedWrites(self._database, self._is_known)
+            self._garbage = GarbageCollector(self._database, self.layers, self._row_counts, self.frontier.commit_ts)
             self.layers.recover()
             self.catalogs = self.load_catalogs(self.frontier.commit_ts)
         except Exception as error:  # RocksDB's get reports corruption as a plain Exception
@@ -227,7 +202,7 @@ class StorageView:
         self.store.direct_loads = self.layers.store.direct_loads
         self.layers.store = self.store
         self._ahead = ReadAhead(self.store)
-        self.store.archived_us = version_archive.superseded_at(self._archived)
+        self.store.archived_us = self._garbage.archived_us
         self._catalog_history = CatalogHistory()
         self._current_catalogs: dict[int, CurrentCatalog] = {}
         if is_uncounted:
@@ -279,17 +254,14 @@ class StorageView:
             put(key, value)
         put(META_KEY, _encode(self.frontier))
         self._waiting, self._waiting_writes, self._waiting_records = [], 0, []
-        try:
-            self._write(batch)
-        except Exception as error:
-            raise failure(self.path, error) from error
+        write_batch(self._database, batch)
 
     def _put_sentinel(self) -> None:
         """Write the sentinel key (see `storage.encoding.versions`) if it is missing, as it may be after a crash."""
         if self.written_database().get(SENTINEL) is None:
             batch = WriteBatch(raw_mode=True)
             batch.put(SENTINEL, b"end")
-            self._write(batch)
+            write_batch(self._database, batch)
 
     def _stored_row_counts(self) -> list[tuple[bytes, bytes]]:
         found: list[tuple[bytes, bytes]] = []
@@ -318,23 +290,7 @@ class StorageView:
         batch = WriteBatch(raw_mode=True)
         for key, value in self._row_counts.take_records():
             batch.put(key, value)
-        self._write(batch)
-
-    def _load_horizon(self) -> int:
-        """Return the stored horizon, initializing it to the frontier if there is none.
-
-        A storage view without a horizon predates that record, so it is unknown which older versions it still has.
-        """
-        stored = self.written_database().get(HORIZON_KEY)
-        if stored is not None:
-            return int(_U64.unpack(stored)[0])
-        self._store_horizon(self.frontier.commit_ts)
-        return self.frontier.commit_ts
-
-    def _store_horizon(self, horizon: int) -> None:
-        batch = WriteBatch(raw_mode=True)
-        batch.put(HORIZON_KEY, _U64.pack(horizon))
-        self._write(batch)
+        write_batch(self._database, batch)
 
     # ── applying events ────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -439,14 +395,13 @@ class StorageView:
             changed[oid] = after
             self._changed_version = event.commit_ts
             if isinstance(before, Table) and (not isinstance(after, Table) or after.storage != before.storage):
-                storage = struct.pack(">I", before.storage)
-                self._waiting_records.append((DROPPED_PREFIX + _U64.pack(event.commit_ts) + storage, storage))
+                self._waiting_records.append(dropped_record(struct.pack(">I", before.storage), event.commit_ts))
                 self._row_counts.dropped(before.storage, self.catalogs.database_of(oid) or 0)
             elif isinstance(before, Index) and (not isinstance(after, Index) or after.index_id != before.index_id):
                 table = self.catalogs.find(before.table)
                 if isinstance(table, Table):
                     place = keys.prefix(table.storage, before.index_id)
-                    self._waiting_records.append((DROPPED_INDEXES_PREFIX + _U64.pack(event.commit_ts) + place, place))
+                    self._waiting_records.append(dropped_record(place, event.commit_ts))
 
     def _change_catalog(self) -> None:
         if self._changed_objects:
@@ -543,24 +498,24 @@ class StorageView:
 
     # ── garbage collection ─────────────────────────────────────────────────────────────────────────────────────────
 
+    @property
+    def horizon(self) -> int:
+        """Return the commit timestamp (µs) before which a snapshot may miss garbage-collected versions."""
+        return self._garbage.horizon
+
     def archive(self, limit: int, keys_max: int = 200) -> bool:
         """Archive a few milliseconds' worth of superseded versions, and return whether there may be more.
 
         Args:
             limit: Commit timestamp (µs). Only versions invisible to every snapshot at or after it are archived.
         """
-        database = self.written_database()
-        record, batch = version_archive.archive(database, self._archived, self.layers.bound(limit), keys_max)
-        if record == self._archived:
+        self._write_waiting()
+        writes = self._garbage.archive(limit, keys_max)
+        if not writes:
             return False
-        self._archived_since_flush += batch.len()
-        try:
-            self._write(batch)
-        except Exception as error:
-            raise failure(self.path, error) from error
-        self._archived = record
-        self.store.archived_us = version_archive.superseded_at(record)
+        self.store.archived_us = self._garbage.archived_us
         self.store.release()
+        self._archived_since_flush += writes
         if self._archived_since_flush >= FLUSH_ARCHIVED:
             self._flush(wait=False)
         return True
@@ -573,99 +528,13 @@ class StorageView:
         Returns:
             The number of keys and dropped key ranges processed. 0 means that no work is left.
         """
-        horizon = self.layers.bound(horizon)
-        batch = WriteBatch(raw_mode=True)
-        done = 0
-        removed_through = 0
-        high = QUEUE_PREFIX + _U64.pack(max(0, horizon))
-        for stored, value in self.written_database().items(from_key=QUEUE_PREFIX):
-            if stored >= high or done >= keys_max:
-                break
-            removed_through = version_archive.superseded_at(stored)
-            is_archived = stored <= self._archived
-            for key in _decode_keys(value):
-                done += 1
-                self._collect_key(
-                    ARCHIVE_PREFIX + key if is_archived and version_archive.is_archivable(key) else key,
-                    removed_through,
-                    batch,
-                )
-            batch.delete(stored)
-        else:
-            raise damage(self._database, QUEUE_PREFIX)
-        dropped: list[bytes] = []
-        for queue in (DROPPED_PREFIX, DROPPED_INDEXES_PREFIX):
-            high = queue + _U64.pack(max(0, horizon))
-            for stored, value in self.written_database().items(from_key=queue):
-                if stored >= high:
-                    break
-                dropped.append(value)
-                batch.delete(stored)
-                removed_through = max(removed_through, _U64.unpack_from(stored, keys.PREFIX_LENGTH)[0])
-                done += 1
-            else:
-                raise damage(self._database, queue)
+        self._write_waiting()
+        done = self._garbage.collect(horizon, keys_max)
         if done:
-            if removed_through > self.horizon:
-                # Advance the horizon before deleting anything, in memory and on disk (RocksDB keeps writes in order).
-                self.horizon = removed_through
-                self._store_horizon(removed_through)
-            for place in dropped:  # key prefix of a storage id or of one index
-                if len(place) < keys.PREFIX_LENGTH:
-                    storage_id = int.from_bytes(place)
-                    self._row_counts.forget(storage_id)
-                    batch.delete(record_key(storage_id))
-                self.layers.forget(place, batch)
-                low, high = place, keys.successor(place)
-                self.written_database().delete_range(low, high)
-                self.written_database().delete_range(ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + high)
-            self._write(batch)
             self.store.release()
         return done
 
-    def _collect_key(self, key: bytes, superseded_at: int, batch: WriteBatch) -> None:
-        """Delete the versions of `key` before `superseded_at`, and that version too if it is a tombstone."""
-        length = len(key) + 8
-        for stored, value in self.written_database().items(from_key=key + inverted(superseded_at)):
-            if len(stored) != length or stored[:-8] != key:
-                break
-            if timestamp_of(stored) < superseded_at or not value:
-                batch.delete(stored)
-        else:
-            raise damage(self._database, key)
-
-    # ── whole contents ─────────────────────────────────────────────────────────────────────────────────────────────
-
-    def contents(self, snapshot: int | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (key with version suffix, value) for every version up to `snapshot`, in key order.
-
-        Used for verification. `snapshot` defaults to the frontier, and bookkeeping records are omitted.
-        """
-        suffix = inverted(self.frontier.commit_ts if snapshot is None else snapshot)
-        database = self.written_database()
-        for stored, value in heapq.merge(self._present(database), version_archive.versions(database)):
-            committed = self.as_committed(stored)
-            if committed[-8:] >= suffix:
-                yield committed, value
-
-    def as_committed(self, stored: bytes) -> bytes:
-        """Return a stored key with its true commit timestamp if it was directly loaded (`storage.mvcc.staged_writes`).
-
-        Other keys are returned unchanged.
-        """
-        if not stored.endswith(DIRECT_LOAD_SUFFIX):
-            return stored
-        commit_ts = self.store.direct_loads.get(stored[: keys.PREFIX_LENGTH])
-        return stored[:-8] + inverted(_MAXIMUM if commit_ts is None else commit_ts)  # None: not committed
-
-    def _present(self, database: Any) -> Iterator[tuple[bytes, bytes]]:
-        last = keys.prefix(1, 0)
-        for stored, value in database.items(from_key=last):
-            if stored == SENTINEL:
-                return
-            last = stored
-            yield stored, value
-        raise damage(self._database, last)
+    # ── table sizes ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def row_count(self, storage: int) -> RowCount:
         """Return the maintained row count of a storage id at the frontier."""
@@ -782,99 +651,3 @@ def changed_objects(event: Event) -> Iterator[tuple[int, CatalogObject | None]]:
 
 def _with_version(item: CatalogObject, version: int) -> CatalogObject:
     return msgspec.structs.replace(item, version=version)
-
-
-class Difference(NamedTuple):
-    """A key at which a storage view differs from a replay of the journal."""
-
-    key: bytes
-    in_view: bytes | None
-    in_replay: bytes | None
-
-
-def compare(view: StorageView, replayed: StorageView, *, limit: int = 10) -> list[Difference]:
-    """Return up to `limit` differences between two storage views, up to the older of their frontiers.
-
-    Data beyond a frontier is ignored. It can be the first parts of a large event during which the node was killed;
-    these are invisible, and are rewritten identically when the event is delivered again.
-
-    Data that garbage collection has removed from only one storage view is not a difference: superseded versions, and
-    the key ranges of dropped tables and indexes.
-    """
-    differences: list[Difference] = []
-    snapshot = min(view.frontier.commit_ts, replayed.frontier.commit_ts)
-    catalogs = replayed.load_catalogs(snapshot)
-    storages = [table.storage for table in catalogs.tables()]
-    owned = {keys.prefix(storage, 0) for storage in storages}
-    for table in catalogs.tables():
-        indexes = [catalogs.find(oid) for oid in table.indexes]
-        owned.update([keys.prefix(table.storage, index.index_id) for index in indexes if isinstance(index, Index)])
-    for key, ours, theirs in _merged(view.contents(snapshot), replayed.contents(snapshot)):
-        if ours == theirs:
-            continue
-        is_owned = key[: keys.PREFIX_LENGTH] in owned or key[:4] < _FIRST_USER_STORAGE
-        if (ours is None or theirs is None) and not is_owned:
-            continue
-        newest = _newest(view, key, snapshot), _newest(replayed, key, snapshot)
-        if newest[0] == newest[1] and (ours is None or theirs is None):
-            continue
-        differences.append(Difference(key, ours, theirs))
-        if len(differences) >= limit:
-            return differences
-    if view.frontier.position == replayed.frontier.position:
-        for storage in storages:  # compare with a scan: a counting bug would affect both counters alike
-            noted, found = view.row_count(storage).rows, replayed.count_rows(storage)
-            if noted != found:
-                differences.append(Difference(record_key(storage), str(noted).encode(), str(found).encode()))
-    return differences[:limit]
-
-
-def _newest(view: StorageView, stored: bytes, snapshot: int) -> tuple[bytes, bytes] | None:
-    """Return (stored key, value) of the newest version at `snapshot` of the key in `stored`.
-
-    Returns None if there is no such version or it is a tombstone.
-    """
-    key = stored[:-8]
-    for found, value in view.written_database().items(from_key=key + inverted(snapshot)):
-        if found[:-8] == key and value:
-            return view.as_committed(found), value
-        return None
-    return None
-
-
-def _merged(
-    left: Iterable[tuple[bytes, bytes]], right: Iterable[tuple[bytes, bytes]]
-) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
-    """Merge two sorted streams into (key, left value or None, right value or None)."""
-    left_iterator, right_iterator = iter(left), iter(right)
-    ours, theirs = next(left_iterator, None), next(right_iterator, None)
-    while ours is not None or theirs is not None:
-        if theirs is None or (ours is not None and ours[0] < theirs[0]):
-            assert ours is not None
-            yield ours[0], ours[1], None
-            ours = next(left_iterator, None)
-        elif ours is None or theirs[0] < ours[0]:
-            yield theirs[0], None, theirs[1]
-            theirs = next(right_iterator, None)
-        else:
-            yield ours[0], ours[1], theirs[1]
-            ours, theirs = next(left_iterator, None), next(right_iterator, None)
-
-
-def replay(events: Iterable[Event], path: Path, *, chunk: int = 500) -> StorageView:
-    """Build a new storage view at `path` by replaying `events`."""
-    view = StorageView(path)
-    apply_all(view, events, chunk=chunk)
-    return view
-
-
-def apply_all(view: StorageView, events: Iterable[Event], *, chunk: int = 500) -> None:
-    """Apply `events` to a storage view in batches of `chunk`."""
-    waiting: list[Event] = []
-    for event in events:
-        waiting.append(event)
-        if len(waiting) >= chunk:
-            view.apply(waiting)
-            waiting = []
-    if waiting:
-        view.apply(waiting)

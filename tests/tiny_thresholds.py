@@ -49,7 +49,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "storage.cache.pages": {"PAGE_ROWS": 6},
     "storage.cache.read_cache": {"EVENT_WRITES_MAX": 20},
     "storage.cache.recent_writes": {"KEYS_MAX": 30},
-    "storage.mvcc.scans": {"TOMBSTONE_LIMIT": 8, "SKIP_LIMIT": 2, "LAYER_STEPS": 8},
+    "storage.mvcc.scans": {"TOMBSTONE_LIMIT": 8, "SKIP_LIMIT": 2},
 }
 """By module. A constant that no longer exists stops the node from starting."""
 

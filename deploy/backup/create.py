@@ -41,6 +41,7 @@ from deploy.backup.segments import BYTES_MAX, next_segment, segment_bytes
 from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
+from storage.comparison import contents
 from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
@@ -336,7 +337,7 @@ class BackupWriter:
         with borrow_checkpoint(self._directory) as path:
             view = StorageView(path, cache_bytes=CACHE_BYTES)
             try:
-                for _ in view.contents():  # read everything once, so that corruption is not backed up
+                for _ in contents(view):  # read everything once, so that corruption is not backed up
                     pass
                 position, commit_ts, _ = view.frontier
             finally:

@@ -28,7 +28,8 @@ from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.runtime.host import real_environment
 from storage.base_snapshot import restore
-from storage.view import Difference, StorageView, apply_all, compare
+from storage.comparison import Difference, apply_all, compare
+from storage.view import StorageView
 
 
 @dataclass

@@ -174,7 +174,9 @@ def _key_values(
         suffix = version[1] if version is not None else b""
         if not suffix:
             # Entries of a deferrable unique constraint begin with the key.
-            suffix = next((value for _, value in store.scan(key, keys.successor(key), snapshot).fetch(1)), b"")
+            scan = store.scan(key, keys.successor(key), snapshot)
+            while not suffix and not scan.done:
+                suffix = next((value for _, value in scan.fetch(1)), b"")
         if not suffix:
             return None
         row_key = keys.prefix(table.storage, 0) + suffix

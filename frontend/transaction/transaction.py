@@ -58,7 +58,7 @@ from storage.encoding.messages import (
     notification_key,
 )
 from storage.local.temporary_tables import AnyScan, AnyStore
-from storage.local.write_spill import MergedScan, Overflow, SpilledWrites, in_memory
+from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 
 INSERT = int(WriteKind.INSERT)
 UPDATE = int(WriteKind.UPDATE)
@@ -305,7 +305,7 @@ class Transaction(Reader):
         is_there = self._get_stored(key, _NEWEST) is not None
         return LockConflict(key, locking.LOOK) if is_there != was_there else None
 
-    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan | MergedScan:
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
         if self.writes and self.may_have_written(low, high):
             return self.view().scan(low, high, reverse=reverse)
         if self.serializable:

@@ -25,7 +25,8 @@ from typing import Any, Protocol
 from storage.cache.column_pages import ColumnScan, RowScan
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.temporary_tables import AnyScan, AnyStore
-from storage.local.write_spill import MergedScan, SpilledWrites, Write
+from storage.local.write_spill import SpilledWrites, Write
+from storage.mvcc.scans import MergedScan
 from storage.optimizations import ENABLED
 
 
@@ -71,7 +72,7 @@ class Reader:
         """Return the visible uncommitted write of `key`, or None if there is none."""
 
     @abstractmethod
-    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan | MergedScan:
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
         """Scan the visible (key, value) pairs with low <= key < high. The scan does not see later writes."""
 
     @abstractmethod
@@ -175,10 +176,10 @@ class StatementView(Reader):
     def may_have_written(self, low: bytes, high: bytes) -> bool:
         return self._buffer is not None and self.transaction.may_have_written(low, high)
 
-    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan | MergedScan:
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
         if self.serializable:
             self.transaction.note_range(low, high)
-        scan: AnyScan | MergedScan = self.store.scan(low, high, self.snapshot, reverse=reverse)
+        scan: AnyScan = self.store.scan(low, high, self.snapshot, reverse=reverse)
         buffer = self._buffer
         if buffer is None:
             return scan

@@ -45,7 +45,6 @@ from storage.encoding.ascii_case import lower_ascii
 from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_ARRAYS, RANGE_SUBTYPES, Range
 
 PREFIX_LENGTH = 6
-VERSION_LENGTH = 8
 
 FIRST_TEMPORARY_STORAGE_ID = 0x70000000
 """First storage id of temporary tables, whose rows stay in one node's memory and never reach the journal."""

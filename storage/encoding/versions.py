@@ -44,6 +44,14 @@ def failure(path: Path, error: Exception) -> NodeFatal:
     return kind(f"view {path}: {error}")
 
 
+def write_batch(database: Any, batch: Any) -> None:
+    """Write a batch to a storage view's RocksDB database. Raise the error from `failure` if that fails."""
+    try:
+        database.write(batch)
+    except Exception as error:  # rocksdict raises plain Exception for all errors
+        raise failure(Path(database.path()), error) from error
+
+
 def damage(database: Any, stored: bytes) -> DamagedView:
     """Build the error for a scan that ended prematurely after the key `stored`.
 

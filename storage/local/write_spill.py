@@ -19,7 +19,7 @@ import os
 import shutil
 import struct
 import weakref
-from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping, MutableMapping
+from collections.abc import Iterable, Iterator, KeysView, Mapping, MutableMapping
 from itertools import count, islice
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -29,7 +29,7 @@ from weakref import WeakValueDictionary
 
 from rocksdict import DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
-from storage.mvcc.scans import BYTES_PER_BATCH_ROW
+from storage.mvcc.scans import BYTES_PER_BATCH_ROW, Batches, MergedScan
 
 Write = tuple[bytes, int]
 """(post-image or b"" for a delete, WriteKind as an integer)"""
@@ -100,14 +100,6 @@ class Spilling(Protocol):
 
     writes: MutableMapping[bytes, Write]
     bytes_max: int
-
-
-class Readable(Protocol):
-    """A scan that returns (key, value) pairs in batches, like `storage.mvcc.scans.Scan`."""
-
-    done: bool
-
-    def fetch(self, limit: int) -> list[tuple[bytes, bytes]]: ...
 
 
 class SpilledWrites(MutableMapping[bytes, Write]):
@@ -290,7 +282,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
     # ── ordered reads ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    def over(self, stored: Readable, low: bytes, high: bytes, number: int, *, reverse: bool) -> MergedScan:
+    def over(self, stored: Batches, low: bytes, high: bytes, number: int, *, reverse: bool) -> MergedScan:
         """Overlay the scan `stored` with the spilled writes in its range that are numbered below `number`."""
         on_disk = _Range(self._database, low, high or _ORDER, number, reverse=reverse)
         return MergedScan(stored, on_disk, reverse=reverse)
@@ -359,50 +351,6 @@ class _Range:
             raise unreadable()
         self.done = True
         return found
-
-
-class MergedScan:
-    """A merge of two scans of the same key range. `upper` overrides `lower`, and its empty values hide their keys.
-
-    Args:
-        lower, upper: Must return their keys in the same order.
-    """
-
-    __slots__ = ("_buffers", "_reverse", "_scans", "done")
-
-    def __init__(self, lower: Readable, upper: Readable, *, reverse: bool) -> None:
-        self._scans = (lower, upper)
-        self._buffers: list[list[tuple[bytes, bytes]]] = [[], []]
-        self._reverse = reverse
-        self.done = False
-
-    def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the next (key, value) pairs like `Scan.fetch`, but up to twice `limit` of them."""
-        buffers, reverse = self._buffers, self._reverse
-        ends = []
-        for number, scan in enumerate(self._scans):
-            if not buffers[number] and not scan.done:
-                buffers[number] = scan.fetch(limit)
-            if not scan.done:
-                if not buffers[number]:
-                    return []
-                ends.append(buffers[number][-1][0])
-        if ends:
-            # Merge only up to the nearer batch end: that scan may have more keys before the other batch ends.
-            end = max(ends) if reverse else min(ends)
-            ready = [[pair for pair in pairs if (pair[0] >= end if reverse else pair[0] <= end)] for pairs in buffers]
-            self._buffers = [pairs[len(some) :] for pairs, some in zip(buffers, ready, strict=True)]
-        else:
-            ready, self._buffers, self.done = buffers, [[], []], True
-        lower, upper = ready
-        if not upper:
-            return lower
-        merged = {**dict(lower), **dict(upper)}
-        return [(key, merged[key]) for key in sorted(merged, reverse=reverse) if merged[key]]
-
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the next decoded rows, as `Scan.fetch_rows` does."""
-        return [decode(value) for _, value in self.fetch(limit)]
 
 
 def in_memory(writes: MutableMapping[bytes, Write]) -> dict[bytes, Write]:

@@ -1,22 +1,20 @@
 """Range scans of RocksDB at a snapshot.
 
-Scans run forward or backward, and can be merged with staged writes (`storage.mvcc.staged_writes`) or with the version
-archive
-(`storage.mvcc.version_archive`). A scan returns rows in batches so that its caller can yield between them, and seeks
-past long runs of
-versions of one key.
+Scans run forward or backward. `MergedScan` combines one with staged writes (`storage.mvcc.staged_writes`), a write
+buffer or the version archive (`storage.mvcc.version_archive`). A scan returns rows in batches so that its caller can
+yield between them, and seeks past long runs of versions of one key.
 
 Hot path: `Scan.fetch` costs about 0.35 µs per visible row. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
-from typing import Any
+from operator import itemgetter
+from typing import Any, Protocol
 
 from storage.cache.pages import AFTER_VERSIONS
-from storage.cache.read_cache import Scan as Chunked
 from storage.cache.recent_writes import RecentVersions
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, check, damage, inverted, key_of, newest_version
@@ -24,12 +22,9 @@ from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, check, damage, i
 TOMBSTONE_LIMIT = 4096  # tombstones skipped before a batch ends, which bounds the time per batch
 BYTES_PER_BATCH_ROW = 2048  # a longer value counts as several rows, so a batch of 256 is at most 512 KiB plus one value
 SKIP_LIMIT = 16  # versions of one key stepped over before a seek is cheaper
-LAYER_STEPS = 256  # staged keys examined per batch; any of them may be a tombstone
 
 _END: Iterator[tuple[bytes, bytes]] = iter(())
-_NO_PAIR = b"", b""
-
-_NOTHING_WRITTEN = RecentVersions(0)
+_KEY, _VALUE = itemgetter(0), itemgetter(1)
 
 
 class StagedLayer:
@@ -241,8 +236,65 @@ def forward(iterator: Any, database: Any, low: bytes, high: bytes, suffix: bytes
     return found, found[-1][0] + AFTER_VERSIONS if found else low
 
 
-class LayeredScan:
-    """A scan merged with the staged rows of one layer.
+class Batches(Protocol):
+    """A scan that returns (key, value) pairs in batches, as `Scan.fetch` does."""
+
+    done: bool
+
+    def fetch(self, limit: int) -> list[tuple[bytes, bytes]]: ...
+
+
+class MergedScan:
+    """A merge of two scans of the same key range. `upper` overrides `lower`, and its empty values hide their keys.
+
+    `upper` is a layer of staged writes, a transaction's write buffer, or the main key range over the version archive.
+
+    Args:
+        lower, upper: Must return their keys in the same order.
+    """
+
+    __slots__ = ("_buffers", "_reverse", "_scans", "done")
+
+    def __init__(self, lower: Batches, upper: Batches, *, reverse: bool) -> None:
+        self._scans = (lower, upper)
+        self._buffers: list[list[tuple[bytes, bytes]]] = [[], []]  # fetched from each scan but not yet returned
+        self._reverse = reverse
+        self.done = False
+
+    def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
+        """Return the next (key, value) pairs, as `Scan.fetch` does."""
+        buffers, reverse = self._buffers, self._reverse
+        ends = []
+        for number, scan in enumerate(self._scans):
+            if not buffers[number] and not scan.done:
+                buffers[number] = scan.fetch(limit)
+            if not scan.done:
+                if not buffers[number]:
+                    return []  # the next key of this scan is not known yet
+                ends.append(buffers[number][-1][0])
+        lower, upper = buffers
+        rest: list[list[tuple[bytes, bytes]]] = [[], []]
+        if ends:
+            # Merge only up to the nearer batch end: that scan may have more keys before the other batch ends.
+            is_beyond = max(ends).__gt__ if reverse else min(ends).__lt__
+            low, up = [bisect_left(pairs, True, key=lambda pair: is_beyond(pair[0])) for pairs in buffers]
+            lower, upper, rest = lower[:low], upper[:up], [lower[low:], upper[up:]]
+        if upper:
+            merged = sorted(dict(lower + upper).items(), key=_KEY, reverse=reverse) if lower else upper
+            lower = [*filter(_VALUE, merged)]
+        if len(lower) > limit:
+            lower, rest[0] = lower[:limit], lower[limit:] + rest[0]
+        self._buffers = rest
+        self.done = not ends and not rest[0]
+        return lower
+
+    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
+        """Return the next decoded rows, as `Scan.fetch_rows` does."""
+        return [decode(value) for _, value in self.fetch(limit)]
+
+
+class LayerScan:
+    """A scan of the keys that one layer has staged, for `MergedScan`. A deleted row has the value b"".
 
     Rows may be moved from the layer to their final keys during the scan. That is harmless: the layer's iterator sees
     all rows as of the start of the scan, and a row found in both places is identical.
@@ -252,14 +304,10 @@ class LayeredScan:
             means that none has been.
     """
 
-    __slots__ = (
-        "_below", "_database", "_end", "_key", "_layer", "_pairs", "_place", "_recent", "_reverse", "_rows", "_snapshot", "_value",
-        "done",
-    )  # fmt: skip
+    __slots__ = ("_database", "_high", "_layer", "_low", "_recent", "_reverse", "_rows", "_snapshot", "done")
 
     def __init__(
         self,
-        below: Chunked,
         database: Any,
         layer: StagedLayer,
         recent: RecentVersions | None,
@@ -269,101 +317,51 @@ class LayeredScan:
         *,
         reverse: bool,
     ) -> None:
-        self._below = below
         self._database = database
         self._layer = layer
         self._recent = recent
         self._snapshot = snapshot
         self._reverse = reverse
-        self._pairs: list[tuple[bytes, bytes]] = []  # batch from `_below`, consumed up to `_place`
-        self._place = 0
-        low, high = layer.prefix + max(low, layer.moved_to), layer.prefix + high
-        self._end = low if reverse else high
-        self._rows = database.items(backwards=reverse, from_key=high if reverse else low)
-        self._key: bytes | None = b""  # the layer's next key, or None after the last one in the range
-        self._value = b""
-        self._advance()
-        if self._key == (high if reverse else layer.prefix)[len(layer.prefix) :]:
-            self._advance()  # skip the exclusive bound or the layer's start marker
+        self._low = layer.prefix + max(low, layer.moved_to, b"\0")  # above the layer's start marker
+        self._high = layer.prefix + high
+        self._rows = database.items(backwards=reverse, from_key=self._high if reverse else self._low)
         self.done = False
 
-    def _advance(self) -> None:
-        """Advance to the layer's next row in the range."""
-        stored, self._value = next(self._rows, (None, b""))
-        if stored is None:
-            raise damage(self._database, self._layer.prefix)
-        is_over = (stored < self._end or stored == self._layer.prefix) if self._reverse else stored >= self._end
-        self._key = None if is_over else stored[len(self._layer.prefix) :]
-
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the next (key, value) pairs, as `Scan.fetch` does."""
-        below, pairs, place, reverse = self._below, self._pairs, self._place, self._reverse
-        recent = self._recent or _NOTHING_WRITTEN
-        young, older = recent.young, recent.older
-        is_known = recent.known_since <= self._layer.commit_ts
-        if below.done and place == len(pairs) and self._recent is None and not reverse:
-            return self._fetch_own(limit)
-        if self._key is None and place == len(pairs):
-            found = [] if below.done else below.fetch(limit)
-            self.done = below.done
-            return found
-        versions: Any = None
-        found = []
-        for _ in range(max(limit, LAYER_STEPS)):
-            if place == len(pairs) and not below.done:
-                pairs, place = below.fetch(limit), 0
-                if not pairs and not below.done:
-                    break  # the next key of the underlying scan is not known yet
-            pair = pairs[place] if place < len(pairs) else None
-            key = self._key
-            if key is None and pair is None:
+        """Return up to `limit` more (key, value) pairs, fewer if values are long."""
+        low, high, length = self._low, self._high, len(self._layer.prefix)
+        found: list[tuple[bytes, bytes]] = []
+        for stored, value in self._rows:
+            if not low <= stored < high:
+                if self._reverse and stored == high:
+                    continue  # a reverse scan starts at the exclusive bound if that key exists
                 self.done = True
                 break
-            if key is None or (pair is not None and (pair[0] > key if reverse else pair[0] < key)):
-                assert pair is not None
-                found.append(pair)
-                limit -= len(pair[1]) // BYTES_PER_BATCH_ROW
-                place += 1
-            else:
-                if pair is not None and pair[0] == key:
-                    place += 1
-                value = self._value[:-1]
-                if not is_known or key in young or key in older:
-                    # Use a new iterator for each batch. An older one cannot see the thousands of rows moved in the
-                    # meantime, and would step over them on every seek.
-                    versions = versions or self._database.iter()
-                    version = newest_version(versions, self._database, key, self._snapshot)
-                    if version is not None and version[0] > self._layer.commit_ts:
-                        value = version[1]
-                    elif version is None and self._layer.moved_to == SENTINEL:
-                        value = b""  # the row has since been deleted and its tombstone archived
-                if value:
-                    found.append((key, value))
-                    limit -= len(value) // BYTES_PER_BATCH_ROW
-                self._advance()
-            if len(found) >= limit:
-                break
-        self._pairs, self._place = pairs, place
-        return found
-
-    def _fetch_own(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Fetch a batch when all remaining rows are in the layer, as in a table that was just loaded."""
-        found: list[tuple[bytes, bytes]] = []
-        key, value, length, end = self._key, self._value, len(self._layer.prefix), self._end
-        while key is not None and limit > 0:
-            if len(value) > 1:
-                found.append((key, value[:-1]))
+            found.append((stored[length:], value[:-1]))
             limit -= 1 + len(value) // BYTES_PER_BATCH_ROW
-            stored, value = next(self._rows, _NO_PAIR)
-            if not stored:
-                raise damage(self._database, self._layer.prefix)
-            key = stored[length:] if stored < end else None
-        self._key, self._value, self.done = key, value, key is None
+            if limit <= 0:
+                break
+        else:
+            raise damage(self._database, self._layer.prefix)
+        if self._recent is not None:
+            self._replace_overwritten(found, self._recent)
         return found
 
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the next decoded rows, as `Scan.fetch_rows` does."""
-        return [decode(value) for _, value in self.fetch(limit)]
+    def _replace_overwritten(self, found: list[tuple[bytes, bytes]], recent: RecentVersions) -> None:
+        """Replace the values that a later event, visible at the snapshot, has overwritten."""
+        layer, young, older = self._layer, recent.young, recent.older
+        is_known = recent.known_since <= layer.commit_ts
+        # Use a new iterator for each batch. An older one cannot see the thousands of rows moved in the meantime, and
+        # would step over them on every seek.
+        versions: Any = None
+        for place, (key, _) in enumerate(found):
+            if not is_known or key in young or key in older:
+                versions = versions or self._database.iter()
+                version = newest_version(versions, self._database, key, self._snapshot)
+                if version is not None and version[0] > layer.commit_ts:
+                    found[place] = key, version[1]
+                elif version is None and layer.moved_to == SENTINEL:
+                    found[place] = key, b""  # the row has since been deleted and its tombstone archived
 
 
 class PinnedDatabase:
@@ -379,47 +377,17 @@ class PinnedDatabase:
 
 
 class ArchiveScan:
-    """A scan at an old snapshot that merges the main key range with the version archive.
+    """A scan of the version archive that returns the original keys, for `MergedScan`."""
 
-    If both have a visible version of a key, the one in the main range is newer and is returned.
-    """
+    __slots__ = ("_scan", "done")
 
-    __slots__ = ("_archive", "_archive_pairs", "_present", "_present_pairs", "_reverse", "done")
-
-    def __init__(self, present: Scan | ReverseScan, archive: Scan | ReverseScan, *, reverse: bool) -> None:
-        self._present = present
-        self._archive = archive
-        self._present_pairs: deque[tuple[bytes, bytes]] = deque()
-        self._archive_pairs: deque[tuple[bytes, bytes]] = deque()
-        self._reverse = reverse
+    def __init__(self, scan: Batches) -> None:
+        self._scan = scan
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the next (key, value) pairs, as `Scan.fetch` does."""
-        present, archived, length = self._present_pairs, self._archive_pairs, len(ARCHIVE_PREFIX)
-        found: list[tuple[bytes, bytes]] = []
-        while limit > 0:
-            if not present and not self._present.done:
-                present += self._present.fetch(limit)
-            if not archived and not self._archive.done:
-                archived += [(key[length:], value) for key, value in self._archive.fetch(limit)]
-            if not (present or self._present.done) or not (archived or self._archive.done):
-                break  # the next key of one input is not known yet
-            if not present and not archived:
-                self.done = True
-                break
-            if not archived or (
-                present and (present[0][0] >= archived[0][0] if self._reverse else present[0][0] <= archived[0][0])
-            ):
-                pair = present.popleft()
-                if archived and archived[0][0] == pair[0]:
-                    archived.popleft()
-            else:
-                pair = archived.popleft()
-            found.append(pair)
-            limit -= 1 + len(pair[1]) // BYTES_PER_BATCH_ROW
+        length = len(ARCHIVE_PREFIX)
+        found = [(key[length:], value) for key, value in self._scan.fetch(limit)]
+        self.done = self._scan.done
         return found
-
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the next decoded rows, as `Scan.fetch_rows` does."""
-        return [decode(value) for _, value in self.fetch(limit)]

@@ -33,7 +33,6 @@ import struct
 from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import islice
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -43,7 +42,7 @@ from journal.event import Event, Write, WriteKind
 from journal.value_chunks import Joiner
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, failure, inverted, key_of
+from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, write_batch
 from storage.mvcc.row_counts import tally_of
 from storage.mvcc.scans import StagedLayer
 from storage.mvcc.store import VersionedStore
@@ -100,7 +99,6 @@ class StagedWrites:
 
     Args:
         database: The RocksDB handle.
-        path: Directory of the storage view, for error messages.
         is_known: Checks whether an existing table or index has a key prefix, so that readers can reach it.
 
     Attributes:
@@ -108,9 +106,8 @@ class StagedWrites:
         direct_loaders: Maps each directly loaded prefix to the id of the uncommitted transaction that is loading it.
     """
 
-    def __init__(self, database: Any, path: Path, is_known: Callable[[bytes], bool]) -> None:
+    def __init__(self, database: Any, is_known: Callable[[bytes], bool]) -> None:
         self._database = database
-        self._path = path
         self._is_known = is_known
         self.direct_loaders: dict[bytes, int] = {}
         self._staged: dict[int, _Staged] = {}  # by transaction id
@@ -148,7 +145,7 @@ class StagedWrites:
         else:
             self._put_each(whole, staged, batch)
         staged.tally.update(tally_of(whole))
-        self._write(batch)
+        write_batch(self._database, batch)
 
     def _put_each(self, writes: list[Write], staged: _Staged, batch: WriteBatch) -> None:
         """Route each write by its key prefix: to its final key, to the catalog writes or to the layer."""
@@ -204,7 +201,7 @@ class StagedWrites:
                 self._staged[self.direct_loaders[place]].is_in_place[place] = False
             batch = WriteBatch(raw_mode=True)
             self._clear(loaded, batch)
-            self._write(batch)
+            write_batch(self._database, batch)
 
     def unstage(self, txid: int) -> None:
         """Discard the staged writes of a transaction. See `StorageView.unstage`."""
@@ -213,7 +210,7 @@ class StagedWrites:
             batch = WriteBatch(raw_mode=True)
             batch.delete_range(staged.prefix, keys.successor(staged.prefix))
             self._clear(staged.direct_loads(), batch)
-            self._write(batch)
+            write_batch(self._database, batch)
 
     def has(self, txid: int) -> bool:
         """Check whether the transaction has staged anything. It may have sent only locks."""
@@ -249,7 +246,7 @@ class StagedWrites:
             batch.put(prefix, b"")
             batch.put(prefix + SENTINEL, b"")
             records.append((PUBLISHED_PREFIX + commit_ts, prefix))
-        self._write(batch)
+        write_batch(self._database, batch)
         if staged.has_layer:
             self.store.layers = (StagedLayer(self._database, prefix, event.commit_ts), *self.store.layers)
         self.store.first_live_keys.clear()
@@ -290,12 +287,12 @@ class StagedWrites:
             batch.put(QUEUE_PREFIX + _U64.pack(layer.commit_ts) + number, _encode(superseded))
         self._moved += 1
         if not is_done:
-            self._write(batch)
+            write_batch(self._database, batch)
             layer.moved_to = stored[length:]
             return len(self.store.layers)
         batch.delete(PUBLISHED_PREFIX + _U64.pack(layer.commit_ts))
         batch.delete_range(layer.prefix, keys.successor(layer.prefix))
-        self._write(batch)
+        write_batch(self._database, batch)
         self._moving = None
         layer.moved_to = SENTINEL
         self.store.layers = self.store.layers[:-1]
@@ -321,7 +318,7 @@ class StagedWrites:
                 batch.delete(stored)
             else:
                 self.store.direct_loads[place] = commit_ts
-        self._write(batch)
+        write_batch(self._database, batch)
         published: list[StagedLayer] = []
         for stored, prefix in self._database.items(from_key=PUBLISHED_PREFIX):
             if not stored.startswith(PUBLISHED_PREFIX):
@@ -335,7 +332,7 @@ class StagedWrites:
         if first.startswith(LAYERS_PREFIX):
             batch = WriteBatch(raw_mode=True)
             batch.delete_range(LAYERS_PREFIX, keys.successor(LAYERS_PREFIX))
-            self._write(batch)
+            write_batch(self._database, batch)
 
     def forget(self, dropped: bytes, batch: WriteBatch) -> None:
         """Delete the direct-load records of a dropped storage id or index, given by its key prefix."""
@@ -356,12 +353,6 @@ class StagedWrites:
         self._moving = None
         self.store.layers = ()
         self._evict([*self.direct_loaders])
-
-    def _write(self, batch: WriteBatch) -> None:
-        try:
-            self._database.write(batch)
-        except Exception as error:
-            raise failure(self._path, error) from error
 
 
 def _prefix(number: int) -> bytes:

@@ -35,7 +35,8 @@ from storage.encoding import keys
 from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, check, inverted, newest_version
 from storage.mvcc.scans import (
     ArchiveScan,
-    LayeredScan,
+    LayerScan,
+    MergedScan,
     PinnedDatabase,
     ReverseScan,
     Scan,
@@ -282,7 +283,8 @@ class VersionedStore:
         if snapshot < self.archived_us:
             pinned = PinnedDatabase(database)  # more versions may be archived during the scan
             archived = kind(pinned, ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot)
-            return ArchiveScan(kind(pinned, low, high, snapshot), archived, reverse=reverse)
+            # If both have a visible version of a key, the one in the main range is newer.
+            return MergedScan(ArchiveScan(archived), kind(pinned, low, high, snapshot), reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
         first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints
         scan: StoredScan = (
@@ -292,7 +294,8 @@ class VersionedStore:
         )
         recent = self.recent if low[:4] in self.written_since_publish or low[:4] != high[:4] else None
         for layer in reversed(layers):
-            scan = LayeredScan(scan, database, layer, recent, low, high or SENTINEL, snapshot, reverse=reverse)
+            staged = LayerScan(database, layer, recent, low, high or SENTINEL, snapshot, reverse=reverse)
+            scan = MergedScan(scan, staged, reverse=reverse)
         return scan
 
 
@@ -379,4 +382,4 @@ class SharedIteratorScan:
         return rows
 
 
-StoredScan = SharedIteratorScan | Scan | ReverseScan | LayeredScan | ArchiveScan | EntryScan
+StoredScan = SharedIteratorScan | Scan | ReverseScan | MergedScan | EntryScan

@@ -6,10 +6,10 @@
 An old version is kept for the retention period, a day or more, for AS OF queries and change streams. If it stayed next
 to the current row, every current read would step over it: a queue with one job left would be as slow to read as all the
 jobs it ever held. A version is therefore archived as soon as no open transaction needs it. Reads at older snapshots
-merge both key ranges (`storage.mvcc.scans.ArchiveScan`).
+merge both key ranges (`storage.mvcc.scans.MergedScan`).
 
 The garbage queue records which keys were superseded when. It is processed twice: by this module, a few seconds behind
-the frontier, and by `StorageView.collect`, one retention period behind. The key of the last archived queue record is
+the frontier, and by `storage.mvcc.garbage`, one retention period behind. The key of the last archived queue record is
 written in the same batch as the moved versions, so each version is always in exactly one place.
 
 Archiving costs two writes per version, and two more when the version is deleted. This work runs when the CPU is

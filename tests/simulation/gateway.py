@@ -31,7 +31,8 @@ from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
 from frontend.wire.write_batching import LoopTurn
 from journal.event import Event
-from storage.view import StorageView, compare
+from storage.comparison import compare
+from storage.view import StorageView
 from tests.indexes import index_differences
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.loop import SimulatedLoop

@@ -16,9 +16,10 @@ import pytest
 
 from journal.event import Event, WriteKind
 from storage.base_snapshot import advance, open_base, rebuild, restore
+from storage.comparison import apply_all, compare, contents, replay
 from storage.encoding import keys
 from storage.encoding.versions import DamagedView
-from storage.view import StorageView, apply_all, compare, replay
+from storage.view import StorageView
 from tests.storage.test_view import KEYS, catalog_event, event, table_record
 
 LARGE = 6
@@ -121,13 +122,13 @@ def test_base_is_rebuilt_from_the_view(tmp_path: Path) -> None:
     assert sorted(path.name for path in tmp_path.iterdir()) == ["base", "view"]
     base = open_base(tmp_path / "base")
     assert base.frontier == view.frontier
-    assert list(base.contents()) == list(view.contents())
+    assert list(contents(base)) == list(contents(view))
     base.close()
     view.close()
     # The two share no files, so corrupting the storage view leaves the base snapshot intact.
     damage(tmp_path / "view")
     base = open_base(tmp_path / "base")
-    assert len(list(base.contents())) > 1200
+    assert len(list(contents(base))) > 1200
     base.close()
 
 

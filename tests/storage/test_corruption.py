@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from journal.event import Event, WriteKind
+from storage.comparison import contents
 from storage.encoding import keys
 from storage.encoding.versions import DamagedView
 from storage.view import StorageView
@@ -72,7 +73,7 @@ def test_scans(damaged: StorageView, reverse: bool, high: bytes) -> None:
 @pytest.mark.parametrize(
     "read",
     [
-        lambda view: list(view.contents()),
+        lambda view: list(contents(view)),
         lambda view: [
             view.store.dedicated_scan(TABLE, keys.successor(TABLE), 2000).fetch_rows(ROWS, lambda value: [value])
         ],

@@ -16,9 +16,10 @@ from journal.adjudication import early_apply
 from journal.event import LockStrength, Outcome, Proposal, Write
 from journal.runtime.replica import Replica, ReplicaSettings
 from journal.runtime.simulated import SimulatedDisk
+from storage.comparison import compare, replay
 from storage.encoding import keys
 from storage.mvcc import staged_writes
-from storage.view import StorageView, compare, replay
+from storage.view import StorageView
 from tests.journal.cluster import run, simulated
 
 PREFIX = keys.prefix(1000, 0)

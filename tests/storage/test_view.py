@@ -21,10 +21,11 @@ from hypothesis import strategies as st
 from journal.errors import CorruptData
 from journal.event import Event, WriteKind
 from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Index, KeyPart, Table, encode_object
+from storage.comparison import compare, contents, replay
 from storage.encoding import keys
 from storage.encoding.versions import inverted
 from storage.mvcc.store import VersionedStore
-from storage.view import CATALOG_PREFIX, META_KEY, StorageView, compare, replay
+from storage.view import CATALOG_PREFIX, META_KEY, StorageView
 
 PREFIX = keys.prefix(1000, 0)
 KEYS = [PREFIX + bytes([number]) for number in range(6)]
@@ -222,7 +223,7 @@ def test_unflushed_events_are_gone_after_a_crash_and_the_frontier_with_them(tmp_
     """Check that a storage view, which has no WAL, reopens with the rows and frontier of its last flush."""
     script = (
         "import os, sys; from pathlib import Path; from tests.storage.test_view import *\n"
-        "view = View(Path(sys.argv[1])); view.apply([event(1, [(KEYS[0], b'a', 0)])]); view.flush()\n"
+        "view = StorageView(Path(sys.argv[1])); view.apply([event(1, [(KEYS[0], b'a', 0)])]); view.flush()\n"
         "view.apply([event(2, [(KEYS[1], b'b', 0)])]); os._exit(9)"
     )
     subprocess.run([sys.executable, "-c", script, str(tmp_path / "view")], check=False, cwd=Path(__file__).parents[2])
@@ -348,10 +349,10 @@ def test_entries_of_a_dropped_index_are_collected(tmp_path: Path) -> None:
         view.apply([change])
     while view.collect(40):
         pass
-    assert [value for stored, value in view.contents() if stored.startswith(entry[0])] == [b"suffix"]
+    assert [value for stored, value in contents(view) if stored.startswith(entry[0])] == [b"suffix"]
     while view.collect(41):
         pass
-    assert not [stored for stored, _ in view.contents() if stored.startswith(entry[0])]
+    assert not [stored for stored, _ in contents(view) if stored.startswith(entry[0])]
     assert view.store.get(KEYS[0], 40) == b"row"
     assert view.horizon == 40
     view.close()

@@ -21,8 +21,10 @@ from journal.event import Event, WriteKind
 from storage.catalog.databases import Catalogs
 from storage.catalog.history import CATALOGS_MAX, CatalogHistory
 from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Table, encode_object
+from storage.comparison import contents
 from storage.encoding import keys
-from storage.view import CATALOG_PREFIX, HORIZON_KEY, StorageView
+from storage.mvcc.garbage import HORIZON_KEY
+from storage.view import CATALOG_PREFIX, StorageView
 
 OID = 20000
 
@@ -122,11 +124,11 @@ def test_dropped_storage_moves_the_horizon(tmp_path: Path) -> None:
     while view.collect(30):
         pass
     assert view.horizon == 0
-    assert [value for stored, value in view.contents() if stored.startswith(row[0])] == [b"value"]
+    assert [value for stored, value in contents(view) if stored.startswith(row[0])] == [b"value"]
     while view.collect(31):
         pass
     assert view.horizon == 30
-    assert not [stored for stored, _ in view.contents() if stored.startswith(row[0])]
+    assert not [stored for stored, _ in contents(view) if stored.startswith(row[0])]
     view.close()
 
 
@@ -134,15 +136,14 @@ def test_horizon_is_never_behind_what_a_crash_leaves(tmp_path: Path) -> None:
     """Kill the process in `collect`, after the removal of a dropped table's rows has been flushed."""
     script = (
         "import os, sys; from pathlib import Path; from tests.storage.catalog.test_history import *\n"
-        "view = View(Path(sys.argv[1])); row = (keys.prefix(OID, 0) + b'k', b'value', int(WriteKind.INSERT))\n"
+        "view = StorageView(Path(sys.argv[1])); row = (keys.prefix(OID, 0) + b'k', b'value', int(WriteKind.INSERT))\n"
         "view.apply([catalog_event(1, OID, 1, WriteKind.INSERT)])\n"
         "view.apply([Event(2, 20, 2, (0, '', ''), [], [], 0, False, [], False, [row])])\n"
         "view.apply([catalog_event(3, OID, None, WriteKind.DELETE)])\n"
-        "removes = view.written_database().delete_range\n"
         "class Dying:\n"
         "    def __getattr__(self, name): return getattr(database, name)\n"
-        "    def delete_range(self, *ends): database.delete_range(*ends); database.flush(wait=True); os._exit(9)\n"
-        "database, view._database = view.written_database(), Dying()\n"
+        "    def write(self, batch): database.write(batch); database.flush(wait=True); os._exit(9)\n"
+        "database, view._garbage._database = view.written_database(), Dying()\n"
         "view.collect(1000)"
     )
     done = subprocess.run(

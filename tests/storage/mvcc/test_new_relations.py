@@ -13,9 +13,10 @@ import msgspec
 import pytest
 
 from journal.event import Event, Write, WriteKind
+from storage.comparison import compare, contents, replay
 from storage.encoding import keys
 from storage.mvcc.staged_writes import DIRECT_LOADS_PREFIX
-from storage.view import StorageView, compare, replay
+from storage.view import StorageView
 from tests.storage.test_view import catalog_event, event, scanned, table_record
 
 TABLE = table_record()
@@ -86,7 +87,7 @@ def test_rows_are_written_in_place_and_equal_the_replay(tmp_path: Path, size: in
     view.apply(events[2:])
     replayed = replay(events, tmp_path / "replay")
     assert compare(view, replayed) == []
-    assert list(replayed.contents(10)) == list(view.contents(10))
+    assert list(contents(replayed, 10)) == list(contents(view, 10))
     while view.archive(30):
         pass
     assert compare(view, replayed) == []

@@ -12,8 +12,9 @@ from rocksdict import WriteBatch
 
 from journal.event import WriteKind
 from storage.catalog.objects import encode_object
+from storage.comparison import Difference, compare, replay
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts, record_key, tally_of
-from storage.view import CATALOG_PREFIX, Difference, StorageView, compare, replay
+from storage.view import CATALOG_PREFIX, StorageView
 from tests.storage.test_view import KEYS, event, table_record
 
 INSERT, UPDATE, DELETE = int(WriteKind.INSERT), int(WriteKind.UPDATE), int(WriteKind.DELETE)

@@ -16,9 +16,10 @@ from hypothesis import strategies as st
 
 from journal.event import Event, Write, WriteKind
 from storage.catalog.objects import encode_object
+from storage.comparison import compare, contents, replay
 from storage.mvcc import staged_writes
 from storage.mvcc.version_archive import RECORD_KEY
-from storage.view import CATALOG_PREFIX, StorageView, compare, replay
+from storage.view import CATALOG_PREFIX, StorageView
 from tests.storage.test_view import END, KEYS, PREFIX, event, events_of, model, scanned, table_record
 
 CHANGES = st.dictionaries(st.integers(0, 5), st.sampled_from([b"", b"a", b"b"]), min_size=1, max_size=5)
@@ -123,7 +124,7 @@ def test_every_snapshot_sees_whole_events(
         pass
     check_last = model(history, view.snapshot)
     assert scanned(view.store, view.snapshot) == check_last
-    assert len(list(view.contents())) == len(check_last)  # every superseded version was collected
+    assert len(list(contents(view))) == len(check_last)  # every superseded version was collected
     view.close()
     replayed.close()
 
@@ -135,13 +136,15 @@ def test_scan_sees_staged_rows_that_are_moved_while_it_runs(tmp_path: Path, monk
     writes: list[Write] = [(key, b"new", int(WriteKind.UPDATE)) for key in KEYS]
     large(view, event(2, writes))
     scans = [view.store.scan(PREFIX, END, 20, reverse=reverse) for reverse in (False, True)]
-    first = [scan.fetch(1) for scan in scans]
+    found = [scan.fetch(1) for scan in scans]
     while view.move():
         pass
     view.apply([event(3, [(key, b"newer", 1) for key in KEYS])])
-    rest = [scan.fetch(99) for scan in scans]
-    assert first[0] + rest[0] == [(key, b"new") for key in KEYS]
-    assert first[1] + rest[1] == [(key, b"new") for key in reversed(KEYS)]
+    for scan, pairs in zip(scans, found, strict=True):
+        while not scan.done:
+            pairs += scan.fetch(99)
+    assert found[0] == [(key, b"new") for key in KEYS]
+    assert found[1] == [(key, b"new") for key in reversed(KEYS)]
     view.close()
 
 
@@ -177,5 +180,5 @@ def test_garbage_collection_waits_for_staged_rows_to_be_moved(tmp_path: Path, mo
     assert view.collect(100)
     while view.collect(100):
         pass
-    assert [value for _, value in view.contents()] == [b"3"] * len(KEYS)
+    assert [value for _, value in contents(view)] == [b"3"] * len(KEYS)
     view.close()

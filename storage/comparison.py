@@ -1,0 +1,150 @@
+"""Verification of a storage view: replaying the journal into a second one, and comparing their contents."""
+
+from __future__ import annotations
+
+import heapq
+import struct
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from journal.event import Event
+from storage.catalog.objects import FIRST_USER_STORAGE_ID, Index
+from storage.encoding import keys
+from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted
+from storage.mvcc import version_archive
+from storage.mvcc.row_counts import record_key
+from storage.view import StorageView
+
+_FIRST_USER_STORAGE = struct.pack(">I", FIRST_USER_STORAGE_ID)
+_MAXIMUM = 0xFFFFFFFFFFFFFFFF
+
+
+def contents(view: StorageView, snapshot: int | None = None) -> Iterator[tuple[bytes, bytes]]:
+    """Yield (key with version suffix, value) for every version up to `snapshot`, in key order.
+
+    Used for verification. `snapshot` defaults to the frontier, and bookkeeping records are omitted.
+    """
+    suffix = inverted(view.frontier.commit_ts if snapshot is None else snapshot)
+    database = view.written_database()
+    for stored, value in heapq.merge(_present(database), version_archive.versions(database)):
+        committed = _as_committed(view, stored)
+        if committed[-8:] >= suffix:
+            yield committed, value
+
+
+def _as_committed(view: StorageView, stored: bytes) -> bytes:
+    """Return a stored key with its true commit timestamp if it was directly loaded (`storage.mvcc.staged_writes`).
+
+    Other keys are returned unchanged.
+    """
+    if not stored.endswith(DIRECT_LOAD_SUFFIX):
+        return stored
+    commit_ts = view.store.direct_loads.get(stored[: keys.PREFIX_LENGTH])
+    return stored[:-8] + inverted(_MAXIMUM if commit_ts is None else commit_ts)  # None: not committed
+
+
+def _present(database: Any) -> Iterator[tuple[bytes, bytes]]:
+    last = keys.prefix(1, 0)
+    for stored, value in database.items(from_key=last):
+        if stored == SENTINEL:
+            return
+        last = stored
+        yield stored, value
+    raise damage(database, last)
+
+
+class Difference(NamedTuple):
+    """A key at which a storage view differs from a replay of the journal."""
+
+    key: bytes
+    in_view: bytes | None
+    in_replay: bytes | None
+
+
+def compare(view: StorageView, replayed: StorageView, *, limit: int = 10) -> list[Difference]:
+    """Return up to `limit` differences between two storage views, up to the older of their frontiers.
+
+    Data beyond a frontier is ignored. It can be the first parts of a large event during which the node was killed;
+    these are invisible, and are rewritten identically when the event is delivered again.
+
+    Data that garbage collection has removed from only one storage view is not a difference: superseded versions, and
+    the key ranges of dropped tables and indexes.
+    """
+    differences: list[Difference] = []
+    snapshot = min(view.frontier.commit_ts, replayed.frontier.commit_ts)
+    catalogs = replayed.load_catalogs(snapshot)
+    storages = [table.storage for table in catalogs.tables()]
+    owned = {keys.prefix(storage, 0) for storage in storages}
+    for table in catalogs.tables():
+        indexes = [catalogs.find(oid) for oid in table.indexes]
+        owned.update([keys.prefix(table.storage, index.index_id) for index in indexes if isinstance(index, Index)])
+    for key, ours, theirs in _merged(contents(view, snapshot), contents(replayed, snapshot)):
+        if ours == theirs:
+            continue
+        is_owned = key[: keys.PREFIX_LENGTH] in owned or key[:4] < _FIRST_USER_STORAGE
+        if (ours is None or theirs is None) and not is_owned:
+            continue
+        newest = _newest(view, key, snapshot), _newest(replayed, key, snapshot)
+        if newest[0] == newest[1] and (ours is None or theirs is None):
+            continue
+        differences.append(Difference(key, ours, theirs))
+        if len(differences) >= limit:
+            return differences
+    if view.frontier.position == replayed.frontier.position:
+        for storage in storages:  # compare with a scan: a counting bug would affect both counters alike
+            noted, found = view.row_count(storage).rows, replayed.count_rows(storage)
+            if noted != found:
+                differences.append(Difference(record_key(storage), str(noted).encode(), str(found).encode()))
+    return differences[:limit]
+
+
+def _newest(view: StorageView, stored: bytes, snapshot: int) -> tuple[bytes, bytes] | None:
+    """Return (stored key, value) of the newest version at `snapshot` of the key in `stored`.
+
+    Returns None if there is no such version or it is a tombstone.
+    """
+    key = stored[:-8]
+    for found, value in view.written_database().items(from_key=key + inverted(snapshot)):
+        if found[:-8] == key and value:
+            return _as_committed(view, found), value
+        return None
+    return None
+
+
+def _merged(
+    left: Iterable[tuple[bytes, bytes]], right: Iterable[tuple[bytes, bytes]]
+) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
+    """Merge two sorted streams into (key, left value or None, right value or None)."""
+    left_iterator, right_iterator = iter(left), iter(right)
+    ours, theirs = next(left_iterator, None), next(right_iterator, None)
+    while ours is not None or theirs is not None:
+        if theirs is None or (ours is not None and ours[0] < theirs[0]):
+            assert ours is not None
+            yield ours[0], ours[1], None
+            ours = next(left_iterator, None)
+        elif ours is None or theirs[0] < ours[0]:
+            yield theirs[0], None, theirs[1]
+            theirs = next(right_iterator, None)
+        else:
+            yield ours[0], ours[1], theirs[1]
+            ours, theirs = next(left_iterator, None), next(right_iterator, None)
+
+
+def replay(events: Iterable[Event], path: Path, *, chunk: int = 500) -> StorageView:
+    """Build a new storage view at `path` by replaying `events`."""
+    view = StorageView(path)
+    apply_all(view, events, chunk=chunk)
+    return view
+
+
+def apply_all(view: StorageView, events: Iterable[Event], *, chunk: int = 500) -> None:
+    """Apply `events` to a storage view in batches of `chunk`."""
+    waiting: list[Event] = []
+    for event in events:
+        waiting.append(event)
+        if len(waiting) >= chunk:
+            view.apply(waiting)
+            waiting = []
+    if waiting:
+        view.apply(waiting)

@@ -1,0 +1,146 @@
+"""Garbage collection: archiving and deleting the row versions and key ranges that snapshots no longer need.
+
+An event that supersedes versions adds records to the garbage queue: (reserved storage id 0, index 1, commit timestamp,
+part and number) → a batch of keys. `collect` processes the queue in order. For a key superseded at ts, once ts is older
+than the retention period, it deletes all versions before ts, and the version at ts too if that is a tombstone. Storage
+ids that no table owns any more (after DROP, TRUNCATE or a rewrite) are queued in the same way (index 2) and deleted as
+a key range, as are the entries of dropped indexes (index 10).
+
+**Horizon.** The horizon is the newest commit timestamp up to which versions may be missing. `collect` stores it
+(index 3) in the same write batch as the deletions, so it is also correct after a crash. A snapshot at or after the
+horizon reads exactly what was committed at that time; a request for an older snapshot (AS OF) must be rejected.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+from rocksdict import WriteBatch
+
+from storage.encoding import keys
+from storage.encoding.versions import ARCHIVE_PREFIX, damage, inverted, timestamp_of, write_batch
+from storage.mvcc import version_archive
+from storage.mvcc.row_counts import RowCounts, record_key
+from storage.mvcc.staged_writes import QUEUE_PREFIX, StagedWrites
+
+DROPPED_PREFIX = keys.prefix(0, 2)
+DROPPED_INDEXES_PREFIX = keys.prefix(0, 10)
+"""Prefix of the queue of dropped indexes.
+
+It is separate from DROPPED_PREFIX because earlier releases treat every entry of that queue as a storage id.
+"""
+
+HORIZON_KEY = keys.prefix(0, 3)
+
+_U64 = struct.Struct(">Q")
+_decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+def dropped_record(prefix: bytes, commit_ts: int) -> tuple[bytes, bytes]:
+    """Build the (key, value) that queues the key prefix of a storage id (4 bytes) or of an index for deletion."""
+    queue = DROPPED_PREFIX if len(prefix) < keys.PREFIX_LENGTH else DROPPED_INDEXES_PREFIX
+    return queue + _U64.pack(commit_ts) + prefix, prefix
+
+
+class GarbageCollector:
+    """The garbage collector of one storage view.
+
+    Before each call, the storage view must have written its buffered events. Methods raise NodeFatal if a write fails.
+
+    Args:
+        database: The RocksDB handle.
+        commit_ts: Commit timestamp (µs) of the frontier. It becomes the horizon if none is stored, because it is then
+            unknown which older versions the database still has.
+
+    Attributes:
+        horizon: Commit timestamp (µs). Versions needed by older snapshots may have been deleted.
+    """
+
+    def __init__(self, database: Any, staged: StagedWrites, row_counts: RowCounts, commit_ts: int) -> None:
+        self._database = database
+        self._staged = staged
+        self._row_counts = row_counts
+        self._archived: bytes = database.get(version_archive.RECORD_KEY) or b""  # the last archived queue record
+        stored = database.get(HORIZON_KEY)
+        self.horizon: int = commit_ts if stored is None else _U64.unpack(stored)[0]
+        if stored is None:
+            batch = WriteBatch(raw_mode=True)
+            batch.put(HORIZON_KEY, _U64.pack(commit_ts))
+            write_batch(database, batch)
+
+    @property
+    def archived_us(self) -> int:
+        """Return the commit timestamp (µs) up to which superseded versions may have been archived."""
+        return version_archive.superseded_at(self._archived)
+
+    def archive(self, limit: int, keys_max: int) -> int:
+        """Archive versions as `StorageView.archive` does. Return the number of RocksDB writes, 0 if there was no work."""
+        record, batch = version_archive.archive(self._database, self._archived, self._staged.bound(limit), keys_max)
+        if record == self._archived:
+            return 0
+        writes = batch.len()
+        write_batch(self._database, batch)
+        self._archived = record
+        return writes
+
+    def collect(self, horizon: int, keys_max: int) -> int:
+        """Delete versions and dropped key ranges as `StorageView.collect` does."""
+        horizon = self._staged.bound(horizon)
+        batch = WriteBatch(raw_mode=True)
+        done = 0
+        removed_through = self.horizon
+        for stored, value in self._queued(QUEUE_PREFIX, horizon):
+            if done >= keys_max:
+                break
+            superseded_at = version_archive.superseded_at(stored)
+            is_archived = stored <= self._archived
+            for key in _decode_keys(value):
+                done += 1
+                prefix = ARCHIVE_PREFIX if is_archived and version_archive.is_archivable(key) else b""
+                self._collect_key(prefix + key, superseded_at, batch)
+            batch.delete(stored)
+            removed_through = max(removed_through, superseded_at)
+        for stored, prefix in [*self._queued(DROPPED_PREFIX, horizon), *self._queued(DROPPED_INDEXES_PREFIX, horizon)]:
+            done += 1
+            self._collect_dropped(prefix, batch)
+            batch.delete(stored)
+            removed_through = max(removed_through, version_archive.superseded_at(stored))
+        if done:
+            self.horizon = removed_through
+            batch.put(HORIZON_KEY, _U64.pack(removed_through))
+            write_batch(self._database, batch)
+        return done
+
+    def _queued(self, queue: bytes, horizon: int) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the records that were added to a queue before the commit timestamp `horizon`."""
+        high = queue + _U64.pack(max(0, horizon))
+        for stored, value in self._database.items(from_key=queue):
+            if stored >= high:
+                return
+            yield stored, value
+        raise damage(self._database, queue)
+
+    def _collect_dropped(self, prefix: bytes, batch: WriteBatch) -> None:
+        """Delete everything under the key prefix of a storage id or of one index."""
+        if len(prefix) < keys.PREFIX_LENGTH:
+            storage_id = int.from_bytes(prefix)
+            self._row_counts.forget(storage_id)
+            batch.delete(record_key(storage_id))
+        self._staged.forget(prefix, batch)
+        high = keys.successor(prefix)
+        batch.delete_range(prefix, high)
+        batch.delete_range(ARCHIVE_PREFIX + prefix, ARCHIVE_PREFIX + high)
+
+    def _collect_key(self, key: bytes, superseded_at: int, batch: WriteBatch) -> None:
+        """Delete the versions of `key` before `superseded_at`, and that version too if it is a tombstone."""
+        length = len(key) + 8
+        for stored, value in self._database.items(from_key=key + inverted(superseded_at)):
+            if len(stored) != length or stored[:-8] != key:
+                break
+            if timestamp_of(stored) < superseded_at or not value:
+                batch.delete(stored)
+        else:
+            raise damage(self._database, key)
