@@ -1,12 +1,12 @@
 """Measures what each optimization gains, by running a workload on a node with its switch off and on one with it on.
 
-    python -m loadtest.switches                       measure all, and write docs/reference/optimization-gains.md
-    python -m loadtest.switches row_cache row_hints   measure these switches and only print the results
+    python -m loadtest.switches                       measure all switches
+    python -m loadtest.switches row_cache row_hints   measure these switches
     python -m loadtest.switches --standard row_hints  run the standard benchmarks with all named switches off together
     python -m loadtest.switches --directory DIR       keep the loaded data in DIR and reuse it in the next run
 
-The nodes run a commit (HEAD, unless `--commit` names another), not the working tree. Each starts on a copy of one data
-directory. Every switch gets its own node, because most workloads depend on several optimizations.
+The results replace their rows in docs/reference/optimization-gains.md; those of `--standard` are only printed. The nodes
+run a commit (HEAD, unless `--commit` names another), not the working tree. Each starts on a copy of one data directory.
 """
 
 from __future__ import annotations
@@ -29,32 +29,31 @@ from loadtest.compare import boreal_server
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.datasets import connect, loaded_servers
 from loadtest.single_node import memory_bytes
-from loadtest.switches.workloads import DATA_SET, STANDARD, WORKLOADS, Workload, load
+from loadtest.switches.workloads import DATA_SET, SHARED_NODES, STANDARD, WORKLOADS, Workload, load
 
 PAGE = ROOT / "docs" / "reference" / "optimization-gains.md"
 ROUND_SECONDS = 0.1
 """CPU time for which one node repeats the operation before the other node takes its turn."""
-WARM_UP_ROUNDS = 2
 ROUNDS_MIN, ROUNDS_MAX = 2, 9
 CLEAR_RATIO = 1.5
 """A measurement ends after `ROUNDS_MIN` rounds if no round has a smaller ratio than this."""
 SAMPLE_SECONDS = 0.005
 
-HEADER = """\
+HEADER = f"""\
 # What each optimization gains
 
-`python -m loadtest.switches` wrote this page for commit {commit}.
+`python -m loadtest.switches` wrote this page; do not edit it.
 
 Each [optimization](optimizations.md) has a workload of the kind that it exists for. The workload runs alternately on a
-node with the switch off and on a node with all switches on. The figures are medians of up to {rounds} rounds, per
+node with the switch off and on a node with all switches on. The figures are medians of up to {ROUNDS_MAX} rounds, per
 operation; a pgbench run is one operation. They are the CPU time of the node and its forked workers, unless the workload
-names another measure. The data is {data}.
+names another measure. The data is {DATA_SET}.
 
 A ratio says what one optimization gains on one workload, not how much faster an application becomes. An optimization
 that stays below 1.1 here and on the standard benchmarks (`--standard`) should be deleted.
 
-| switch | workload | off | on | off / on |
-| --- | --- | ---: | ---: | ---: |
+| switch | workload | off | on | off / on | commit |
+| --- | --- | ---: | ---: | ---: | --- |
 """
 
 
@@ -146,9 +145,9 @@ def compare(workload: Workload, off: Side, on: Side) -> Result:
         for statement in filter(None, workload.setup.split(";")):
             side.sessions[False].execute(statement.encode())
     rounds: list[tuple[float, float]] = []
-    for number in range(-WARM_UP_ROUNDS, ROUNDS_MAX):
+    for number in range(ROUNDS_MAX + 1):
         found = {side: measure(side, workload, Random(number)) for side in ((off, on) if number % 2 else (on, off))}
-        if number >= 0:
+        if number:  # the first round fills the caches
             rounds.append((found[off], found[on]))
         if len(rounds) >= ROUNDS_MIN and all(slow > CLEAR_RATIO * fast for slow, fast in rounds):
             break
@@ -156,16 +155,17 @@ def compare(workload: Workload, off: Side, on: Side) -> Result:
     return Result(workload, medians[0], medians[1], statistics.median(slow / fast for slow, fast in rounds))
 
 
-def table_rows(tree: Path, data: Path, names: Sequence[str], *, standard: bool) -> Iterator[str]:
-    """Measure the named switches, and yield one table row for each workload."""
-    if standard:
-        with node(tree, data, names) as off, node(tree, data, ()) as on:
-            for workload in STANDARD:
-                yield compare(workload, off, on).row(",".join(names))
-        return
-    for name in names:
-        with node(tree, data, [name]) as off, node(tree, data, ()) as on:
-            yield compare(WORKLOADS[name], off, on).row(name)
+def groups(names: Sequence[str]) -> list[list[str]]:
+    """Divide switches into groups that can be off on one node."""
+    shared = [[name for name in group.split() if name in names] for group in SHARED_NODES]
+    return [*filter(None, shared), *[[name] for name in names if not any(name in group for group in shared)]]
+
+
+def record(row: str) -> None:
+    """Replace the row of one switch in the page, and remove those of switches that no longer exist."""
+    lines = PAGE.read_text("utf-8").splitlines() if PAGE.exists() else []
+    rows = {line.split("`")[1]: line for line in [*lines, row] if line.startswith("| `")}
+    PAGE.write_text(HEADER + "".join(f"{rows[name]}\n" for name in WORKLOADS if name in rows), "utf-8")
 
 
 def main() -> None:
@@ -180,19 +180,25 @@ def main() -> None:
         parser.error(f"unknown switch {unknown[0]!r}; use any of {', '.join(WORKLOADS)}")
     if arguments.standard and not arguments.names:
         parser.error("--standard needs the names of the switches to turn off")
-    rows = []
     with ExitStack() as stack:
         tree = stack.enter_context(checkout(arguments.commit))
         describe = ["git", "-C", str(ROOT), "rev-parse", "--short", arguments.commit]
         commit = subprocess.run(describe, capture_output=True, text=True, check=True).stdout.strip()
         directory = arguments.directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="boreal-")))
+        data = directory / "boreal"
         with loaded_servers(DATA_SET, load, directory, boreal_alone=True) as (loader,):
             wait_until_idle(loader)
-        for row in table_rows(tree, directory / "boreal", arguments.names or [*WORKLOADS], standard=arguments.standard):
-            rows.append(row)
-            print(row, flush=True)
-    if not arguments.names:
-        PAGE.write_text(HEADER.format(commit=commit, rounds=ROUNDS_MAX, data=DATA_SET) + "\n".join(rows) + "\n", "utf-8")
+        on = stack.enter_context(node(tree, data, ()))
+        for group in [arguments.names] if arguments.standard else groups(arguments.names or [*WORKLOADS]):
+            with node(tree, data, group) as off:
+                if arguments.standard:
+                    for workload in STANDARD:
+                        print(compare(workload, off, on).row(",".join(group)), flush=True)
+                    continue
+                for name in group:
+                    row = f"{compare(WORKLOADS[name], off, on).row(name)} {commit} |"
+                    print(row, flush=True)
+                    record(row)
 
 
 if __name__ == "__main__":

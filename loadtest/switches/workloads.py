@@ -173,7 +173,10 @@ WORKLOADS: dict[str, Workload] = {
         "WITH query filtered by its user",
         "WITH good AS (SELECT * FROM review WHERE rating > 3) SELECT * FROM good WHERE product_id = {product}",
     ),
-    "filter_pushdown": APPLICATIONS["products of a category by slug"],
+    "filter_pushdown": sql(
+        "one row of a grouped view",
+        "SELECT * FROM (SELECT product_id, avg(rating) FROM review GROUP BY 1) r WHERE product_id = {product}",
+    ),
     "subquery_joins": sql(
         "IN with a selective subquery",
         "SELECT * FROM product WHERE id IN (SELECT product_id FROM review WHERE customer_id = {customer})",
@@ -185,9 +188,9 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "outer_join_reduction": APPLICATIONS["findMany, by a relation's field"],
     "implied_conditions": sql(
-        "one customer joined with a grouped subquery",
-        "SELECT c.email, r.n FROM customer c FULL JOIN (SELECT customer_id, count(*) n FROM review GROUP BY 1) r "
-        "ON r.customer_id = c.id WHERE c.id = {customer}",
+        "a customer's orders, each with the customer's total",
+        "SELECT o.id, s.total FROM customer_order o LEFT JOIN (SELECT customer_id, sum(total) total FROM customer_order "
+        "GROUP BY 1) s ON s.customer_id = o.customer_id WHERE o.customer_id = {active}",
     ),
     "or_side_conditions": TPCH[7],
     "transitive_equalities": TPCH[5],
@@ -334,6 +337,30 @@ WORKLOADS: dict[str, Workload] = {
         "regular expression over a long text", "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))"
     )._replace(measure="longest wait of another session"),
 }  # fmt: skip
+
+SHARED_NODES = (
+    "spilling",  # first, while the node with all switches on has used little memory
+    "or_to_in_list date_comparisons cte_inlining anti_joins negation_pushdown one_time_filters repeated_limits "
+    "prefix_scans inverted_index_scans hashed_lists partial_catalogs bulk_values bulk_foreign_keys",
+    "or_factoring implied_predicates converted_keys incremental_sort min_max_scans catalog_lookups hash_lookups "
+    "lateral_flattening hashed_subqueries numeric_cache row_counts narrow_updates late_keys",
+    "or_side_conditions compound_bounds or_scans ordered_groups hashed_exists precompiled_patterns "
+    "subquery_memoization bulk_unique_checks tombstone_skip",
+    "subquery_joins outer_join_reduction limit_pushdown list_scans top_n_sort transitive_equalities "
+    "write_only_buffers clustered_keys",
+    "deduplicated_semi_joins implied_conditions early_stop join_search bulk_inserts",
+    "parameterized_subplans row_hints",
+    "primary_key_scans hash_joins",
+    "index_scans constant_folding",
+    "ordered_scans invariant_hoisting",
+    "join_reordering literal_lifting recent_writes",
+    "range_cache column_pages",
+    "index_joins plan_variants",
+)
+"""Groups of switches that are off on one node together. No switch affects the workload of another one in its group.
+
+Any other switch gets its own node.
+"""
 
 STANDARD = (
     *APPLICATIONS.values(),
