@@ -32,10 +32,10 @@ from loadtest.single_node import memory_bytes
 from loadtest.switches.workloads import DATA_SET, SHARED_NODES, STANDARD, WORKLOADS, Workload, load
 
 PAGE = ROOT / "docs" / "reference" / "optimization-gains.md"
-ROUND_SECONDS = 0.1
+ROUND_SECONDS = 0.05
 """CPU time for which one node repeats the operation before the other node takes its turn."""
-ROUNDS_MIN, ROUNDS_MAX = 2, 9
-CLEAR_RATIO = 1.5
+ROUNDS_MIN, ROUNDS_MAX = 2, 7
+CLEAR_RATIO = 1.3
 """A measurement ends after `ROUNDS_MIN` rounds if no round has a smaller ratio than this."""
 SAMPLE_SECONDS = 0.005
 
@@ -47,7 +47,7 @@ HEADER = f"""\
 Each [optimization](optimizations.md) has a workload of the kind that it exists for. The workload runs alternately on a
 node with the switch off and on a node with all switches on. The figures are medians of up to {ROUNDS_MAX} rounds, per
 operation; a pgbench run is one operation. They are the CPU time of the node and its forked workers, unless the workload
-names another measure. The data is {DATA_SET}.
+names another measure, which is taken once. The data is {DATA_SET}.
 
 A ratio says what one optimization gains on one workload, not how much faster an application becomes. An optimization
 that stays below 1.1 here and on the standard benchmarks (`--standard`) should be deleted.
@@ -144,6 +144,9 @@ def compare(workload: Workload, off: Side, on: Side) -> Result:
         side.sessions[False].execute("RESET search_path")
         for statement in filter(None, workload.setup.split(";")):
             side.sessions[False].execute(statement.encode())
+    if workload.measure != "CPU time":  # a repeated run would reuse the memory of the first
+        slow, fast = measure(off, workload, Random(0)), measure(on, workload, Random(0))
+        return Result(workload, slow, fast, slow / fast)
     rounds: list[tuple[float, float]] = []
     for number in range(ROUNDS_MAX + 1):
         found = {side: measure(side, workload, Random(number)) for side in ((off, on) if number % 2 else (on, off))}

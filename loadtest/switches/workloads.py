@@ -144,7 +144,7 @@ def _new_session(side: Side, _: Random) -> None:
             session.execute(query.text.encode(), query.values)
 
 
-_COPY = _copy_items("COPY of 20,000 rows into a table with a primary key", 20_000)
+_COPY = _copy_items("COPY of 10,000 rows into a table with a primary key", 10_000)
 _INSERT = Workload("INSERT with 1,000 rows of literals", _insert_values, _ITEMS.format(""))
 _INDEX = script("CREATE INDEX on 30,000 rows", "CREATE INDEX made ON review (created_at)", "DROP INDEX made")
 _POINT_READ = "SELECT * FROM customer_order WHERE id = {order}"
@@ -263,7 +263,7 @@ WORKLOADS: dict[str, Workload] = {
         "SELECT * FROM product WHERE id IN (SELECT product_id FROM order_item WHERE order_id = {order})",
     ),
     # Compiler and executor
-    "inline_plans": pgbench("select-only", "prepared", 500),
+    "inline_plans": pgbench("select-only", "prepared", 200),
     "subquery_memoization": sql(
         "products that cost more than their category's average",
         "SELECT count(*) FROM product p WHERE price > (SELECT avg(price) FROM product WHERE category_id = p.category_id)",
@@ -283,11 +283,11 @@ WORKLOADS: dict[str, Workload] = {
     "top_n_sort": sql("ten best of 20,000 rows", "SELECT * FROM article ORDER BY score DESC, title LIMIT 10"),
     "numeric_cache": TPCH[1],
     "spilling": sql(
-        "sort of 300,000 rows", "SELECT * FROM order_item ORDER BY price, product_id OFFSET 299990"
+        "sort of 150,000 rows", "SELECT * FROM customer_order ORDER BY total OFFSET 149990"
     )._replace(measure="peak memory"),
     # Writes
     "bulk_inserts": _COPY,
-    "bulk_foreign_keys": _copy_items("COPY of 20,000 rows with a foreign key", 20_000, "REFERENCES product"),
+    "bulk_foreign_keys": _copy_items("COPY of 10,000 rows with a foreign key", 10_000, "REFERENCES product"),
     "bulk_unique_checks": _COPY,
     "narrow_updates": sql(
         "UPDATE of a column without an index", "UPDATE product SET stock = stock + 1 WHERE category_id = {category}"
@@ -317,7 +317,7 @@ WORKLOADS: dict[str, Workload] = {
         "WITH done AS (DELETE FROM job WHERE id = (SELECT min(id) FROM job)) INSERT INTO job DEFAULT VALUES",
         "CREATE TABLE job (id bigserial PRIMARY KEY, task text); INSERT INTO job (task) SELECT '' FROM category",
     ),
-    "row_hints": pgbench("select-only", "prepared", 2000),
+    "row_hints": pgbench("select-only", "prepared", 400),
     "row_counts": APPLICATIONS["number of orders"],
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
@@ -331,7 +331,7 @@ WORKLOADS: dict[str, Workload] = {
         "ON p.id = i.product_id WHERE o.total > 997 + {category} % 2 AND p.price > {category} % 2",
     ),
     "bulk_values": _INSERT,
-    "extended_fast_path": pgbench("select-only", "prepared", 500),
+    "extended_fast_path": pgbench("select-only", "prepared", 200),
     "optimistic_execution": APPLICATIONS["does a customer have orders"],
     "forking": sql(
         "regular expression over a long text", "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))"
@@ -364,8 +364,8 @@ Any other switch gets its own node.
 
 STANDARD = (
     *APPLICATIONS.values(),
-    *[pgbench("select-only", protocol, 1000) for protocol in ("simple", "prepared")],
-    pgbench("simple-update", "prepared", 100),
+    *[pgbench("select-only", protocol, 400) for protocol in ("simple", "prepared")],
+    pgbench("simple-update", "prepared", 30),
     pgbench("tpcb-like", "prepared", 100, clients=1),
     _COPY,
     _INSERT,

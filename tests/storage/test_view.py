@@ -17,8 +17,9 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from rocksdict import AccessType, Options, Rdict
 
-from journal.errors import CorruptData
+from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, WriteKind
 from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Index, KeyPart, Table, encode_object
 from storage.comparison import compare, contents, replay
@@ -319,6 +320,19 @@ def test_multi_part_catalog_changes_take_effect_when_the_event_is_complete(tmp_p
     assert view.catalogs.first.objects == view.load_catalogs(20).first.objects
     view.apply([event(3, [(KEYS[0], b"row", 0)])])
     assert oids(view.catalogs.first) == [20000, 20001, 20002, 20003]
+    view.close()
+
+
+def test_write_error_in_garbage_collection_stops_the_node(tmp_path: Path) -> None:
+    """Check a dropped table's range deletion. A read-only RocksDB handle refuses writes, as a full disk does."""
+    view = StorageView(tmp_path / "view")
+    view.apply([catalog_event(1, table_record()), catalog_event(2, table_record(storage=1001))])
+    view.flush()
+    read_only = Rdict(str(view.path), Options(raw_mode=True), access_type=AccessType.read_only())
+    view._garbage._database = read_only
+    with pytest.raises(NodeFatal, match="read only"):
+        view.collect(100)
+    read_only.close()
     view.close()
 
 
