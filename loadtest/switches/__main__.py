@@ -34,7 +34,7 @@ from loadtest.switches.workloads import DATA_SET, SHARED_NODES, STANDARD, WORKLO
 PAGE = ROOT / "docs" / "reference" / "optimization-gains.md"
 ROUND_SECONDS = 0.05
 """CPU time for which one node repeats the operation before the other node takes its turn."""
-ROUNDS_MIN, ROUNDS_MAX = 2, 7
+ROUNDS_MIN, ROUNDS_MAX = 2, 11
 CLEAR_RATIO = 1.3
 """A measurement ends after `ROUNDS_MIN` rounds if no round has a smaller ratio than this."""
 SAMPLE_SECONDS = 0.005

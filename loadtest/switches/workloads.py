@@ -192,7 +192,7 @@ WORKLOADS: dict[str, Workload] = {
         "SELECT o.id, s.total FROM customer_order o LEFT JOIN (SELECT customer_id, sum(total) total FROM customer_order "
         "GROUP BY 1) s ON s.customer_id = o.customer_id WHERE o.customer_id = {active}",
     ),
-    "or_side_conditions": TPCH[7],
+    "or_side_conditions": TPCH[19],
     "transitive_equalities": TPCH[5],
     "limit_pushdown": sql(
         "page of a view with a computed column",
@@ -217,8 +217,8 @@ WORKLOADS: dict[str, Workload] = {
     "prefix_scans": sql("LIKE with a fixed prefix", "SELECT id FROM article WHERE title LIKE 'Title 123%'"),
     "converted_keys": sql("LIKE with a parameter", "SELECT id FROM article WHERE title LIKE {prefix} || '%'"),
     "compound_bounds": sql(
-        "keyset page by a row comparison",
-        "SELECT * FROM article WHERE (day, id) > ({day}::date, 0) ORDER BY day, id LIMIT 20",
+        "first page of the articles of several days",
+        "SELECT * FROM article WHERE day IN (" + ", ".join(["{day}::date"] * 30) + ") ORDER BY day, id LIMIT 20",
     ),
     "implied_predicates": sql("range within a partial index", "SELECT id FROM article WHERE score > 995"),
     "inverted_index_scans": sql("articles with a tag", "SELECT id FROM article WHERE tags @> ARRAY[{category}::int]"),
@@ -235,8 +235,9 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "partial_catalogs": script(
         "migration step: DDL, then the table's columns",
-        "ALTER TABLE category ALTER name SET DEFAULT ''",
-        "SELECT attname FROM pg_attribute WHERE attrelid = 'category'::regclass",
+        "CREATE TABLE coupon (id bigint, code text)",
+        "SELECT attname FROM pg_attribute WHERE attrelid = 'coupon'::regclass",
+        "DROP TABLE coupon",
     ),
     "hash_lookups": sql(
         "correlated count without an index",
@@ -251,7 +252,10 @@ WORKLOADS: dict[str, Workload] = {
     "join_search": TPCH[7],
     "hash_joins": sql("join without an index", "SELECT count(*) FROM category c JOIN product p ON p.stock = c.parent_id"),
     "index_joins": APPLICATIONS["items with their products"],
-    "unique_joins": TPCH[18],
+    "unique_joins": sql(
+        "average rating by country",
+        "SELECT country, avg(rating) FROM review r JOIN customer c ON c.id = r.customer_id GROUP BY 1",
+    ),
     "lateral_flattening": sql(
         "LATERAL subquery with a selective filter",
         "SELECT p.name, r.rating FROM product p, LATERAL (SELECT rating FROM review "
@@ -275,13 +279,16 @@ WORKLOADS: dict[str, Workload] = {
     "hashed_lists": sql(
         "NOT IN with 50 values",
         f"SELECT count(*) FROM review WHERE product_id NOT IN ({', '.join(['{product}'] * 50)})",
+        in_text=True,
     ),
     "invariant_hoisting": sql(
         "filter on `now() - interval`", "SELECT count(*) FROM review WHERE created_at > now() - interval '30 days'"
     ),
     "precompiled_patterns": sql("search with LIKE '%…%'", "SELECT count(*) FROM customer WHERE email LIKE '%4711%'"),
     "top_n_sort": sql("ten best of 20,000 rows", "SELECT * FROM article ORDER BY score DESC, title LIMIT 10"),
-    "numeric_cache": TPCH[1],
+    "numeric_cache": sql(
+        "sums of quantities and discounts", "SELECT sum(l_quantity), sum(l_discount) FROM tpch.lineitem"
+    ),
     "spilling": sql(
         "sort of 150,000 rows", "SELECT * FROM customer_order ORDER BY total OFFSET 149990"
     )._replace(measure="peak memory"),
@@ -308,16 +315,17 @@ WORKLOADS: dict[str, Workload] = {
     # Storage
     "recent_writes": pgbench("tpcb-like", "prepared", 100, clients=1),
     "row_cache": APPLICATIONS["order list with two joins"],
-    "range_cache": sql("orders of an active customer", "SELECT * FROM customer_order WHERE customer_id = {active}"),
+    "range_cache": APPLICATIONS["latest order of each customer, Subquery"],
     "index_pages": APPLICATIONS["orders of a week"],
     "column_pages": TPCH[6],
     "batched_reads": APPLICATIONS["orders of a week"],
     "tombstone_skip": sql(
-        "job queue: take the oldest job and add one",
-        "WITH done AS (DELETE FROM job WHERE id = (SELECT min(id) FROM job)) INSERT INTO job DEFAULT VALUES",
-        "CREATE TABLE job (id bigserial PRIMARY KEY, task text); INSERT INTO job (task) SELECT '' FROM category",
+        "job queue: poll for the oldest job after 2,000 were done",
+        "SELECT * FROM job ORDER BY id LIMIT 1",
+        "CREATE TABLE job (id bigserial PRIMARY KEY, task text); INSERT INTO job (task) SELECT name FROM product; "
+        "DELETE FROM job WHERE id <= 2000",
     ),
-    "row_hints": pgbench("select-only", "prepared", 400),
+    "row_hints": pgbench("select-only", "prepared", 600),
     "row_counts": APPLICATIONS["number of orders"],
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
@@ -349,7 +357,7 @@ SHARED_NODES = (
     "subquery_joins outer_join_reduction limit_pushdown list_scans top_n_sort transitive_equalities "
     "write_only_buffers clustered_keys",
     "deduplicated_semi_joins implied_conditions early_stop join_search bulk_inserts",
-    "parameterized_subplans row_hints",
+    "parameterized_subplans row_hints unique_joins",
     "primary_key_scans hash_joins",
     "index_scans constant_folding",
     "ordered_scans invariant_hoisting",
