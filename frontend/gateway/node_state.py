@@ -36,7 +36,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.compiler.plan import refuse
 from frontend.sql.ddl.draft import IdentifierAllocator
 from frontend.sql.ddl.sequence_allocator import SequenceAllocator
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.parser.bulk_values import LongValues, parse_template
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
 from frontend.sql.parser.statements import Parsed, parse
@@ -371,7 +371,7 @@ class Gateway:
         return len(sql) <= PARSED_TEXT_MAX and (sql, tuple(parameter_types), scope) in self.prepared_plans.entries
 
     def plan(
-        self, context: PlanningContext, node: syntax.Statement, sql: str, parameter_types: Sequence[int]
+        self, context: PlanningContext, node: ast.Statement, sql: str, parameter_types: Sequence[int]
     ) -> PlannedStatement:
         """Return the plan of a prepared statement, which is shared by all sessions with the same scope."""
         key = (sql, tuple(parameter_types), context.scope())
@@ -427,7 +427,7 @@ class Gateway:
         """Plan an unprepared statement with its literals in place; raise 42P02 if it has parameters."""
         return self._plan_literally(context, parse(text)[0].statement)
 
-    def _plan_literally(self, context: PlanningContext, statement: syntax.Statement) -> PlannedStatement:
+    def _plan_literally(self, context: PlanningContext, statement: ast.Statement) -> PlannedStatement:
         planned = self._plan(context, statement, (), lifted=False)
         _check_given(planned, statement, 0)
         return planned
@@ -455,7 +455,7 @@ class Gateway:
     def _plan(
         self,
         context: PlanningContext,
-        node: syntax.Statement,
+        node: ast.Statement,
         parameter_types: Sequence[int],
         *,
         lifted: bool,
@@ -490,12 +490,12 @@ class Gateway:
         return plan_statement(bound, catalog, self.statistics)
 
     def plan_node(
-        self, context: PlanningContext, node: syntax.Statement, parameter_types: Sequence[int] = ()
+        self, context: PlanningContext, node: ast.Statement, parameter_types: Sequence[int] = ()
     ) -> PlannedStatement:
         """Plan a statement that is nested in another one, without caching the plan."""
         return self._plan(context, node, parameter_types, lifted=False)
 
-    def plan_inner(self, context: PlanningContext, node: syntax.Statement, arguments: Arguments) -> PlannedStatement:
+    def plan_inner(self, context: PlanningContext, node: ast.Statement, arguments: Arguments) -> PlannedStatement:
         """Plan a nested statement that runs immediately (DECLARE, EXPLAIN, CREATE TABLE AS, COPY).
 
         Raises:
@@ -533,11 +533,11 @@ class Gateway:
                 self.prepared_plans.put(key, found)
         return found
 
-    def plan_stored(self, context: PlanningContext, node: syntax.Statement) -> PlannedStatement:
+    def plan_stored(self, context: PlanningContext, node: ast.Statement) -> PlannedStatement:
         """Plan a query stored in the catalog, whose names are schema-qualified."""
         return self._plan(context, node, (), lifted=False, stored=True)
 
-    def resolve_relation(self, context: PlanningContext, name: syntax.RelationName) -> Relation:
+    def resolve_relation(self, context: PlanningContext, name: ast.RelationName) -> Relation:
         """Resolve the relation name in a utility command to a user relation, using the search path.
 
         Raises:
@@ -555,7 +555,7 @@ class Gateway:
         shown = f"{name.schema}.{name.name}" if name.schema else name.name
         raise SqlError("42P01", f'relation "{shown}" does not exist')
 
-    def resolve_type(self, context: PlanningContext, name: syntax.TypeName) -> tuple[int, int]:
+    def resolve_type(self, context: PlanningContext, name: ast.TypeName) -> tuple[int, int]:
         """Return (OID, typmod) for a type name; raise 42704 if the type does not exist."""
         return Types(context.catalog).resolve(name, context.search_path)
 
@@ -565,7 +565,7 @@ class Gateway:
             return True
         return Types(context.catalog).row_relation(oid) is not None
 
-    def plan_cast(self, context: PlanningContext, expression: syntax.Expression, type_oid: int) -> PlannedStatement:
+    def plan_cast(self, context: PlanningContext, expression: ast.Expression, type_oid: int) -> PlannedStatement:
         """Plan a column-free expression that is cast to a type, as needed for an argument of EXECUTE."""
         is_builtin = is_known_type(type_oid)
         names = (
@@ -573,8 +573,8 @@ class Gateway:
             if is_builtin
             else Types(context.catalog).qualified_name(type_oid)
         )
-        cast = syntax.Cast(operand=expression, type=syntax.TypeName(names=names))
-        return self.plan_inner(context, syntax.Select(targets=[syntax.Target(expression=cast)]), NO_ARGUMENTS)
+        cast = ast.Cast(operand=expression, type=ast.TypeName(names=names))
+        return self.plan_inner(context, ast.Select(targets=[ast.Target(expression=cast)]), NO_ARGUMENTS)
 
     def oldest_snapshot(self) -> int:
         """Return the oldest snapshot that is still being read, which is the horizon for garbage collection.
@@ -626,10 +626,10 @@ def _is_unpopulated(relation: object) -> bool:
     return isinstance(relation, MaterializedView) and not relation.populated
 
 
-def _check_given(planned: PlannedStatement, statement: syntax.Statement, given: int) -> None:
+def _check_given(planned: PlannedStatement, statement: ast.Statement, given: int) -> None:
     """Raise 42P02 for the first parameter that has no value."""
     if len(planned.parameters) > given:
-        parameters = (node for node in syntax.nodes(statement) if isinstance(node, syntax.Parameter))
+        parameters = (node for node in ast.nodes(statement) if isinstance(node, ast.Parameter))
         first = next(node for node in parameters if node.number > given)
         raise SqlError("42P02", f"there is no parameter ${first.number}", position=first.position or None)
 

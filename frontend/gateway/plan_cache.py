@@ -17,7 +17,7 @@ from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError
 from frontend.sql.compiler.plan import can_run_inline
 from frontend.sql.executor.state import ExecutionState
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan.logical import Call, Constant, Insert, OneRow
 from frontend.sql.plan.value_identity import identity
 from frontend.sql.plan.walk import walk, walk_local
@@ -39,7 +39,7 @@ SKIPS_MAX = 63
 
 _SEQUENCE_FUNCTIONS = ("nextval(", "setval(", IDENTITY_VALUE)
 
-PLANNABLE = (syntax.Select, syntax.Insert, syntax.Update, syntax.Delete, syntax.Merge)
+PLANNABLE = (ast.Select, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 """Statement types that are bound and compiled. All others are utility commands."""
 
 

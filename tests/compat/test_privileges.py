@@ -16,7 +16,7 @@ import pytest
 from frontend.gateway.plan_cache import PLANNABLE
 from frontend.session.commands import dispatch
 from frontend.session.commands.ddl import DDL_STATEMENTS
-from frontend.sql.parser import syntax, syntax_commands, syntax_upkeep
+from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
 from tests.compat import privilege_matrix
 from tests.compat.privilege_matrix import STATEMENTS, Case
@@ -40,27 +40,27 @@ MISSING = {
 KEY_CHECKS = "INSERT INTO child VALUES (2, 5)"
 """Boreal checks foreign keys even if the referenced table's owner has revoked its own privileges."""
 
-EXEMPT_STATEMENTS: dict[type[syntax.Statement], str] = {
-    syntax.AsOfQuery: "its query asks",
-    syntax_commands.SetTransaction: "the session's own",
-    syntax_commands.SetConstraints: "the transaction's own",
-    syntax_commands.Reset: "the session's own",
-    syntax_commands.Show: "see tests of settings",
-    syntax_commands.Discard: "the session's own",
-    syntax_commands.Deallocate: "the session's own",
-    syntax_commands.Transaction: "the session's own",
-    syntax_commands.Fetch: "DECLARE has asked",
-    syntax_commands.CloseCursor: "the session's own",
-    syntax_commands.Listen: "not supported",
-    syntax_commands.Notify: "not supported",
-    syntax_commands.Unlisten: "nothing can be listened to",
-    syntax_commands.Call: "not supported",
-    syntax_commands.Do: "not supported",
-    syntax_commands.CreateMaterializedView: "not supported",
-    syntax_commands.RefreshMaterializedView: "not supported",
-    syntax_upkeep.CreateDatabase: "in no block: tests/compat/test_databases.py",
-    syntax_upkeep.DropDatabase: "in no block: tests/compat/test_databases.py",
-    syntax_upkeep.AlterExtension: "PostgreSQL here has no extension that Boreal could change",
+EXEMPT_STATEMENTS: dict[type[ast.Statement], str] = {
+    ast.AsOfQuery: "its query asks",
+    ast.SetTransaction: "the session's own",
+    ast.SetConstraints: "the transaction's own",
+    ast.Reset: "the session's own",
+    ast.Show: "see tests of settings",
+    ast.Discard: "the session's own",
+    ast.Deallocate: "the session's own",
+    ast.Transaction: "the session's own",
+    ast.Fetch: "DECLARE has asked",
+    ast.CloseCursor: "the session's own",
+    ast.Listen: "not supported",
+    ast.Notify: "not supported",
+    ast.Unlisten: "nothing can be listened to",
+    ast.Call: "not supported",
+    ast.Do: "not supported",
+    ast.CreateMaterializedView: "not supported",
+    ast.RefreshMaterializedView: "not supported",
+    ast.CreateDatabase: "in no block: tests/compat/test_databases.py",
+    ast.DropDatabase: "in no block: tests/compat/test_databases.py",
+    ast.AlterExtension: "PostgreSQL here has no extension that Boreal could change",
 }
 
 
@@ -105,7 +105,7 @@ def test_matrix(servers: tuple[Connection, Connection]) -> None:
 
 def test_every_statement_is_in_the_matrix() -> None:
     """Every statement type is either in the matrix or listed with the reason why it is exempt."""
-    known = {*PLANNABLE, *DDL_STATEMENTS, *dispatch.HANDLERS, syntax_commands.Copy, syntax.AsOfQuery}
+    known = {*PLANNABLE, *DDL_STATEMENTS, *dispatch.HANDLERS, ast.Copy, ast.AsOfQuery}
     asked = {type(item.statement) for text in STATEMENTS for item in parse(text)}
     assert not {item.__name__ for item in known - asked - set(EXEMPT_STATEMENTS)}, (
         "no statement of the matrix is of this kind"

@@ -47,7 +47,7 @@ from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression
 from frontend.sql.binder.types import Types
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations, VirtualRelation
 
@@ -75,7 +75,7 @@ def _with_base_type(column: logical.Column, types: Types) -> logical.Column:
 
 
 def bind(
-    statement: syntax.Statement,
+    statement: ast.Statement,
     catalog: Catalog,
     search_path: Sequence[str],
     parameter_types: Sequence[int],
@@ -102,21 +102,21 @@ def bind(
     binding.view_depth = int(stored)
     command: Literal["SELECT", "INSERT", "UPDATE", "DELETE", "MERGE"]
     columns: tuple[logical.Column, ...]
-    if isinstance(statement, syntax.Select):
+    if isinstance(statement, ast.Select):
         command = "SELECT"
         plan = bind_query(binding, statement, None).finish()
         columns = plan.columns
-    elif isinstance(statement, syntax.Insert | syntax.Update | syntax.Delete):
+    elif isinstance(statement, ast.Insert | ast.Update | ast.Delete):
         plan = bind_modification(binding, statement, None)
         columns = plan.columns
         command = (
             "INSERT"
-            if isinstance(statement, syntax.Insert)
+            if isinstance(statement, ast.Insert)
             else "UPDATE"
-            if isinstance(statement, syntax.Update)
+            if isinstance(statement, ast.Update)
             else "DELETE"
         )
-    elif isinstance(statement, syntax.Merge):
+    elif isinstance(statement, ast.Merge):
         command, columns = "MERGE", ()
         plan = bind_merge(binding, statement)
     else:

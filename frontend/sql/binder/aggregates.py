@@ -21,7 +21,7 @@ from frontend.sql.binder.operations import signature
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.sorting import bind_sort_items, make_sort_key
 from frontend.sql.binder.statement import Query, reference
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent, has_hash, has_subquery
 from frontend.sql.plan.walk import rewrite, walk, walk_local
@@ -30,7 +30,7 @@ Node = TypeVar("Node")
 
 
 def bind_aggregate(
-    query: Query, node: syntax.FunctionCall, proc: Proc, arguments: Sequence[logical.Expression], result: int
+    query: Query, node: ast.FunctionCall, proc: Proc, arguments: Sequence[logical.Expression], result: int
 ) -> logical.Expression:
     """Bind an ordinary aggregate call and return a reference to its result column."""
     order_by = bind_sort_items(query, node.order_by)
@@ -69,7 +69,7 @@ def _without_casts(expression: logical.Expression) -> logical.Expression:
 
 def bind_ordered_set(
     query: Query,
-    node: syntax.FunctionCall,
+    node: ast.FunctionCall,
     proc: Proc,
     direct: Sequence[logical.Expression],
     sorted_arguments: Sequence[logical.Expression],
@@ -135,7 +135,7 @@ def bind_ordered_set(
     return register_aggregate(query, call, node)
 
 
-def register_aggregate(query: Query, call: logical.AggregateCall, node: syntax.FunctionCall) -> logical.Expression:
+def register_aggregate(query: Query, call: logical.AggregateCall, node: ast.FunctionCall) -> logical.Expression:
     """Register an aggregate at its query level and return a reference to its result column.
 
     Equal calls share one column. Raises 42803 if the aggregate is nested or not allowed in the current clause.

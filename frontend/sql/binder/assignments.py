@@ -15,7 +15,7 @@ from frontend.sql.binder.expressions import bind, bind_elements, bind_index, bin
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.stored_expressions import assign
 from frontend.sql.binder.write_targets import default_value
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from storage.catalog.objects import Column, Table
@@ -35,7 +35,7 @@ class Assigned:
 
 
 def bind_assignments(
-    query: Query, table: Table, alias: str, nodes: Sequence[syntax.Assignment], *, in_view: bool = False
+    query: Query, table: Table, alias: str, nodes: Sequence[ast.Assignment], *, in_view: bool = False
 ) -> Assigned:
     """Bind a SET list against the target row.
 
@@ -67,7 +67,7 @@ def bind_assignments(
     return result
 
 
-def _column(table: Table, written: syntax.InsertColumn) -> Column:
+def _column(table: Table, written: ast.InsertColumn) -> Column:
     for column in table.columns:
         if column.name == written.name and not column.dropped:
             return column
@@ -78,14 +78,14 @@ def _column(table: Table, written: syntax.InsertColumn) -> Column:
 
 
 def _split_multiple(
-    query: Query, node: syntax.Assignment, result: Assigned
-) -> list[tuple[syntax.InsertColumn, syntax.Expression | logical.Expression]]:
+    query: Query, node: ast.Assignment, result: Assigned
+) -> list[tuple[ast.InsertColumn, ast.Expression | logical.Expression]]:
     """Split `(columns) = ROW(…)` or `(columns) = (SELECT …)` into one (column, value) pair per column."""
     value = node.value
     wanted = len(node.columns)
     mismatch = SqlError("42601", "number of columns does not match number of values", position=value.position or None)
-    if isinstance(value, syntax.Row):
-        if syntax.has_star(value):
+    if isinstance(value, ast.Row):
+        if ast.has_star(value):
             bound = bind_elements(query, value.elements)
             if len(bound) != wanted:
                 raise mismatch
@@ -93,7 +93,7 @@ def _split_multiple(
         if len(value.elements) != wanted:
             raise mismatch
         return list(zip(node.columns, value.elements, strict=True))
-    if isinstance(value, syntax.SubqueryExpression) and value.kind == "scalar":
+    if isinstance(value, ast.SubqueryExpression) and value.kind == "scalar":
         from frontend.sql.binder.queries import bind_inner_query
 
         check_subquery(query, value.position)
@@ -139,13 +139,13 @@ def _value(
     query: Query,
     column: Column,
     alias: str,
-    written: syntax.InsertColumn,
-    node: syntax.Expression | logical.Expression,
+    written: ast.InsertColumn,
+    node: ast.Expression | logical.Expression,
     before: logical.Expression | None,
     in_view: bool,
 ) -> logical.Expression:
     binding = query.binding
-    is_default = isinstance(node, syntax.SetToDefault)
+    is_default = isinstance(node, ast.SetToDefault)
     if (in_view or not is_default) and (column.generated or column.identity == "a"):
         reason = "a generated column" if column.generated else "an identity column defined as GENERATED ALWAYS"
         raise SqlError(
@@ -157,13 +157,13 @@ def _value(
         if written.steps:
             raise SqlError("0A000", "cannot set an array element to DEFAULT", position=written.position or None)
         return default_value(binding, msgspec.structs.replace(column, identity="") if in_view else column)
-    value = bind(query, node) if isinstance(node, syntax.Expression) else node
+    value = bind(query, node) if isinstance(node, ast.Expression) else node
     if written.steps:
         return assign_part(query, column, alias, written, value, before)
     return assign(binding, value, column.name, column.type, column.typmod)
 
 
-def part_type(binding: StatementBinding, column: Column, written: syntax.InsertColumn) -> tuple[int, int]:
+def part_type(binding: StatementBinding, column: Column, written: ast.InsertColumn) -> tuple[int, int]:
     """Return the (type, typmod) of the field, element or slice that `written` assigns to.
 
     If `assign_part` will reject the assignment, return the type of the column itself.
@@ -180,9 +180,9 @@ def part_type(binding: StatementBinding, column: Column, written: syntax.InsertC
     return element or types.base(column.type)[0], column.typmod
 
 
-def _indexes(written: syntax.InsertColumn) -> list[syntax.Index]:
+def _indexes(written: ast.InsertColumn) -> list[ast.Index]:
     """Return the subscripts of an assignment target, or an empty list if the target is a field."""
-    indexes = [step for step in written.steps if isinstance(step, syntax.Index)]
+    indexes = [step for step in written.steps if isinstance(step, ast.Index)]
     if len(indexes) != len(written.steps) and len(written.steps) > 1:
         raise unsupported("assignment to a part of a field of a composite column", position=written.position or None)
     return indexes
@@ -192,7 +192,7 @@ def assign_part(
     query: Query,
     column: Column,
     alias: str,
-    written: syntax.InsertColumn,
+    written: ast.InsertColumn,
     value: logical.Expression,
     before: logical.Expression | None,
 ) -> logical.Expression:
@@ -211,7 +211,7 @@ def assign_part(
         whole = whole.operand  # check the domain only after all parts are assigned
     if whole is None:
         with binding.without_select_privilege():
-            whole = bind(query, syntax.ColumnReference(names=[alias, column.name], position=written.position))
+            whole = bind(query, ast.ColumnReference(names=[alias, column.name], position=written.position))
     if not indexes:
         return _assign_field(binding, column, whole, written, value)
     if column.type == oids.JSONB:
@@ -251,7 +251,7 @@ def _assign_field(
     binding: StatementBinding,
     column: Column,
     whole: logical.Expression,
-    written: syntax.InsertColumn,
+    written: ast.InsertColumn,
     value: logical.Expression,
 ) -> logical.Expression:
     """Bind `SET column.field = value` as a row constructor that keeps the other fields."""
@@ -286,7 +286,7 @@ def _assign_field(
 
 
 def _assign_jsonb(
-    query: Query, whole: logical.Expression, indexes: Sequence[syntax.Index], value: logical.Expression
+    query: Query, whole: logical.Expression, indexes: Sequence[ast.Index], value: logical.Expression
 ) -> logical.Expression:
     binding = query.binding
     new = coerce_to(binding, value, oids.JSONB, -1, "a")

@@ -24,7 +24,7 @@ from frontend.sql.binder.range_constructors import construct
 from frontend.sql.binder.resolution import Candidate, exact_function, find_function, missing_function
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.types import Types
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import free_columns
 from frontend.types import oids
@@ -33,8 +33,8 @@ from storage.catalog.objects import ExtensionType
 ARGUMENTS_MAX = 100
 
 
-@binds(syntax.FunctionCall)
-def bind_call(query: Query, node: syntax.FunctionCall) -> logical.Expression:
+@binds(ast.FunctionCall)
+def bind_call(query: Query, node: ast.FunctionCall) -> logical.Expression:
     """Bind a call in an expression. A set-returning call becomes a column of the level's ProjectSet."""
     bound = bind_any_call(query, node)
     if isinstance(bound, logical.SetReturningCall):
@@ -57,7 +57,7 @@ def place_set_returning(query: Query, bound: logical.SetReturningCall, name: str
 
 
 def bind_any_call(
-    query: Query, node: syntax.FunctionCall, named_by: Callable[[Sequence[int]], str] | None = None
+    query: Query, node: ast.FunctionCall, named_by: Callable[[Sequence[int]], str] | None = None
 ) -> logical.Expression:
     """Bind a function call, leaving a set-returning call as a `SetReturningCall`.
 
@@ -150,7 +150,7 @@ def bind_any_call(
 
 
 def _constructed_range(
-    query: Query, node: syntax.FunctionCall, arguments: Sequence[logical.Expression], argument_names: Sequence[str]
+    query: Query, node: ast.FunctionCall, arguments: Sequence[logical.Expression], argument_names: Sequence[str]
 ) -> logical.Expression | None:
     if argument_names or node.star or node.distinct or node.order_by or node.filter or node.over or node.within_group:
         return None
@@ -172,7 +172,7 @@ def output_columns(types: Types, proc: Proc, declared: Sequence[int]) -> tuple[l
 
 
 def _outside_of_catalog(
-    query: Query, node: syntax.FunctionCall, names: Sequence[str], given: Sequence[int], argument_names: Sequence[str]
+    query: Query, node: ast.FunctionCall, names: Sequence[str], given: Sequence[int], argument_names: Sequence[str]
 ) -> Sequence[str]:
     """Return the lookup name for a function that may belong to an extension."""
     binding = query.binding
@@ -194,17 +194,17 @@ def _outside_of_catalog(
     return names
 
 
-def _check_schema(query: Query, node: syntax.FunctionCall) -> None:
+def _check_schema(query: Query, node: ast.FunctionCall) -> None:
     schema = node.names[-2]
     if schema not in ("pg_catalog", "information_schema", "sys") and query.binding.catalog.schema(schema) is None:
         raise SqlError("3F000", f'schema "{schema}" does not exist', position=node.position or None)
 
 
-def _bind_arguments(query: Query, nodes: Sequence[syntax.Expression]) -> tuple[list[logical.Expression], list[str]]:
+def _bind_arguments(query: Query, nodes: Sequence[ast.Expression]) -> tuple[list[logical.Expression], list[str]]:
     values: list[logical.Expression] = []
     names: list[str] = []
     for node in nodes:
-        if isinstance(node, syntax.NamedArgument):
+        if isinstance(node, ast.NamedArgument):
             if node.name in names:
                 raise SqlError(
                     "42601", f'argument name "{node.name}" used more than once', position=node.position or None
@@ -277,7 +277,7 @@ def call_resolved(
     return call(binding, candidate.proc, result, converted, position=position)
 
 
-def _check_decoration(node: syntax.FunctionCall, proc: Proc, name: str) -> None:
+def _check_decoration(node: ast.FunctionCall, proc: Proc, name: str) -> None:
     """Raise an error if the call's clauses (DISTINCT, FILTER, OVER, …) do not suit the function's kind."""
     position = node.position or None
     shown = ".".join(node.names[-1:]) if node.syntax or len(node.names) == 1 else ".".join(node.names)
@@ -310,7 +310,7 @@ def _check_decoration(node: syntax.FunctionCall, proc: Proc, name: str) -> None:
             )
 
 
-def _check_aggregate_kind(node: syntax.FunctionCall, proc: Proc, shown: str) -> None:
+def _check_aggregate_kind(node: ast.FunctionCall, proc: Proc, shown: str) -> None:
     position = node.position or None
     kind = aggregate_by_oid(proc.oid).kind
     if kind != "n" and not node.within_group:
@@ -367,11 +367,11 @@ def _convert(
 
 
 @cache
-def _parsed_defaults(text: str) -> tuple[syntax.Expression, ...]:
+def _parsed_defaults(text: str) -> tuple[ast.Expression, ...]:
     from frontend.sql.parser.statements import parse_expression
 
     parsed = parse_expression(f"ROW({text})")
-    assert isinstance(parsed, syntax.Row)
+    assert isinstance(parsed, ast.Row)
     return tuple(parsed.elements)
 
 
@@ -404,8 +404,8 @@ _TIME_FUNCTIONS: dict[str, int] = {
 }
 
 
-@binds(syntax.SqlValue)
-def bind_sql_value(query: Query, node: syntax.SqlValue) -> logical.Expression:
+@binds(ast.SqlValue)
+def bind_sql_value(query: Query, node: ast.SqlValue) -> logical.Expression:
     """Bind current_date, current_user and the like as calls of the equivalent functions."""
     binding = query.binding
     if node.name in _VALUE_FUNCTIONS:
@@ -421,8 +421,8 @@ def bind_sql_value(query: Query, node: syntax.SqlValue) -> logical.Expression:
     return apply_typmod(value, precision, False)
 
 
-@binds(syntax.Grouping)
-def bind_grouping(query: Query, node: syntax.Grouping) -> logical.Expression:
+@binds(ast.Grouping)
+def bind_grouping(query: Query, node: ast.Grouping) -> logical.Expression:
     """Bind GROUPING(…). Its arguments are matched to the keys after the whole query level is bound."""
     if len(node.arguments) > 31:
         raise SqlError("54023", "GROUPING must have fewer than 32 arguments", position=node.position or None)
@@ -447,7 +447,7 @@ def level_of(query: Query, parts: object) -> Query:
     return best if best is not None else query
 
 
-def bind_filter(query: Query, node: syntax.FunctionCall) -> logical.Expression | None:
+def bind_filter(query: Query, node: ast.FunctionCall) -> logical.Expression | None:
     """Bind the FILTER (WHERE …) clause of an aggregate, or return None if it has none."""
     if node.filter is None:
         return None

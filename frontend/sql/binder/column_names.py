@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 
 NO_NAME = "?column?"
 
 
-def label(node: syntax.Expression, subquery_labels: dict[int, str]) -> str:
+def label(node: ast.Expression, subquery_labels: dict[int, str]) -> str:
     """Return the default name of a select list item.
 
     Args:
@@ -17,40 +17,40 @@ def label(node: syntax.Expression, subquery_labels: dict[int, str]) -> str:
     return name or NO_NAME
 
 
-def _name(node: syntax.Expression, subqueries: dict[int, str]) -> tuple[str, int]:
+def _name(node: ast.Expression, subqueries: dict[int, str]) -> tuple[str, int]:
     """Return (name, strength). Strength is 2 for a real name, 1 for a type name or "case", 0 for none."""
     match node:
-        case syntax.ColumnReference(names=[*_, name]):  # also matches the operand of `(a.*)::text`
+        case ast.ColumnReference(names=[*_, name]):  # also matches the operand of `(a.*)::text`
             return name, 2
-        case syntax.FunctionCall(names=names):
+        case ast.FunctionCall(names=names):
             return names[-1], 2
-        case syntax.FieldSelection(operand=operand, name=name):
+        case ast.FieldSelection(operand=operand, name=name):
             return (name, 2) if name is not None else _name(operand, subqueries)
-        case syntax.Subscript(operand=operand) | syntax.Collate(operand=operand):
+        case ast.Subscript(operand=operand) | ast.Collate(operand=operand):
             return _name(operand, subqueries)
-        case syntax.Cast(operand=operand, type=type_name):
+        case ast.Cast(operand=operand, type=type_name):
             name, strength = _name(operand, subqueries)
             return (name, strength) if strength > 1 else (type_name.names[-1], 1)
-        case syntax.Case(default=default):
+        case ast.Case(default=default):
             name, strength = _name(default, subqueries) if default is not None else ("", 0)
             return (name, strength) if strength > 1 else ("case", 1)
-        case syntax.SubqueryExpression(kind="scalar"):
+        case ast.SubqueryExpression(kind="scalar"):
             return subqueries.get(id(node), NO_NAME), 2
-        case syntax.SubqueryExpression(kind=kind):
+        case ast.SubqueryExpression(kind=kind):
             return kind, 2
-        case syntax.MinMax(kind=kind) | syntax.JsonConstructor(kind=kind):
+        case ast.MinMax(kind=kind) | ast.JsonConstructor(kind=kind):
             return kind, 2
-        case syntax.SqlValue(name=value_name):
+        case ast.SqlValue(name=value_name):
             return value_name, 2
-        case syntax.Row():
+        case ast.Row():
             return "row", 2
     fixed = _FIXED.get(type(node))
     return (fixed, 2) if fixed is not None else ("", 0)
 
 
 _FIXED: dict[type, str] = {
-    syntax.Coalesce: "coalesce",
-    syntax.NullIf: "nullif",
-    syntax.ArrayConstructor: "array",
-    syntax.Grouping: "grouping",
+    ast.Coalesce: "coalesce",
+    ast.NullIf: "nullif",
+    ast.ArrayConstructor: "array",
+    ast.Grouping: "grouping",
 }

@@ -17,7 +17,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.coercion import common_type, common_typmod, to_common
 from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, Source
 from frontend.sql.binder.statement import CommonTableEntry, Query, reference
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import free_columns
 from frontend.types import oids
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
     from frontend.sql.binder.queries import Body
 
 
-def bind_with(query: Query, node: syntax.With) -> None:
+def bind_with(query: Query, node: ast.With) -> None:
     """Register and bind the WITH queries of one query level."""
     for table in node.tables:
         if table.name in query.common_tables:
             raise SqlError(
                 "42712", f'WITH query name "{table.name}" specified more than once', position=table.position or None
             )
-        if not isinstance(table.query, syntax.Select) and query.parent is not None:
+        if not isinstance(table.query, ast.Select) and query.parent is not None:
             raise SqlError(
                 "0A000",
                 "WITH clause containing a data-modifying statement must be at the top level",
@@ -78,9 +78,9 @@ def _bind_entry(query: Query, entry: CommonTableEntry) -> None:
     entry.state = "binding"
     modifies = False
     start = len(binding.privileges)
-    if isinstance(table.query, syntax.Select):
+    if isinstance(table.query, ast.Select):
         plan = bind_query(binding, table.query, query).finish()
-    elif isinstance(table.query, syntax.Insert | syntax.Update | syntax.Delete):
+    elif isinstance(table.query, ast.Insert | ast.Update | ast.Delete):
         plan = bind_modification(binding, table.query, query)
         modifies = True
         entry.returning = bool(table.query.returning)
@@ -122,7 +122,7 @@ def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
     if not _mentions(select, entry.name):
         _bind_entry(query, entry)
         return
-    if not isinstance(select, syntax.Select):
+    if not isinstance(select, ast.Select):
         raise SqlError(
             "42P19",
             f'recursive query "{entry.name}" must not contain data-modifying statements',
@@ -171,7 +171,7 @@ def _unite(
 
     The non-recursive term determines the types.
     """
-    if step.query.aggregates and isinstance(step.node, syntax.Select) and step.node.operation is None:
+    if step.query.aggregates and isinstance(step.node, ast.Select) and step.node.operation is None:
         raise SqlError(
             "42P19",
             "aggregate functions are not allowed in a recursive query's recursive term",
@@ -207,7 +207,7 @@ def _unite(
     return tuple(columns)
 
 
-def _check_recursion(entry: CommonTableEntry, select: syntax.Select) -> None:
+def _check_recursion(entry: CommonTableEntry, select: ast.Select) -> None:
     position = entry.node.position or None
     if select.operation != "union" or select.left is None or select.right is None:
         raise SqlError(
@@ -224,7 +224,7 @@ def _check_recursion(entry: CommonTableEntry, select: syntax.Select) -> None:
         (select.locking[0] if select.locking else None, "FOR UPDATE/SHARE"),
     ):
         if clause is not None:
-            place = 0 if isinstance(clause, syntax.Locking) else clause.position
+            place = 0 if isinstance(clause, ast.Locking) else clause.position
             raise SqlError("0A000", f"{what} in a recursive query is not implemented", position=place or None)
     _check_terms(entry, select.right)
     places = sorted(found.position for found in _references(select.right, entry.name))
@@ -242,7 +242,7 @@ def _misplaced(entry: CommonTableEntry, where: str, within: object) -> SqlError:
     return SqlError("42P19", message, position=position or None)
 
 
-def _check_terms(entry: CommonTableEntry, term: syntax.Select) -> None:
+def _check_terms(entry: CommonTableEntry, term: ast.Select) -> None:
     """Raise 42P19 if the recursive term refers to the query in a place where that is not allowed.
 
     The single self-reference must be in FROM, outside expression subqueries and the nullable sides of outer joins.
@@ -264,8 +264,8 @@ def _check_terms(entry: CommonTableEntry, term: syntax.Select) -> None:
         _check_from(entry, item)
 
 
-def _check_from(entry: CommonTableEntry, item: syntax.FromItem) -> None:
-    if isinstance(item, syntax.JoinItem):
+def _check_from(entry: CommonTableEntry, item: ast.FromItem) -> None:
+    if isinstance(item, ast.JoinItem):
         far = {
             "left": [item.right],
             "right": [item.left],
@@ -284,18 +284,18 @@ def _mentions(node: object, name: str) -> bool:
     return next(_references(node, name), None) is not None
 
 
-def _references(node: object, name: str) -> Iterator[syntax.RelationName]:
+def _references(node: object, name: str) -> Iterator[ast.RelationName]:
     """Yield the unqualified references to `name` in FROM, except where an inner WITH query shadows it."""
     stack = [node]
     while stack:
         item = stack.pop()
         if isinstance(item, list | tuple):
             stack.extend(item)
-        elif isinstance(item, syntax.TableItem):
+        elif isinstance(item, ast.TableItem):
             if item.relation.schema is None and item.relation.name == name:
                 yield item.relation
         elif (
-            isinstance(item, syntax.Select)
+            isinstance(item, ast.Select)
             and item.with_ is not None
             and any(table.name == name for table in item.with_.tables)
         ):
@@ -305,7 +305,7 @@ def _references(node: object, name: str) -> Iterator[syntax.RelationName]:
 
 
 def bind_reference(
-    query: Query, entry: CommonTableEntry, owner: Query, item: syntax.TableItem
+    query: Query, entry: CommonTableEntry, owner: Query, item: ast.TableItem
 ) -> tuple[Source, list[NamespaceItem]]:
     """Bind a reference to a WITH query in FROM. `owner` is the query level that defines the entry."""
     from frontend.sql.binder.from_items import rename

@@ -41,13 +41,13 @@ from frontend.sql.binder.write_targets import (
     find_target,
     new_row_ids,
 )
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.types import oids
 from storage.catalog.objects import Column, Table, View
 
-Modification = syntax.Insert | syntax.Update | syntax.Delete
+Modification = ast.Insert | ast.Update | ast.Delete
 
 
 def bind_modification(binding: StatementBinding, node: Modification, parent: Query | None) -> logical.Plan:
@@ -57,9 +57,9 @@ def bind_modification(binding: StatementBinding, node: Modification, parent: Que
     if node.with_ is not None:
         bind_with(query, node.with_)
     plan: logical.Plan
-    if isinstance(node, syntax.Insert):
+    if isinstance(node, ast.Insert):
         plan = InsertBinding(query, node).plan()
-    elif isinstance(node, syntax.Update):
+    elif isinstance(node, ast.Update):
         plan = _bind_update(query, node)
     else:
         plan = _bind_delete(query, node)
@@ -67,7 +67,7 @@ def bind_modification(binding: StatementBinding, node: Modification, parent: Que
 
 
 def bind_returning(
-    query: Query, targets: Sequence[syntax.Target], view: View | None = None, written: WrittenView | None = None
+    query: Query, targets: Sequence[ast.Target], view: View | None = None, written: WrittenView | None = None
 ) -> tuple[tuple[logical.Column, ...], tuple[logical.Expression, ...]]:
     """Bind RETURNING and return (columns, expressions).
 
@@ -96,7 +96,7 @@ def bind_returning(
     return tuple(columns), tuple([target.expression for target in bound])
 
 
-def _written_name(node: syntax.RelationName, alias: syntax.Alias | None) -> str:
+def _written_name(node: ast.RelationName, alias: ast.Alias | None) -> str:
     return alias.name if alias is not None else node.name
 
 
@@ -106,7 +106,7 @@ def _written_name(node: syntax.RelationName, alias: syntax.Alias | None) -> str:
 class InsertBinding:
     """The state of binding one INSERT statement or one INSERT action of MERGE."""
 
-    def __init__(self, query: Query, node: syntax.Insert) -> None:
+    def __init__(self, query: Query, node: ast.Insert) -> None:
         self.query = query
         self.node = node
         self.binding = query.binding
@@ -149,7 +149,7 @@ class InsertBinding:
                     break
         return default_value(self.binding, column)
 
-    def _target_columns(self) -> list[tuple[Column, syntax.InsertColumn | None]]:
+    def _target_columns(self) -> list[tuple[Column, ast.InsertColumn | None]]:
         live = {column.name: column for column in self.table.columns if not column.dropped}
         if self.view is not None and self.written is not None:
             columns, attributes = self.table.columns, self.written.attributes
@@ -160,7 +160,7 @@ class InsertBinding:
             }
         if not self.node.columns:
             return [(column, None) for column in live.values()]
-        chosen: list[tuple[Column, syntax.InsertColumn | None]] = []
+        chosen: list[tuple[Column, ast.InsertColumn | None]] = []
         for written in self.node.columns:
             position = written.position or None
             column = live.get(written.name)
@@ -278,7 +278,7 @@ class InsertBinding:
         self.written.require_columns(names[:width], lambda privileges: privileges.inserted)
 
     def _from_values(
-        self, rows: Sequence[Sequence[syntax.Expression]], repeated: bool
+        self, rows: Sequence[Sequence[ast.Expression]], repeated: bool
     ) -> tuple[logical.Plan, dict[int, logical.Expression]]:
         query = self.query
         width = 0
@@ -287,7 +287,7 @@ class InsertBinding:
             for row in rows:
                 members: list[logical.Expression | None] = []
                 for item in row:
-                    if isinstance(item, syntax.SetToDefault):
+                    if isinstance(item, ast.SetToDefault):
                         members.append(None)
                     else:
                         members.extend(bind_elements(query, [item]))
@@ -343,7 +343,7 @@ class InsertBinding:
     def _default_of(self, place: int) -> logical.Expression:
         column, written = self.columns[place]
         if written is not None and written.steps:
-            part = "an array element" if isinstance(written.steps[0], syntax.Index) else "a subfield"
+            part = "an array element" if isinstance(written.steps[0], ast.Index) else "a subfield"
             raise SqlError("0A000", f"cannot set {part} to DEFAULT", position=written.position or None)
         return self._default(column)
 
@@ -411,7 +411,7 @@ class InsertBinding:
         return plan, {number: value for number, value in values.items() if number not in ignored}
 
 
-def _is_general(select: syntax.Select) -> bool:
+def _is_general(select: ast.Select) -> bool:
     """Check whether VALUES has clauses that require binding it as a general query."""
     return bool(select.order_by or select.limit is not None or select.offset is not None or select.locking)
 
@@ -432,7 +432,7 @@ class _Target:
     written: WrittenView | None = None
 
 
-def _bind_target_item(query: Query, item: syntax.TableItem, command: str) -> _Target:
+def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Target:
     relation, schema = find_target(query.binding, item.relation)
     privilege_codes = "w" if command == "UPDATE" else "d"
     alias = _written_name(item.relation, item.alias)
@@ -464,7 +464,7 @@ def _bind_target_item(query: Query, item: syntax.TableItem, command: str) -> _Ta
 
 
 def _bind_sources(
-    query: Query, target: _Target, items: Sequence[syntax.FromItem], where: syntax.Expression | None
+    query: Query, target: _Target, items: Sequence[ast.FromItem], where: ast.Expression | None
 ) -> tuple[list[Source], logical.Expression | None]:
     target_names = list(query.namespace)
     query.namespace = []
@@ -495,7 +495,7 @@ def _source_plan(sources: Sequence[Source], condition: logical.Expression | None
     return plan
 
 
-def _bind_update(query: Query, node: syntax.Update) -> logical.Plan:
+def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     target = _bind_target_item(query, node.target, "UPDATE")
     source = target.source
     sources, condition = _bind_sources(query, target, node.from_, node.where)
@@ -543,7 +543,7 @@ def _bind_update(query: Query, node: syntax.Update) -> logical.Plan:
     )
 
 
-def _bind_delete(query: Query, node: syntax.Delete) -> logical.Plan:
+def _bind_delete(query: Query, node: ast.Delete) -> logical.Plan:
     target = _bind_target_item(query, node.target, "DELETE")
     source = target.source
     sources, condition = _bind_sources(query, target, node.using, node.where)

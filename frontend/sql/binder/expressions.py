@@ -25,7 +25,7 @@ from frontend.sql.binder.coercion import (
 )
 from frontend.sql.binder.operations import call_by_name, comparison_between, leftmost, make_operator
 from frontend.sql.binder.statement import Query
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX
@@ -52,7 +52,7 @@ def binds(*kinds: type) -> Callable[[RuleFunction], RuleFunction]:
     return enter
 
 
-def bind(query: Query, node: syntax.Expression) -> logical.Expression:
+def bind(query: Query, node: ast.Expression) -> logical.Expression:
     """Bind an expression. Raise the same SqlErrors as PostgreSQL's parse analysis."""
     rule = RULES.get(type(node))
     if rule is None:
@@ -74,8 +74,8 @@ def without_sets(query: Query, construct: str) -> Iterator[None]:
 # ── names and literals ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@binds(syntax.ColumnReference)
-def bind_column(query: Query, node: syntax.ColumnReference) -> logical.Expression:
+@binds(ast.ColumnReference)
+def bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
     """Bind a possibly qualified name as a column or a whole-row reference."""
     if query.kind == "DEFAULT":
         raise SqlError("0A000", "cannot use column reference in DEFAULT expression", position=node.position or None)
@@ -120,7 +120,7 @@ def bind_column(query: Query, node: syntax.ColumnReference) -> logical.Expressio
     raise scopes.missing_column(query, name, relation, position)
 
 
-def _bind_star(query: Query, node: syntax.ColumnReference) -> logical.Expression:
+def _bind_star(query: Query, node: ast.ColumnReference) -> logical.Expression:
     if not node.names:
         raise SqlError("42601", 'row expansion via "*" is not supported here', position=node.position or None)
     schema = node.names[-2] if len(node.names) >= 2 else None
@@ -130,8 +130,8 @@ def _bind_star(query: Query, node: syntax.ColumnReference) -> logical.Expression
     return scopes.whole_row(item[1], item[0], node.position)
 
 
-@binds(syntax.Constant)
-def bind_constant(query: Query, node: syntax.Constant) -> logical.Expression:
+@binds(ast.Constant)
+def bind_constant(query: Query, node: ast.Constant) -> logical.Expression:
     """Bind a literal. Strings and NULL have type unknown until their context requires a type."""
     kind, text, position = node.kind, node.value, node.position
     if kind == "string":
@@ -165,26 +165,26 @@ def _parsed(query: Query, type_oid: int, text: str, position: int) -> logical.Co
     return logical.Constant(type=type_oid, value=value, position=position)
 
 
-@binds(syntax.Parameter)
-def bind_parameter(query: Query, node: syntax.Parameter) -> logical.Expression:
+@binds(ast.Parameter)
+def bind_parameter(query: Query, node: ast.Parameter) -> logical.Expression:
     """Bind $n or a lifted literal."""
     return query.binding.parameter(node)
 
 
-@binds(syntax.SetToDefault)
-def bind_default(query: Query, node: syntax.SetToDefault) -> logical.Expression:
+@binds(ast.SetToDefault)
+def bind_default(query: Query, node: ast.SetToDefault) -> logical.Expression:
     """Reject DEFAULT (42601). INSERT and UPDATE handle it themselves where it is allowed."""
     raise SqlError("42601", "DEFAULT is not allowed in this context", position=node.position or None)
 
 
-@binds(syntax.CurrentOf)
-def bind_current_of(query: Query, node: syntax.CurrentOf) -> logical.Expression:
+@binds(ast.CurrentOf)
+def bind_current_of(query: Query, node: ast.CurrentOf) -> logical.Expression:
     """Reject WHERE CURRENT OF (0A000), because cursors hold no row locks in Boreal."""
     raise unsupported("WHERE CURRENT OF", position=node.position or None)
 
 
-@binds(syntax.NamedArgument)
-def bind_named_argument(query: Query, node: syntax.NamedArgument) -> logical.Expression:
+@binds(ast.NamedArgument)
+def bind_named_argument(query: Query, node: ast.NamedArgument) -> logical.Expression:
     """Reject `name => value` outside the arguments of a function call (42601)."""
     raise SqlError("42601", "named arguments are only allowed in function calls", position=node.position or None)
 
@@ -192,28 +192,28 @@ def bind_named_argument(query: Query, node: syntax.NamedArgument) -> logical.Exp
 # ── operators ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def signed_constant(node: syntax.Expression) -> syntax.Constant | None:
+def signed_constant(node: ast.Expression) -> ast.Constant | None:
     """Fold leading minus signs into a numeric literal, as PostgreSQL's grammar does.
 
     Return None if `node` is not a numeric literal with optional minus signs.
     """
-    if isinstance(node, syntax.Constant):
+    if isinstance(node, ast.Constant):
         return node if node.kind in ("integer", "decimal") else None
-    if not isinstance(node, syntax.Operator) or node.name != "-" or node.left is not None or node.schema is not None:
+    if not isinstance(node, ast.Operator) or node.name != "-" or node.left is not None or node.schema is not None:
         return None
     positive = signed_constant(node.right)
     if positive is None:
         return None
     text = positive.value[1:] if positive.value.startswith("-") else "-" + positive.value
-    return syntax.Constant(positive.kind, text, position=node.position)
+    return ast.Constant(positive.kind, text, position=node.position)
 
 
-@binds(syntax.Operator)
-def bind_operator(query: Query, node: syntax.Operator) -> logical.Expression:
+@binds(ast.Operator)
+def bind_operator(query: Query, node: ast.Operator) -> logical.Expression:
     """Bind an operator. A minus sign before a number gives a negative constant, as in PostgreSQL."""
     if node.left is None and (constant := signed_constant(node)) is not None:
         return _number(query, constant.value, node.position)
-    if isinstance(node.left, syntax.Row):
+    if isinstance(node.left, ast.Row):
         from frontend.sql.binder.predicates import bind_row_operator
 
         return bind_row_operator(query, node)
@@ -222,8 +222,8 @@ def bind_operator(query: Query, node: syntax.Operator) -> logical.Expression:
     return make_operator(query.binding, node.name, left, right_value, node.position, node.schema)
 
 
-@binds(syntax.BooleanExpression)
-def bind_boolean(query: Query, node: syntax.BooleanExpression) -> logical.Expression:
+@binds(ast.BooleanExpression)
+def bind_boolean(query: Query, node: ast.BooleanExpression) -> logical.Expression:
     """Bind AND, OR or NOT."""
     construct = node.kind.upper()
     arguments = tuple([to_boolean(query.binding, bind(query, item), construct) for item in node.arguments])
@@ -233,8 +233,8 @@ def bind_boolean(query: Query, node: syntax.BooleanExpression) -> logical.Expres
     return logical.BooleanOperation(type=oids.BOOL, operator=node.kind, arguments=arguments, position=position)
 
 
-@binds(syntax.Collate)
-def bind_collate(query: Query, node: syntax.Collate) -> logical.Expression:
+@binds(ast.Collate)
+def bind_collate(query: Query, node: ast.Collate) -> logical.Expression:
     """Validate COLLATE and return its operand. Boreal has one collation, which has several names."""
     operand = bind(query, node.operand)
     binding = query.binding
@@ -272,13 +272,13 @@ def check_collation(names: Sequence[str], position: int) -> None:
 # ── casts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@binds(syntax.Cast)
-def bind_cast(query: Query, node: syntax.Cast) -> logical.Expression:
+@binds(ast.Cast)
+def bind_cast(query: Query, node: ast.Cast) -> logical.Expression:
     """Bind an explicit cast. A cast of an untyped literal becomes a typed constant."""
     binding = query.binding
     target, typmod = binding.types.resolve(node.type, binding.search_path)
     operand_node = node.operand
-    if isinstance(operand_node, syntax.ArrayConstructor) and binding.types.element(target):
+    if isinstance(operand_node, ast.ArrayConstructor) and binding.types.element(target):
         operand = bind_array(query, operand_node, binding.types.base(target)[0], typmod)
         if operand.type == target:
             return operand
@@ -298,8 +298,8 @@ def bind_cast(query: Query, node: syntax.Cast) -> logical.Expression:
 # ── conditionals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@binds(syntax.Case)
-def bind_case(query: Query, node: syntax.Case) -> logical.Expression:
+@binds(ast.Case)
+def bind_case(query: Query, node: ast.Case) -> logical.Expression:
     """Bind CASE. If it has an operand, each WHEN value is compared with the operand using =."""
     binding = query.binding
     with without_sets(query, "CASE"):
@@ -336,7 +336,7 @@ def bind_case(query: Query, node: syntax.Case) -> logical.Expression:
 
 
 def _alternatives(
-    query: Query, nodes: Sequence[syntax.Expression], construct: str
+    query: Query, nodes: Sequence[ast.Expression], construct: str
 ) -> tuple[tuple[logical.Expression, ...], int, int]:
     """Bind the inputs of `construct` and return (converted values, common type, common typmod)."""
     with without_sets(query, construct):
@@ -347,15 +347,15 @@ def _alternatives(
     return converted, target, common_typmod(converted, target)
 
 
-@binds(syntax.Coalesce)
-def bind_coalesce(query: Query, node: syntax.Coalesce) -> logical.Expression:
+@binds(ast.Coalesce)
+def bind_coalesce(query: Query, node: ast.Coalesce) -> logical.Expression:
     """Bind COALESCE."""
     values, target, typmod = _alternatives(query, node.arguments, "COALESCE")
     return logical.Coalesce(type=target, typmod=typmod, arguments=values, position=node.position)
 
 
-@binds(syntax.MinMax)
-def bind_min_max(query: Query, node: syntax.MinMax) -> logical.Expression:
+@binds(ast.MinMax)
+def bind_min_max(query: Query, node: ast.MinMax) -> logical.Expression:
     """Bind GREATEST or LEAST."""
     values = [bind(query, item) for item in node.arguments]
     target = common_type(query.binding, values, node.kind.upper())
@@ -370,8 +370,8 @@ def bind_min_max(query: Query, node: syntax.MinMax) -> logical.Expression:
     )
 
 
-@binds(syntax.NullIf)
-def bind_null_if(query: Query, node: syntax.NullIf) -> logical.Expression:
+@binds(ast.NullIf)
+def bind_null_if(query: Query, node: ast.NullIf) -> logical.Expression:
     """Bind NULLIF. The result has the type to which the comparison converts its left operand."""
     left, right = bind(query, node.left), bind(query, node.right)
     left, right, equality = comparison_between(query.binding, "=", left, right, node.position)
@@ -385,15 +385,15 @@ def bind_null_if(query: Query, node: syntax.NullIf) -> logical.Expression:
 # ── rows and arrays ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def bind_elements(query: Query, nodes: Sequence[syntax.Expression]) -> list[logical.Expression]:
+def bind_elements(query: Query, nodes: Sequence[ast.Expression]) -> list[logical.Expression]:
     """Bind a list of expressions, expanding `t.*` and `(row).*` into their columns."""
     values: list[logical.Expression] = []
     for node in nodes:
-        if isinstance(node, syntax.ColumnReference) and node.star:
+        if isinstance(node, ast.ColumnReference) and node.star:
             from frontend.sql.binder.targets import expand_star
 
             values.extend([value for _, value in expand_star(query, node)])
-        elif isinstance(node, syntax.FieldSelection) and node.name is None:
+        elif isinstance(node, ast.FieldSelection) and node.name is None:
             from frontend.sql.binder.targets import expand_row
 
             values.extend([value for _, value in expand_row(query, node)])
@@ -402,8 +402,8 @@ def bind_elements(query: Query, nodes: Sequence[syntax.Expression]) -> list[logi
     return values
 
 
-@binds(syntax.Row)
-def bind_row(query: Query, node: syntax.Row) -> logical.Expression:
+@binds(ast.Row)
+def bind_row(query: Query, node: ast.Row) -> logical.Expression:
     """Bind ROW(…) as an anonymous record with fields f1, f2, and so on."""
     fields = bind_elements(query, node.elements)
     if len(fields) > 1664:
@@ -412,20 +412,20 @@ def bind_row(query: Query, node: syntax.Row) -> logical.Expression:
     return logical.RowConstructor(type=oids.RECORD, fields=tuple(fields), names=names, position=node.position)
 
 
-@binds(syntax.ArrayConstructor)
-def bind_array_constructor(query: Query, node: syntax.ArrayConstructor) -> logical.Expression:
+@binds(ast.ArrayConstructor)
+def bind_array_constructor(query: Query, node: ast.ArrayConstructor) -> logical.Expression:
     """Bind an ARRAY[…] that is not the operand of a cast to an array type."""
     return bind_array(query, node, 0, -1)
 
 
-def bind_array(query: Query, node: syntax.ArrayConstructor, wanted: int, typmod: int) -> logical.Expression:
+def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: int) -> logical.Expression:
     """Bind ARRAY[…] as array type `wanted`, or infer the type from the elements if `wanted` is 0."""
     binding = query.binding
     types = binding.types
     values: list[logical.Expression] = []
     nested = False
     for item in node.elements:
-        if isinstance(item, syntax.ArrayConstructor):
+        if isinstance(item, ast.ArrayConstructor):
             values.append(bind_array(query, item, wanted, typmod))
             nested = True
         else:
@@ -474,8 +474,8 @@ def bind_array(query: Query, node: syntax.ArrayConstructor, wanted: int, typmod:
     return logical.ArrayConstructor(type=array_type, elements=elements, nested=nested, position=node.position)
 
 
-@binds(syntax.Subscript)
-def bind_subscript(query: Query, node: syntax.Subscript) -> logical.Expression:
+@binds(ast.Subscript)
+def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
     """Bind a subscript: an array element, an array slice or a jsonb member."""
     operand = bind(query, node.operand)
     binding = query.binding
@@ -507,7 +507,7 @@ def bind_subscript(query: Query, node: syntax.Subscript) -> logical.Expression:
 
 
 def bind_index(
-    query: Query, index: syntax.Index, is_slice: bool
+    query: Query, index: ast.Index, is_slice: bool
 ) -> tuple[logical.Expression | None, logical.Expression | None]:
     """Bind one array subscript and return (lower, upper). In a slice, a plain [n] means [1:n]."""
     lower = None if index.lower is None else _subscript_value(query, index.lower)
@@ -517,14 +517,14 @@ def bind_index(
     return lower, upper
 
 
-def _subscript_value(query: Query, node: syntax.Expression) -> logical.Expression:
+def _subscript_value(query: Query, node: ast.Expression) -> logical.Expression:
     value = coerce_to(query.binding, bind(query, node), oids.INT4, -1, "a")
     if value is None:
         raise SqlError("42804", "array subscript must have type integer", position=node.position or None)
     return value
 
 
-def bind_jsonb_index(query: Query, index: syntax.Index) -> logical.Expression:
+def bind_jsonb_index(query: Query, index: ast.Index) -> logical.Expression:
     """Bind one jsonb subscript as an integer or text value."""
     binding = query.binding
     if index.slice or index.upper is None:
@@ -548,7 +548,7 @@ def bind_jsonb_index(query: Query, index: syntax.Index) -> logical.Expression:
     return fitting[0]
 
 
-def _jsonb_member(query: Query, operand: logical.Expression, node: syntax.Subscript) -> logical.Expression:
+def _jsonb_member(query: Query, operand: logical.Expression, node: ast.Subscript) -> logical.Expression:
     binding = query.binding
     path: list[logical.Expression] = []
     for index in node.indexes:
@@ -559,8 +559,8 @@ def _jsonb_member(query: Query, operand: logical.Expression, node: syntax.Subscr
     return call_by_name(binding, "jsonb_extract_path", (oids.JSONB, oids.TEXTARRAY), [operand, array], operand.position)
 
 
-@binds(syntax.FieldSelection)
-def bind_field(query: Query, node: syntax.FieldSelection) -> logical.Expression:
+@binds(ast.FieldSelection)
+def bind_field(query: Query, node: ast.FieldSelection) -> logical.Expression:
     """Bind `(row).name`."""
     operand = bind(query, node.operand)
     if node.name is None:
@@ -620,8 +620,8 @@ def _field_as_function(
 # ── subqueries as values ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@binds(syntax.SubqueryExpression)
-def bind_subquery(query: Query, node: syntax.SubqueryExpression) -> logical.Expression:
+@binds(ast.SubqueryExpression)
+def bind_subquery(query: Query, node: ast.SubqueryExpression) -> logical.Expression:
     """Bind (SELECT …), EXISTS (SELECT …) or ARRAY(SELECT …)."""
     from frontend.sql.binder.queries import bind_inner_query
 

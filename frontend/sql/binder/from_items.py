@@ -28,7 +28,7 @@ from frontend.sql.binder.scopes import (
     set_lateral,
 )
 from frontend.sql.binder.statement import CommonTableEntry, Query, StatementBinding, has_option, reference
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import VirtualRelation
@@ -39,7 +39,7 @@ from storage.catalog.objects import Sequence as SequenceRecord
 Bound = tuple[Source, list[NamespaceItem]]
 
 
-def bind_from(query: Query, items: Sequence[syntax.FromItem]) -> list[Source]:
+def bind_from(query: Query, items: Sequence[ast.FromItem]) -> list[Source]:
     """Bind the FROM items, add them to the query's namespace, and return their sources in order."""
     sources = []
     for item in items:
@@ -62,18 +62,18 @@ def join_sources(sources: Sequence[Source]) -> logical.Plan:
     return plan
 
 
-def bind_item(query: Query, item: syntax.FromItem) -> Bound:
+def bind_item(query: Query, item: ast.FromItem) -> Bound:
     """Bind one FROM item and return (source, namespace items)."""
     match item:
-        case syntax.TableItem():
+        case ast.TableItem():
             return _bind_table_item(query, item)
-        case syntax.SubqueryItem():
+        case ast.SubqueryItem():
             return _bind_subquery(query, item)
-        case syntax.FunctionItem():
+        case ast.FunctionItem():
             from frontend.sql.binder.function_items import bind_function_item
 
             return bind_function_item(query, item)
-        case syntax.JoinItem():
+        case ast.JoinItem():
             return _bind_join(query, item)
     raise unsupported(type(item).__name__, position=item.position or None)
 
@@ -82,7 +82,7 @@ def bind_item(query: Query, item: syntax.FromItem) -> Bound:
 
 
 def find_relation(
-    binding: StatementBinding, node: syntax.RelationName
+    binding: StatementBinding, node: ast.RelationName
 ) -> tuple[Table | View | SequenceRecord | Index | VirtualRelation, str]:
     """Resolve a relation name along the search path and return (relation, schema name).
 
@@ -120,7 +120,7 @@ def find_common_table(query: Query, name: str) -> tuple[CommonTableEntry, Query]
     return None
 
 
-def _bind_table_item(query: Query, item: syntax.TableItem) -> Bound:
+def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     node = item.relation
     binding = query.binding
     position = node.position or item.position
@@ -167,7 +167,7 @@ def table_item(
     table: Table,
     alias: str,
     schema: str | None,
-    written: syntax.Alias | None,
+    written: ast.Alias | None,
     position: int,
     privilege_codes: str,
     row_ids: Sequence[int] = (),
@@ -190,7 +190,7 @@ def table_item(
     return source, [item]
 
 
-def rename(columns: list[ScopeColumn], alias: syntax.Alias | None, position: int) -> list[ScopeColumn]:
+def rename(columns: list[ScopeColumn], alias: ast.Alias | None, position: int) -> list[ScopeColumn]:
     """Apply the column name list of an alias. Raise 42P10 if the list is too long."""
     if alias is None or not alias.columns:
         return columns
@@ -206,17 +206,17 @@ def rename(columns: list[ScopeColumn], alias: syntax.Alias | None, position: int
 
 
 @lru_cache(maxsize=1000)
-def parse_view(text: str) -> syntax.Select:
+def parse_view(text: str) -> ast.Select:
     """Parse a view's stored text. The tree is cached and shared, so the binder must not modify it."""
     from frontend.sql.parser.statements import parse
 
     statement = parse(text)[0].statement
-    assert isinstance(statement, syntax.Select)
+    assert isinstance(statement, ast.Select)
     return statement
 
 
 def _bind_view(
-    query: Query, view: View, alias: str, schema: str | None, written: syntax.Alias | None, position: int
+    query: Query, view: View, alias: str, schema: str | None, written: ast.Alias | None, position: int
 ) -> Bound:
     from frontend.sql.binder.queries import bind_query
 
@@ -260,7 +260,7 @@ def _as_declared(query: Query, plan: logical.Plan, declared: Sequence[Column]) -
 # ── subqueries ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _bind_subquery(query: Query, item: syntax.SubqueryItem) -> Bound:
+def _bind_subquery(query: Query, item: ast.SubqueryItem) -> Bound:
     from frontend.sql.binder.queries import bind_query
 
     before = query.lateral_active
@@ -285,7 +285,7 @@ def _bind_subquery(query: Query, item: syntax.SubqueryItem) -> Bound:
 # ── joins ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _bind_join(query: Query, item: syntax.JoinItem) -> Bound:
+def _bind_join(query: Query, item: ast.JoinItem) -> Bound:
     start = len(query.sources)
     left, left_names = bind_item(query, item.left)
     middle = len(query.sources)
@@ -345,7 +345,7 @@ def _mark_nullable(query: Query, kind: str, start: int, middle: int, end: int) -
             source.nullable = True
 
 
-def _join_condition(query: Query, names: list[NamespaceItem], node: syntax.Expression) -> logical.Expression:
+def _join_condition(query: Query, names: list[NamespaceItem], node: ast.Expression) -> logical.Expression:
     before = query.namespace
     set_lateral(names, False, True)
     query.namespace = names
@@ -358,7 +358,7 @@ def _join_condition(query: Query, names: list[NamespaceItem], node: syntax.Expre
 
 def _merge_columns(
     query: Query,
-    item: syntax.JoinItem,
+    item: ast.JoinItem,
     join: JoinSource,
     using: Sequence[str],
     left_columns: Sequence[ScopeColumn],

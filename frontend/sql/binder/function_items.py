@@ -14,14 +14,14 @@ from frontend.sql.binder.expressions import bind, check_collation
 from frontend.sql.binder.from_items import rename
 from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, Source
 from frontend.sql.binder.statement import Query, reference
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 
 Shape = list[tuple[str, int, int]]  # (name, type, typmod)
 
 
-def bind_function_item(query: Query, item: syntax.FunctionItem) -> tuple[Source, list[NamespaceItem]]:
+def bind_function_item(query: Query, item: ast.FunctionItem) -> tuple[Source, list[NamespaceItem]]:
     """Bind `f(…)` or `ROWS FROM (f(…), g(…))` in FROM and return (source, namespace items).
 
     Functions are implicitly LATERAL: they can refer to the FROM items on their left.
@@ -64,23 +64,21 @@ def bind_function_item(query: Query, item: syntax.FunctionItem) -> tuple[Source,
     return source, [names]
 
 
-def _expanded(item: syntax.FunctionItem) -> list[syntax.FunctionItemCall]:
+def _expanded(item: ast.FunctionItem) -> list[ast.FunctionItemCall]:
     """Return the item's calls, splitting unnest(a, b) into unnest(a), unnest(b) as PostgreSQL does."""
-    result: list[syntax.FunctionItemCall] = []
+    result: list[ast.FunctionItemCall] = []
     for part in item.calls:
         call = part.call
         if (
-            isinstance(call, syntax.FunctionCall)
+            isinstance(call, ast.FunctionCall)
             and call.names[-1] == "unnest"
             and len(call.arguments) > 1
             and (len(call.names) == 1 or call.names[0] == "pg_catalog")
             and not (call.distinct or call.star or call.order_by or call.filter or call.over or call.variadic)
         ):
             result.extend(
-                syntax.FunctionItemCall(
-                    call=syntax.FunctionCall(
-                        names=["pg_catalog", "unnest"], arguments=[argument], position=call.position
-                    )
+                ast.FunctionItemCall(
+                    call=ast.FunctionCall(names=["pg_catalog", "unnest"], arguments=[argument], position=call.position)
                 )
                 for argument in call.arguments
             )
@@ -91,14 +89,14 @@ def _expanded(item: syntax.FunctionItem) -> list[syntax.FunctionItemCall]:
 
 def _bind_one(
     query: Query,
-    node: syntax.Expression,
-    definitions: Sequence[syntax.RecordColumn],
-    alias: syntax.Alias | None,
+    node: ast.Expression,
+    definitions: Sequence[ast.RecordColumn],
+    alias: ast.Alias | None,
 ) -> tuple[logical.Expression, Shape, bool]:
     """Bind one function in FROM and return (call, result columns, whether the result is scalar)."""
     binding = query.binding
     sets_before = len(query.set_returning)
-    bound = bind_any_call(query, node) if isinstance(node, syntax.FunctionCall) else bind(query, node)
+    bound = bind_any_call(query, node) if isinstance(node, ast.FunctionCall) else bind(query, node)
     if len(query.set_returning) > sets_before:
         raise SqlError(
             "0A000",
@@ -141,9 +139,9 @@ def _bind_one(
 
 def _with_definitions(
     query: Query,
-    node: syntax.Expression,
+    node: ast.Expression,
     bound: logical.Expression,
-    definitions: Sequence[syntax.RecordColumn],
+    definitions: Sequence[ast.RecordColumn],
     outputs: Sequence[logical.Column],
 ) -> tuple[logical.Expression, Shape, bool]:
     binding = query.binding

@@ -8,7 +8,7 @@ from itertools import product
 from frontend.errors import SqlError
 from frontend.sql.binder.operations import require_equality
 from frontend.sql.binder.statement import Query
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent
 from frontend.sql.plan.walk import free_columns
@@ -19,8 +19,8 @@ Members = tuple[int, ...]
 
 def bind_group_by(
     query: Query,
-    node: syntax.Select,
-    bind_key: Callable[[syntax.Expression], tuple[int | None, logical.Expression]],
+    node: ast.Select,
+    bind_key: Callable[[ast.Expression], tuple[int | None, logical.Expression]],
 ) -> tuple[list[logical.Expression], tuple[Members, ...] | None, dict[int, int]]:
     """Bind GROUP BY and return (distinct keys, grouping sets, key index by output column index).
 
@@ -32,9 +32,9 @@ def bind_group_by(
     """
     keys: list[logical.Expression] = []
     targets: dict[int, int] = {}
-    has_sets = any(isinstance(item, syntax.GroupingSet) for item in node.group_by)
+    has_sets = any(isinstance(item, ast.GroupingSet) for item in node.group_by)
 
-    def key(item: syntax.Expression) -> int:
+    def key(item: ast.Expression) -> int:
         target, value = bind_key(item)
         _check_key(query, value, item.position)
         if target in targets:
@@ -71,11 +71,11 @@ def _without_repeats(places: Sequence[int]) -> Members:
     return tuple(dict.fromkeys(places))
 
 
-def _sets_of(item: syntax.Expression, key: Callable[[syntax.Expression], int]) -> list[Members]:
+def _sets_of(item: ast.Expression, key: Callable[[ast.Expression], int]) -> list[Members]:
     """Expand one GROUP BY item into grouping sets. A plain key gives one set that contains only that key."""
-    if isinstance(item, syntax.Row) and not item.explicit:
+    if isinstance(item, ast.Row) and not item.explicit:
         return [tuple([key(element) for element in item.elements])]
-    if not isinstance(item, syntax.GroupingSet):
+    if not isinstance(item, ast.GroupingSet):
         return [(key(item),)]
     if item.kind == "empty":
         return [()]

@@ -17,15 +17,15 @@ from frontend.sql.binder.coercion import coerce, coerce_to
 from frontend.sql.binder.expressions import bind, binds
 from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.statement import Query
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 
 _AGGREGATES = ("json_arrayagg", "json_objectagg")
 
 
-@binds(syntax.JsonConstructor)
-def bind_constructor(query: Query, node: syntax.JsonConstructor) -> logical.Expression:
+@binds(ast.JsonConstructor)
+def bind_constructor(query: Query, node: ast.JsonConstructor) -> logical.Expression:
     """Bind a JSON constructor as json or jsonb. RETURNING any other type adds a cast."""
     binary = False
     if node.returning is not None:
@@ -34,12 +34,12 @@ def bind_constructor(query: Query, node: syntax.JsonConstructor) -> logical.Expr
             raise unsupported("RETURNING bytea", position=node.returning.position or None)
         if target not in (oids.JSON, oids.JSONB):
             inner = msgspec.structs.replace(node, returning=None)
-            return bind(query, syntax.Cast(inner, msgspec.structs.replace(node.returning, position=0)))
+            return bind(query, ast.Cast(inner, msgspec.structs.replace(node.returning, position=0)))
         binary = target == oids.JSONB
     if node.kind in _AGGREGATES:
         return _bind_aggregate(query, node, binary)
     if node.query is not None:
-        arguments = [bind(query, syntax.SubqueryExpression("array", node.query, position=node.position))]
+        arguments = [bind(query, ast.SubqueryExpression("array", node.query, position=node.position))]
     else:
         arguments = [_typed(query, bind(query, item)) for item in node.arguments]
     if node.returning is None:
@@ -58,7 +58,7 @@ def _typed(query: Query, value: logical.Expression) -> logical.Expression:
     return coerce(query.binding, value, oids.TEXT, "i") if value.type == oids.UNKNOWN else value
 
 
-def _document(query: Query, node: syntax.Expression) -> logical.Expression:
+def _document(query: Query, node: ast.Expression) -> logical.Expression:
     """Bind a value that will be parsed as JSON, decoding bytea as UTF-8 text."""
     value = _typed(query, bind(query, node))
     if value.type != oids.BYTEA:
@@ -67,10 +67,10 @@ def _document(query: Query, node: syntax.Expression) -> logical.Expression:
     return call_by_name(query.binding, "convert_from", (oids.BYTEA, oids.NAME), [value, utf8])
 
 
-def _bind_aggregate(query: Query, node: syntax.JsonConstructor, binary: bool) -> logical.Expression:
+def _bind_aggregate(query: Query, node: ast.JsonConstructor, binary: bool) -> logical.Expression:
     name = "agg" if node.kind == "json_arrayagg" else "object_agg"
     name += ("_unique" if node.unique_keys else "") + ("_strict" if node.absent_on_null else "")
-    call = syntax.FunctionCall(
+    call = ast.FunctionCall(
         ["pg_catalog", f"{'jsonb' if binary else 'json'}_{name}"],
         node.arguments,
         order_by=node.order_by,
@@ -85,8 +85,8 @@ def _bind_aggregate(query: Query, node: syntax.JsonConstructor, binary: bool) ->
     return bind_any_call(query, call, as_arguments if node.returning is None else None)
 
 
-@binds(syntax.JsonFormat)
-def bind_format(query: Query, node: syntax.JsonFormat) -> logical.Expression:
+@binds(ast.JsonFormat)
+def bind_format(query: Query, node: ast.JsonFormat) -> logical.Expression:
     """Bind `value FORMAT JSON`, which declares that a string already contains a JSON document."""
     value = _document(query, node.operand)
     if value.type in (oids.JSON, oids.JSONB):
@@ -101,8 +101,8 @@ def bind_format(query: Query, node: syntax.JsonFormat) -> logical.Expression:
     return converted
 
 
-@binds(syntax.JsonTest)
-def bind_is_json(query: Query, node: syntax.JsonTest) -> logical.Expression:
+@binds(ast.JsonTest)
+def bind_is_json(query: Query, node: ast.JsonTest) -> logical.Expression:
     """Bind `value IS JSON` for a string, bytea, json or jsonb value."""
     value = _document(query, node.operand)
     if value.type not in oids.STRING_TYPES and value.type not in (oids.JSON, oids.JSONB):

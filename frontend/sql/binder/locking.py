@@ -14,7 +14,7 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.sql.binder.scopes import JoinSource, NamespaceItem, PlanSource, Source, TableSource
 from frontend.sql.binder.statement import Query, reference
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical, walk
 from storage.catalog.objects import MaterializedView
 
@@ -25,13 +25,13 @@ _WAITS = ("block", "skip locked", "nowait")
 """If several clauses name a relation, the strongest lock mode wins, as does the wait policy that is last here."""
 
 
-def with_locking(query: Query, select: syntax.Select, alias: str | None) -> syntax.Select:
+def with_locking(query: Query, select: ast.Select, alias: str | None) -> ast.Select:
     """Push the locking clauses of `query` down into a subquery or view in FROM, and return the result.
 
     A clause applies if it names `alias` or has no OF list.
     """
     down = [
-        syntax.Locking(strength=clause.strength, wait=clause.wait, position=clause.position)
+        ast.Locking(strength=clause.strength, wait=clause.wait, position=clause.position)
         for clause in query.locking
         if not clause.relations or any(relation.name == alias for relation in clause.relations)
     ]
@@ -56,7 +56,7 @@ def _lifted(plan: logical.Plan) -> tuple[logical.Plan, Locks]:
     return replace(plan, columns=(*plan.columns, *keys), input=source, expressions=expressions), locks
 
 
-def bind_locking(query: Query, node: syntax.Select) -> Locks:
+def bind_locking(query: Query, node: ast.Select) -> Locks:
     """Bind the locking clauses and return one lock per relation.
 
     Raises 0A000 if the result rows cannot be traced to individual table rows.
@@ -84,7 +84,7 @@ def bind_locking(query: Query, node: syntax.Select) -> Locks:
     return tuple(found.values())
 
 
-def _locks_of(source: Source, clause: syntax.Locking) -> Locks:
+def _locks_of(source: Source, clause: ast.Locking) -> Locks:
     """Return the locks that a clause takes on one FROM item at this level, and require UPDATE on it."""
     if source.privileges is not None:
         source.privileges.privilege_codes.add("w")
@@ -98,7 +98,7 @@ def _locks_of(source: Source, clause: syntax.Locking) -> Locks:
     return (logical.RowLock(source.use(logical.ROW_KEY).id, clause.strength, clause.wait, source.table.name),)
 
 
-def _check_shape(query: Query, node: syntax.Select, name: str) -> None:
+def _check_shape(query: Query, node: ast.Select, name: str) -> None:
     for condition, what in (
         (node.distinct is not None, "DISTINCT clause"),
         (bool(node.group_by), "GROUP BY clause"),
@@ -111,7 +111,7 @@ def _check_shape(query: Query, node: syntax.Select, name: str) -> None:
             raise SqlError("0A000", f"{name} is not allowed with {what}")
 
 
-def _named(query: Query, items: list[NamespaceItem], relation: syntax.RelationName, name: str) -> NamespaceItem:
+def _named(query: Query, items: list[NamespaceItem], relation: ast.RelationName, name: str) -> NamespaceItem:
     position = relation.position or None
     if relation.schema is not None:
         raise SqlError("42601", f"{name} must specify unqualified relation names", position=position)

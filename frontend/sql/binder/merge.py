@@ -24,7 +24,7 @@ from frontend.sql.binder.row_security import existing_checks, row_checks
 from frontend.sql.binder.scopes import NamespaceItem, make_join, set_lateral
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.write_targets import bind_write_target, find_target, new_row_ids
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from storage.catalog.objects import Table
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from frontend.sql.plan.required_privileges import RequiredPrivileges
 
 
-def bind_merge(binding: StatementBinding, node: syntax.Merge) -> logical.Plan:
+def bind_merge(binding: StatementBinding, node: ast.Merge) -> logical.Plan:
     """Bind a MERGE and return its plan, which has no output columns."""
     binding.writes = True
     query = Query(binding)
@@ -44,7 +44,7 @@ def bind_merge(binding: StatementBinding, node: syntax.Merge) -> logical.Plan:
     return wrap_with(query, _Merge(query, node).plan())
 
 
-def _check_reachable(whens: Sequence[syntax.MergeWhen]) -> None:
+def _check_reachable(whens: Sequence[ast.MergeWhen]) -> None:
     final: set[bool] = set()
     for when in whens:
         if when.matched in final:
@@ -56,7 +56,7 @@ def _check_reachable(whens: Sequence[syntax.MergeWhen]) -> None:
 class _Merge:
     """The state of binding one MERGE statement."""
 
-    def __init__(self, query: Query, node: syntax.Merge) -> None:
+    def __init__(self, query: Query, node: ast.Merge) -> None:
         self.query = query
         self.node = node
         written = node.target
@@ -120,7 +120,7 @@ class _Merge:
                     detail="The name is used both as MERGE target table and data source.",
                 )
 
-    def _action(self, when: syntax.MergeWhen) -> tuple[logical.MergeAction, RequiredPrivileges | None]:
+    def _action(self, when: ast.MergeWhen) -> tuple[logical.MergeAction, RequiredPrivileges | None]:
         query = self.query
         condition = None
         if when.condition is not None:
@@ -140,13 +140,13 @@ class _Merge:
         return action, privileges
 
     def _insert(
-        self, when: syntax.MergeWhen, action: logical.MergeAction
+        self, when: ast.MergeWhen, action: logical.MergeAction
     ) -> tuple[logical.MergeAction, RequiredPrivileges]:
         """Bind the action INSERT (columns) VALUES (…) over the source's columns."""
-        written = syntax.Insert(
+        written = ast.Insert(
             relation=self.node.target.relation,
             columns=when.columns,
-            query=None if when.values is None else syntax.Select(values=[when.values]),
+            query=None if when.values is None else ast.Select(values=[when.values]),
             overriding=when.overriding,
         )
         inserting = InsertBinding(self.query, written)

@@ -13,7 +13,7 @@ from frontend.sql.binder.statement import Query
 from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.binder.write_targets import by_number, new_row_ids
 from frontend.sql.executor.dml_errors import no_arbiter
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
 from storage.catalog.objects import Constraint, Table
@@ -27,7 +27,7 @@ PostgreSQL infers the index at execution time, when the parameter values are kno
 
 def bind_on_conflict(
     query: Query,
-    node: syntax.OnConflict,
+    node: ast.OnConflict,
     table: Table,
     name: str,
     schema: str | None,
@@ -79,7 +79,7 @@ def bind_on_conflict(
 
 def _infer(
     query: Query,
-    node: syntax.OnConflict,
+    node: ast.OnConflict,
     table: Table,
     name: str,
     schema: str | None,
@@ -120,7 +120,7 @@ def _infer(
         expression = element.expression
         if expression is None:
             assert element.name is not None
-            expression = syntax.ColumnReference(names=[element.name], position=wanted.position or element.position)
+            expression = ast.ColumnReference(names=[element.name], position=wanted.position or element.position)
         with query.clause("index expression"):
             keys.append(bind(query, expression))
     predicate = None

@@ -24,14 +24,14 @@ from frontend.sql.binder.operations import (
 )
 from frontend.sql.binder.resolution import resolve_operator
 from frontend.sql.binder.statement import Query, reference
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk_local
 from frontend.types import oids
 
 
-@binds(syntax.IsTest)
-def bind_is(query: Query, node: syntax.IsTest) -> logical.Expression:
+@binds(ast.IsTest)
+def bind_is(query: Query, node: ast.IsTest) -> logical.Expression:
     """Bind IS NULL, IS TRUE, IS DISTINCT FROM and the other IS tests, including their negations."""
     if node.kind == "distinct":
         assert node.other is not None
@@ -53,8 +53,8 @@ def bind_is(query: Query, node: syntax.IsTest) -> logical.Expression:
     )
 
 
-def _bind_distinct(query: Query, node: syntax.IsTest, other: syntax.Expression) -> logical.Expression:
-    if isinstance(node.operand, syntax.Row) and isinstance(other, syntax.Row):
+def _bind_distinct(query: Query, node: ast.IsTest, other: ast.Expression) -> logical.Expression:
+    if isinstance(node.operand, ast.Row) and isinstance(other, ast.Row):
         left, right = bind_elements(query, node.operand.elements), bind_elements(query, other.elements)
         if len(left) != len(right):
             raise SqlError("42601", "unequal number of entries in row expressions", position=node.position or None)
@@ -89,15 +89,15 @@ def make_distinct(
     )
 
 
-@binds(syntax.Between)
-def bind_between(query: Query, node: syntax.Between) -> logical.Expression:
+@binds(ast.Between)
+def bind_between(query: Query, node: ast.Between) -> logical.Expression:
     """Bind BETWEEN. The operand is bound once per comparison, because PostgreSQL also duplicates it."""
 
-    def compare(name: str, bound: syntax.Expression) -> logical.Expression:
-        comparison = syntax.Operator(name=name, left=node.operand, right=bound, position=node.position)
+    def compare(name: str, bound: ast.Expression) -> logical.Expression:
+        comparison = ast.Operator(name=name, left=node.operand, right=bound, position=node.position)
         return to_boolean(query.binding, bind(query, comparison), "BETWEEN")
 
-    def one_way(low: syntax.Expression, high: syntax.Expression) -> logical.Expression:
+    def one_way(low: ast.Expression, high: ast.Expression) -> logical.Expression:
         if node.negated:
             return _combine("or", [compare("<", low), compare(">", high)], node.position)
         return _combine("and", [compare(">=", low), compare("<=", high)], node.position)
@@ -117,8 +117,8 @@ def _combine(operator: Literal["and", "or"], parts: Sequence[logical.Expression]
     )
 
 
-@binds(syntax.Like)
-def bind_like(query: Query, node: syntax.Like) -> logical.Expression:
+@binds(ast.Like)
+def bind_like(query: Query, node: ast.Like) -> logical.Expression:
     """Bind LIKE, ILIKE or SIMILAR TO as an operator, applying any ESCAPE to the pattern first."""
     operand, pattern = bind(query, node.operand), bind(query, node.pattern)
     escape = [] if node.escape is None else [bind(query, node.escape)]
@@ -131,19 +131,19 @@ def bind_like(query: Query, node: syntax.Like) -> logical.Expression:
 # ── IN, ANY, ALL ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@binds(syntax.In)
-def bind_in(query: Query, node: syntax.In) -> logical.Expression:
+@binds(ast.In)
+def bind_in(query: Query, node: ast.In) -> logical.Expression:
     """Bind [NOT] IN with a list or a subquery."""
     if node.query is not None:
         result = _quantified_query(query, "=", node.operand, node.query, False, node.position)
         if node.negated:
             return logical.Not(type=oids.BOOL, operand=result, position=result.position)
         return result
-    if isinstance(node.operand, syntax.Row):
+    if isinstance(node.operand, ast.Row):
         left = bind_elements(query, node.operand.elements)
         parts: list[logical.Expression] = []
         for item in node.items:
-            if not isinstance(item, syntax.Row):
+            if not isinstance(item, ast.Row):
                 parts.append(
                     make_operator(
                         query.binding,
@@ -160,7 +160,7 @@ def bind_in(query: Query, node: syntax.In) -> logical.Expression:
     return _bind_in_list(query, node)
 
 
-def _bind_in_list(query: Query, node: syntax.In) -> logical.Expression:
+def _bind_in_list(query: Query, node: ast.In) -> logical.Expression:
     binding = query.binding
     operand = bind(query, node.operand)
     values = [bind(query, item) for item in node.items]
@@ -197,8 +197,8 @@ def _has_columns(query: Query, value: logical.Expression) -> bool:
     return any(isinstance(item, logical.ColumnRef) and owners.get(item.id) is query for item in walk_local(value))
 
 
-@binds(syntax.Quantified)
-def bind_quantified(query: Query, node: syntax.Quantified) -> logical.Expression:
+@binds(ast.Quantified)
+def bind_quantified(query: Query, node: ast.Quantified) -> logical.Expression:
     """Bind `left op ANY|ALL (…)` with an array or a subquery."""
     every = node.kind == "all"
     if node.query is not None:
@@ -234,8 +234,8 @@ def bind_quantified(query: Query, node: syntax.Quantified) -> logical.Expression
 def _quantified_query(
     query: Query,
     operator: str,
-    left: syntax.Expression,
-    inner: syntax.Select,
+    left: ast.Expression,
+    inner: ast.Select,
     every: bool,
     position: int,
     schema: str | None = None,
@@ -244,7 +244,7 @@ def _quantified_query(
 
     check_subquery(query, position)
     binding = query.binding
-    operands = bind_elements(query, left.elements) if isinstance(left, syntax.Row) else [bind(query, left)]
+    operands = bind_elements(query, left.elements) if isinstance(left, ast.Row) else [bind(query, left)]
     plan = bind_inner_query(query, inner)
     if len(plan.columns) != len(operands):
         fewer = "few" if len(plan.columns) < len(operands) else "many"
@@ -286,21 +286,21 @@ def _quantified_query(
 # ── rows ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def bind_row_operator(query: Query, node: syntax.Operator) -> logical.Expression:
+def bind_row_operator(query: Query, node: ast.Operator) -> logical.Expression:
     """Bind an operator between ROW(…) and another ROW(…), a subquery or any record value."""
-    assert isinstance(node.left, syntax.Row)
-    if isinstance(node.right, syntax.Row):
+    assert isinstance(node.left, ast.Row)
+    if isinstance(node.right, ast.Row):
         left = bind_elements(query, node.left.elements)
         right = bind_elements(query, node.right.elements)
         return compare_rows(query, node.name, left, right, node.position, node.schema)
-    if isinstance(node.right, syntax.SubqueryExpression) and node.right.kind == "scalar":
+    if isinstance(node.right, ast.SubqueryExpression) and node.right.kind == "scalar":
         return _compare_row_with_query(query, node, node.left, node.right)
     left_value, right_value = bind(query, node.left), bind(query, node.right)
     return make_operator(query.binding, node.name, left_value, right_value, node.position, node.schema)
 
 
 def _compare_row_with_query(
-    query: Query, node: syntax.Operator, row: syntax.Row, subquery: syntax.SubqueryExpression
+    query: Query, node: ast.Operator, row: ast.Row, subquery: ast.SubqueryExpression
 ) -> logical.Expression:
     """Compare a row with a single-row subquery, field by field.
 

@@ -34,7 +34,7 @@ from frontend.sql.binder.sorting import make_sort_key
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.targets import Target, bind_targets, resolve_unknown_targets
 from frontend.sql.binder.windows import bind_window_clause
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent
 from frontend.sql.plan.walk import SUBQUERIES, free_columns, is_volatile, rewrite, walk
@@ -43,7 +43,7 @@ from frontend.types.integers import saturating_int
 
 
 def bind_query(
-    binding: StatementBinding, node: syntax.Select, parent: Query | None, resolve_unknowns: bool = True
+    binding: StatementBinding, node: ast.Select, parent: Query | None, resolve_unknowns: bool = True
 ) -> Body:
     """Bind a query at a new level below `parent`. With `resolve_unknowns`, untyped outputs become text."""
     if node.into is not None:
@@ -63,7 +63,7 @@ def bind_query(
     return body
 
 
-def bind_inner_query(query: Query, node: syntax.Select) -> logical.Plan:
+def bind_inner_query(query: Query, node: ast.Select) -> logical.Plan:
     """Bind a subquery in an expression."""
     return bind_query(query.binding, node, query).finish()
 
@@ -71,7 +71,7 @@ def bind_inner_query(query: Query, node: syntax.Select) -> logical.Plan:
 class Body:
     """A bound query whose plan has not been built yet. `targets` are its output columns."""
 
-    def __init__(self, query: Query, node: syntax.Select) -> None:
+    def __init__(self, query: Query, node: ast.Select) -> None:
         self.query = query
         self.node = node
         self.targets: list[Target] = []
@@ -104,14 +104,14 @@ class SortItem:
 
 
 def find_target(
-    query: Query, targets: Sequence[Target], node: syntax.Expression, clause: str
+    query: Query, targets: Sequence[Target], node: ast.Expression, clause: str
 ) -> tuple[int | None, logical.Expression]:
     """Resolve an ORDER BY, GROUP BY or DISTINCT ON item to (target index or None, expression).
 
     A bare name refers to an output column, although GROUP BY prefers an input column. An integer is an output column
     number. Anything else is an expression over the input. This follows PostgreSQL's findTargetlistEntrySQL92.
     """
-    if isinstance(node, syntax.ColumnReference) and len(node.names) == 1 and not node.star:
+    if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and not node.star:
         name = node.names[0]
         is_input = clause == "GROUP BY" and any(
             column.name == name for item in query.namespace if item.columns_visible for column in item.columns
@@ -125,7 +125,7 @@ def find_target(
                     found = place if found is None else found
             if found is not None:
                 return found, targets[found].expression
-    constant = node if isinstance(node, syntax.Constant) else signed_constant(node)
+    constant = node if isinstance(node, ast.Constant) else signed_constant(node)
     if constant is not None:
         place = saturating_int(constant.value) if constant.kind == "integer" else INT4_MAX + 1
         if not -INT4_MAX - 1 <= place <= INT4_MAX:
@@ -144,7 +144,7 @@ def find_target(
 class SelectBody(Body):
     """A plain SELECT."""
 
-    def __init__(self, query: Query, node: syntax.Select) -> None:
+    def __init__(self, query: Query, node: ast.Select) -> None:
         super().__init__(query, node)
         binding = query.binding
         query.locking = node.locking
@@ -170,14 +170,14 @@ class SelectBody(Body):
         self.count, self.offset = bind_limit(query, node)
         self.locks = bind_locking(query, node) if node.locking else ()
 
-    def _sort_item(self, item: syntax.SortItem) -> SortItem:
+    def _sort_item(self, item: ast.SortItem) -> SortItem:
         place, value = find_target(self.query, self.targets, item.expression, "ORDER BY")
         key = make_sort_key(self.query, value, item)
         if place is not None and key.expression is not value:
             self.targets[place].expression = key.expression
         return SortItem(key, place)
 
-    def _group_expression(self, node: syntax.Expression) -> tuple[int | None, logical.Expression]:
+    def _group_expression(self, node: ast.Expression) -> tuple[int | None, logical.Expression]:
         place, value = find_target(self.query, self.targets, node, "GROUP BY")
         if value.type == oids.UNKNOWN:
             value = coerce(self.query.binding, value, oids.TEXT, "i")
@@ -476,7 +476,7 @@ def sets_below(
     return add_sets(plan, below), [item for item in query.set_returning if item not in below]
 
 
-def bind_limit(query: Query, node: syntax.Select) -> tuple[logical.Expression | None, logical.Expression | None]:
+def bind_limit(query: Query, node: ast.Select) -> tuple[logical.Expression | None, logical.Expression | None]:
     """Bind (LIMIT, OFFSET) as bigint expressions, or None if absent.
 
     Raises 42P10 if either refers to a column of this query level.
@@ -494,7 +494,7 @@ def bind_limit(query: Query, node: syntax.Select) -> tuple[logical.Expression | 
                     "42P10", f"argument of {kind} must not contain variables", position=bound.position or None
                 )
         values.append(bound)
-    if node.with_ties and isinstance(node.limit, syntax.Constant) and node.limit.kind == "null":
+    if node.with_ties and isinstance(node.limit, ast.Constant) and node.limit.kind == "null":
         raise SqlError("2201W", "row count cannot be null in FETCH FIRST ... WITH TIES clause")
     if node.with_ties and not node.order_by:
         raise SqlError("42601", "WITH TIES cannot be specified without ORDER BY clause")
@@ -509,7 +509,7 @@ def bind_limit(query: Query, node: syntax.Select) -> tuple[logical.Expression | 
 class ValuesBody(Body):
     """A VALUES list. Each column has the common type of its values."""
 
-    def __init__(self, query: Query, node: syntax.Select) -> None:
+    def __init__(self, query: Query, node: ast.Select) -> None:
         super().__init__(query, node)
         assert node.values is not None
         binding = query.binding
@@ -544,7 +544,7 @@ class ValuesBody(Body):
         return wrap_with(self.query, order_and_limit(self, self.values, self.order_by, self.count, self.offset))
 
 
-def bind_output_order(query: Query, node: syntax.Select, targets: Sequence[Target]) -> list[logical.SortKey]:
+def bind_output_order(query: Query, node: ast.Select, targets: Sequence[Target]) -> list[logical.SortKey]:
     """Bind the ORDER BY of a set operation or VALUES.
 
     Items are output column names or numbers. VALUES also allows expressions over the output columns.
@@ -568,7 +568,7 @@ def bind_output_order(query: Query, node: syntax.Select, targets: Sequence[Targe
 
 
 def _find_output(
-    query: Query, node: syntax.Select, targets: Sequence[Target], item: syntax.SortItem
+    query: Query, node: ast.Select, targets: Sequence[Target], item: ast.SortItem
 ) -> tuple[int | None, logical.Expression]:
     refusal = SqlError(
         "0A000",
@@ -578,7 +578,7 @@ def _find_output(
         position=_start(item.expression) or None,
     )
     expression = item.expression
-    if isinstance(expression, syntax.ColumnReference) and not any(
+    if isinstance(expression, ast.ColumnReference) and not any(
         len(expression.names) == 1 and expression.names[0] == target.name for target in targets
     ):
         if len(expression.names) == 1:
@@ -588,16 +588,16 @@ def _find_output(
         from frontend.sql.binder.scopes import missing_relation
 
         raise missing_relation(query, expression.names[-2], None, expression.position)
-    if not isinstance(expression, syntax.ColumnReference | syntax.Constant):
+    if not isinstance(expression, ast.ColumnReference | ast.Constant):
         raise refusal
     return find_target(query, targets, expression, "ORDER BY")
 
 
-def _start(node: syntax.Expression) -> int:
+def _start(node: ast.Expression) -> int:
     """Return the start position of an expression. An operator node's own position is that of its symbol."""
-    if isinstance(node, syntax.Operator) and node.left is not None:
+    if isinstance(node, ast.Operator) and node.left is not None:
         return _start(node.left)
-    if isinstance(node, syntax.Cast | syntax.FieldSelection | syntax.Subscript):
+    if isinstance(node, ast.Cast | ast.FieldSelection | ast.Subscript):
         return _start(node.operand)
     return node.position
 
@@ -625,7 +625,7 @@ def order_and_limit(
 class SetOperationBody(Body):
     """A UNION, INTERSECT or EXCEPT. Columns are matched by position and converted to common types."""
 
-    def __init__(self, query: Query, node: syntax.Select) -> None:
+    def __init__(self, query: Query, node: ast.Select) -> None:
         super().__init__(query, node)
         binding = query.binding
         assert node.left is not None

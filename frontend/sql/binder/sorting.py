@@ -10,12 +10,12 @@ from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.operations import require_ordering
 from frontend.sql.binder.resolution import resolve_operator
 from frontend.sql.binder.statement import Query
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 
 
-def make_sort_key(query: Query, value: logical.Expression, item: syntax.SortItem) -> logical.SortKey:
+def make_sort_key(query: Query, value: logical.Expression, item: ast.SortItem) -> logical.SortKey:
     """Build the sort key for a bound expression, treating an unknown-type literal as text.
 
     Raises 42883 if the type has no ordering.
@@ -30,7 +30,7 @@ def make_sort_key(query: Query, value: logical.Expression, item: syntax.SortItem
     return logical.SortKey(expression=value, descending=descending, nulls_first=nulls_first)
 
 
-def _is_descending(query: Query, value: logical.Expression, using: syntax.OperatorName) -> bool:
+def _is_descending(query: Query, value: logical.Expression, using: ast.OperatorName) -> bool:
     """Check whether the operator of ORDER BY … USING sorts in descending order.
 
     The pattern operators compare bytes, as < and > do in C, the only collation.
@@ -51,7 +51,7 @@ def _is_descending(query: Query, value: logical.Expression, using: syntax.Operat
     return ">" in using.name
 
 
-def bind_sort_items(query: Query, items: Sequence[syntax.SortItem]) -> tuple[logical.SortKey, ...]:
+def bind_sort_items(query: Query, items: Sequence[ast.SortItem]) -> tuple[logical.SortKey, ...]:
     """Bind the ORDER BY of a call or window by SQL99 rules: expressions, not output names or numbers."""
     keys: list[logical.SortKey] = []
     for item in items:

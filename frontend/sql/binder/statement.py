@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from frontend.evaluation.context import Context
     from frontend.sql.binder.scopes import NamespaceItem, Source
-    from frontend.sql.parser import syntax
+    from frontend.sql.parser import ast
     from storage.catalog.objects import Catalog, Table, View
     from storage.catalog.objects import Sequence as SequenceRecord
 
@@ -51,7 +51,7 @@ class CommonTableEntry:
 
     id: int
     name: str
-    node: syntax.CommonTable
+    node: ast.CommonTable
     columns: tuple[logical.Column, ...] | None = None
     state: Literal["unbound", "binding", "bound"] = "unbound"
     references: int = 0
@@ -87,8 +87,8 @@ class Spelling:
         stars: (query level, output columns) for each `*` in a select list, by the `id` of its syntax node.
     """
 
-    columns: list[tuple[syntax.ColumnReference, str, Query]] = field(default_factory=list)
-    natural: list[tuple[syntax.JoinItem, list[str]]] = field(default_factory=list)
+    columns: list[tuple[ast.ColumnReference, str, Query]] = field(default_factory=list)
+    natural: list[tuple[ast.JoinItem, list[str]]] = field(default_factory=list)
     literals: dict[int, tuple[int, Any]] = field(default_factory=dict)
     functions: dict[int, str] = field(default_factory=dict)
     stars: dict[int, tuple[Query, list[tuple[str, logical.Expression]]]] = field(default_factory=dict)
@@ -269,7 +269,7 @@ class StatementBinding:
         if self.lifted:
             raise SqlError("42P02", "the meaning depends on literals")
 
-    def parameter(self, node: syntax.Parameter) -> logical.ParameterRef:
+    def parameter(self, node: ast.Parameter) -> logical.ParameterRef:
         """Bind a reference to $n, with its type if that is already known."""
         if node.lifted is not None:
             declared = _LIFTED_TYPES[node.lifted]
@@ -346,7 +346,7 @@ class Query:
         self.depth: int = 0 if parent is None else parent.depth + 1
         self.namespace: list[NamespaceItem] = []
         self.sources: list[Source] = []
-        self.locking: Sequence[syntax.Locking] = ()
+        self.locking: Sequence[ast.Locking] = ()
         self.common_tables: dict[str, CommonTableEntry] = {}
         self.kind = "SELECT"
         self.lateral_active = False

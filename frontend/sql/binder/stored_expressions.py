@@ -17,7 +17,7 @@ from frontend.sql.binder.coercion import coerce, coerce_to, to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import NamespaceItem, RowSource, ScopeColumn
 from frontend.sql.binder.statement import Query, StatementBinding
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations
 from frontend.sql.plan.walk import walk
@@ -83,7 +83,7 @@ def row_namespace(
 
 
 @lru_cache(maxsize=4000)
-def parse_stored(text: str) -> syntax.Expression:
+def parse_stored(text: str) -> ast.Expression:
     """Parse an expression stored in the catalog. The tree is cached and shared; do not modify it."""
     from frontend.sql.parser.statements import parse_expression
 
@@ -92,7 +92,7 @@ def parse_stored(text: str) -> syntax.Expression:
 
 def bind_in_row(
     query: Query,
-    node: syntax.Expression,
+    node: ast.Expression,
     kind: ExpressionKind,
     target: tuple[str, int, int] | None = None,
 ) -> logical.Expression:
@@ -138,7 +138,7 @@ def assign(
 
 
 def bind_expression(
-    node: syntax.Expression,
+    node: ast.Expression,
     catalog: Catalog,
     search_path: Sequence[str],
     context: Context,

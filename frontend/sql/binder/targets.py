@@ -11,7 +11,7 @@ from frontend.sql.binder.coercion import coerce
 from frontend.sql.binder.column_names import label
 from frontend.sql.binder.expressions import bind, field_at
 from frontend.sql.binder.statement import Query
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 
@@ -29,15 +29,15 @@ class Target:
     position: int = 0
 
 
-def bind_targets(query: Query, targets: Sequence[syntax.Target], kind: str = "SELECT") -> list[Target]:
+def bind_targets(query: Query, targets: Sequence[ast.Target], kind: str = "SELECT") -> list[Target]:
     """Bind a select list or RETURNING list and return its output columns."""
     result: list[Target] = []
     with query.clause(kind):
         for target in targets:
             node = target.expression
-            if isinstance(node, syntax.ColumnReference) and node.star:
+            if isinstance(node, ast.ColumnReference) and node.star:
                 pairs = _recorded(query, node, expand_star(query, node))
-            elif isinstance(node, syntax.FieldSelection) and node.name is None:
+            elif isinstance(node, ast.FieldSelection) and node.name is None:
                 pairs = _recorded(query, node, expand_row(query, node))
             else:
                 value = bind(query, node)
@@ -46,7 +46,7 @@ def bind_targets(query: Query, targets: Sequence[syntax.Target], kind: str = "SE
                     name = label(node, query.binding.subquery_labels)
                 pairs = [(name, value)]
             for name, value in pairs:
-                table, attribute = (0, 0) if isinstance(node, syntax.Collate) else origin_of(query, value)
+                table, attribute = (0, 0) if isinstance(node, ast.Collate) else origin_of(query, value)
                 result.append(Target(name, value, table, attribute, value.position or node.position))
     if len(result) > COLUMNS_MAX:
         raise SqlError("54011", f"target lists can have at most {COLUMNS_MAX} entries")
@@ -54,7 +54,7 @@ def bind_targets(query: Query, targets: Sequence[syntax.Target], kind: str = "SE
 
 
 def _recorded(
-    query: Query, star: syntax.Expression, pairs: list[tuple[str, logical.Expression]]
+    query: Query, star: ast.Expression, pairs: list[tuple[str, logical.Expression]]
 ) -> list[tuple[str, logical.Expression]]:
     """Record the expansion of a `*` if the statement will be stored as text, and return `pairs`."""
     if query.binding.spelling is not None and not query.binding.view_depth:
@@ -85,7 +85,7 @@ def source_of_row(query: Query, value: logical.RowConstructor) -> scopes.Source 
     return query.binding.provenance.get(first.id, (None, 0))[0]
 
 
-def expand_star(query: Query, node: syntax.ColumnReference) -> list[tuple[str, logical.Expression]]:
+def expand_star(query: Query, node: ast.ColumnReference) -> list[tuple[str, logical.Expression]]:
     """Expand `*` or `t.*` into (name, expression) pairs."""
     if node.names:
         schema = node.names[-2] if len(node.names) >= 2 else None
@@ -99,7 +99,7 @@ def expand_star(query: Query, node: syntax.ColumnReference) -> list[tuple[str, l
     return [(column.name, column.reference(node.position)) for item in items for column in item.columns]
 
 
-def expand_row(query: Query, node: syntax.FieldSelection) -> list[tuple[str, logical.Expression]]:
+def expand_row(query: Query, node: ast.FieldSelection) -> list[tuple[str, logical.Expression]]:
     """Expand `(row).*` into (name, expression) pairs."""
     operand = bind(query, node.operand)
     types = query.binding.types

@@ -13,7 +13,7 @@ from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
@@ -315,7 +315,7 @@ class Types:
         relation = self._catalog.relation(schema, name)
         return relation.type if isinstance(relation, Table | View) else 0
 
-    def resolve(self, node: syntax.TypeName, search_path: Sequence[str]) -> tuple[int, int]:
+    def resolve(self, node: ast.TypeName, search_path: Sequence[str]) -> tuple[int, int]:
         """Resolve a type name to (type OID, typmod). Raise 42704 if the type does not exist."""
         if node.percent_type:
             raise unsupported("%TYPE", position=node.position or None)
@@ -341,7 +341,7 @@ class Types:
             return array, typmod
         return oid, typmod
 
-    def modifier(self, oid: int, node: syntax.TypeName) -> int:
+    def modifier(self, oid: int, node: ast.TypeName) -> int:
         """Return the typmod written in a type name, or -1 if there is none."""
         if oid == oids.INTERVAL and node.interval_fields is not None:
             return _interval_typmod(node)
@@ -350,11 +350,11 @@ class Types:
         words: list[str] = []
         for modifier in node.modifiers:
             sign = ""
-            if isinstance(modifier, syntax.Operator) and modifier.left is None and modifier.name == "-":
+            if isinstance(modifier, ast.Operator) and modifier.left is None and modifier.name == "-":
                 sign, modifier = "-", modifier.right
-            if isinstance(modifier, syntax.Constant) and modifier.kind in ("integer", "decimal", "string"):
+            if isinstance(modifier, ast.Constant) and modifier.kind in ("integer", "decimal", "string"):
                 words.append(sign + modifier.value)
-            elif isinstance(modifier, syntax.ColumnReference) and len(modifier.names) == 1:
+            elif isinstance(modifier, ast.ColumnReference) and len(modifier.names) == 1:
                 words.append(modifier.names[0])
             else:
                 raise SqlError(
@@ -417,7 +417,7 @@ def _is_catalog_type(names: Sequence[str]) -> bool:
     return (len(names) == 1 or names[-2] == "pg_catalog") and names[-1] in catalog_rows.catalog_relations()
 
 
-def _interval_typmod(node: syntax.TypeName) -> int:
+def _interval_typmod(node: ast.TypeName) -> int:
     words = (node.interval_fields or "").split(" to ")
     first = _INTERVAL_ORDER.index(words[0])
     last = _INTERVAL_ORDER.index(words[-1])
@@ -427,7 +427,7 @@ def _interval_typmod(node: syntax.TypeName) -> int:
     precision = INTERVAL_FULL_PRECISION
     if node.modifiers:
         modifier = node.modifiers[0]
-        if not isinstance(modifier, syntax.Constant):
+        if not isinstance(modifier, ast.Constant):
             raise SqlError("22023", "invalid INTERVAL type modifier", position=node.position or None)
         precision = min(integer_modifier(modifier.value), 6)
     return mask << 16 | precision

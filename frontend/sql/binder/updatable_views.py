@@ -20,7 +20,7 @@ from frontend.sql.binder.from_items import find_relation, parse_view, rename
 from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn
 from frontend.sql.binder.statement import Query, StatementBinding, has_option
 from frontend.sql.binder.targets import bind_targets
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
 from storage.catalog.objects import Table, View
@@ -91,7 +91,7 @@ def _not_updatable(view: View, command: str, what: str) -> SqlError:
     )
 
 
-def _simple_source(view: View, command: str) -> syntax.TableItem:
+def _simple_source(view: View, command: str) -> ast.TableItem:
     """Return the single table or view that `view` selects from. Raise 55000 if it is not that simple."""
     select = parse_view(view.query)
     for condition, what in (
@@ -104,7 +104,7 @@ def _simple_source(view: View, command: str) -> syntax.TableItem:
     ):
         if condition:
             raise _not_updatable(view, command, what)
-    if len(select.from_) != 1 or not isinstance(select.from_[0], syntax.TableItem) or select.from_[0].sample:
+    if len(select.from_) != 1 or not isinstance(select.from_[0], ast.TableItem) or select.from_[0].sample:
         raise _not_updatable(view, command, "Views that do not select from a single table or view")
     return select.from_[0]
 

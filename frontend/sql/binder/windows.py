@@ -16,7 +16,7 @@ from frontend.sql.binder.operations import apply_operator, require_equality, sig
 from frontend.sql.binder.resolution import find_operator
 from frontend.sql.binder.sorting import bind_sort_items
 from frontend.sql.binder.statement import Query, WindowSpecification, reference
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import free_columns, walk
 from frontend.types import oids
@@ -39,7 +39,7 @@ DEFAULT_FRAME = logical.WindowFrame(mode="range", start=("unbounded_preceding", 
 
 
 def bind_window_call(
-    query: Query, node: syntax.FunctionCall, proc: Proc, arguments: Sequence[logical.Expression], result: int
+    query: Query, node: ast.FunctionCall, proc: Proc, arguments: Sequence[logical.Expression], result: int
 ) -> logical.Expression:
     """Register `f(…) OVER …` with its window and return a reference to its result column."""
     assert node.over is not None
@@ -78,7 +78,7 @@ def bind_window_call(
     return reference(column, node.position)
 
 
-def _window_for(query: Query, over: syntax.WindowDefinition) -> WindowSpecification:
+def _window_for(query: Query, over: ast.WindowDefinition) -> WindowSpecification:
     """Return the window of an OVER clause, reusing an equal window if the query has one."""
     if over.name is not None:
         for definition in query.window_definitions:
@@ -100,7 +100,7 @@ def _window_for(query: Query, over: syntax.WindowDefinition) -> WindowSpecificat
     return specification
 
 
-def bind_window_clause(query: Query, definitions: Sequence[syntax.WindowDefinition]) -> None:
+def bind_window_clause(query: Query, definitions: Sequence[ast.WindowDefinition]) -> None:
     """Bind the WINDOW clause. Each definition may refer to earlier ones."""
     for definition in definitions:
         if any(known.name == definition.name for known in query.window_definitions):
@@ -112,7 +112,7 @@ def bind_window_clause(query: Query, definitions: Sequence[syntax.WindowDefiniti
         query.window_definitions.append(specification)
 
 
-def bind_window_definition(query: Query, node: syntax.WindowDefinition) -> WindowSpecification:
+def bind_window_definition(query: Query, node: ast.WindowDefinition) -> WindowSpecification:
     """Bind a window's partitioning, ordering and frame, inheriting from any window that it refers to."""
     binding = query.binding
     base = _referenced(query, node)
@@ -139,7 +139,7 @@ def bind_window_definition(query: Query, node: syntax.WindowDefinition) -> Windo
     )
 
 
-def _referenced(query: Query, node: syntax.WindowDefinition) -> WindowSpecification | None:
+def _referenced(query: Query, node: ast.WindowDefinition) -> WindowSpecification | None:
     if node.reference is None:
         return None
     position = node.position or None
@@ -164,9 +164,9 @@ def _referenced(query: Query, node: syntax.WindowDefinition) -> WindowSpecificat
 
 
 def _bind_frame(
-    query: Query, window: syntax.WindowDefinition, node: syntax.Frame, order_by: tuple[logical.SortKey, ...]
+    query: Query, window: ast.WindowDefinition, node: ast.Frame, order_by: tuple[logical.SortKey, ...]
 ) -> tuple[logical.WindowFrame, tuple[logical.SortKey, ...]]:
-    end = node.end if node.end is not None else syntax.FrameBound(kind="current row")
+    end = node.end if node.end is not None else ast.FrameBound(kind="current row")
     has_offset = node.start.offset is not None or end.offset is not None
     if node.mode == "groups" and not order_by:
         raise SqlError("42P20", "GROUPS mode requires an ORDER BY clause", position=window.position or None)
@@ -186,7 +186,7 @@ def _bind_frame(
     return replace(frame, start=(frame.start[0], start_offset), end=(frame.end[0], end_offset)), order_by
 
 
-def _row_offset(query: Query, mode: str, node: syntax.Expression | None) -> logical.Expression | None:
+def _row_offset(query: Query, mode: str, node: ast.Expression | None) -> logical.Expression | None:
     if node is None:
         return None
     value = to_specific(query.binding, bind(query, node), oids.INT8, mode.upper())
@@ -203,9 +203,9 @@ def _refuse_variables(query: Query, value: logical.Expression, mode: str) -> Non
 
 def _range_offsets(
     query: Query,
-    window: syntax.WindowDefinition,
-    node: syntax.Frame,
-    end: syntax.FrameBound,
+    window: ast.WindowDefinition,
+    node: ast.Frame,
+    end: ast.FrameBound,
     frame: logical.WindowFrame,
     order_by: tuple[logical.SortKey, ...],
 ) -> tuple[logical.WindowFrame, tuple[logical.SortKey, ...]]:

@@ -15,14 +15,14 @@ from frontend.sql.binder.from_items import find_relation
 from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import assign, bind_in_row, parse_stored, row_namespace
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from storage.catalog.objects import Column, Constraint, Index, KeyPart, MaterializedView, Sequence, Table, View
 from storage.catalog.type_oids import is_user_type
 
 
-def find_target(binding: StatementBinding, node: syntax.RelationName) -> tuple[Table | View, str]:
+def find_target(binding: StatementBinding, node: ast.RelationName) -> tuple[Table | View, str]:
     """Return (table or view, schema name) for a DML target. Raise an error for other relation kinds."""
     relation, schema = find_relation(binding, node)
     if isinstance(relation, MaterializedView):

@@ -22,9 +22,9 @@ from storage.catalog.objects import CatalogObject, Index, MaterializedView, Rela
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
-    Action = syntax_commands.AlterTableAction
+    Action = ast.AlterTableAction
     Handler = Callable[[DdlEnvironment, int, Action], Work]
 
 # The relation kinds that each action applies to.
@@ -91,7 +91,7 @@ _PASS = {
 _NO_EFFECT = frozenset({"set without oids"})
 
 
-def alter_relation(environment: DdlEnvironment, node: syntax_commands.AlterTable) -> Steps:
+def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
     """Execute ALTER TABLE, INDEX, VIEW, MATERIALIZED VIEW or SEQUENCE with a list of actions."""
     tag = f"ALTER {node.kind.upper()}"
     if node.kind == "foreign table":
@@ -121,7 +121,7 @@ def alter_relation(environment: DdlEnvironment, node: syntax_commands.AlterTable
     return tag
 
 
-def _check_kind(node: syntax_commands.AlterTable, found: Relation) -> None:
+def _check_kind(node: ast.AlterTable, found: Relation) -> None:
     """Raise 42809 if the relation is not of the kind that the statement names. ALTER TABLE accepts all."""
     kinds = {"index": Index, "view": View, "materialized view": MaterializedView, "sequence": Sequence}
     wanted = kinds.get(node.kind)
@@ -143,7 +143,7 @@ def _check_applies(found: Relation, action: Action) -> None:
     )
 
 
-def _run(environment: DdlEnvironment, oid: int, action: Action, node: syntax_commands.AlterTable) -> Work:
+def _run(environment: DdlEnvironment, oid: int, action: Action, node: ast.AlterTable) -> Work:
     handler = _HANDLERS.get(action.kind)
     if handler is not None:
         yield from handler(environment, oid, action)

@@ -29,7 +29,7 @@ from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.indexes import check_indexable
 from frontend.sql.ddl.sequences import altered
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
 from storage.catalog.objects import AnyView, Column, Constraint, Index, Sequence, Table, View
@@ -39,7 +39,7 @@ from storage.encoding.rows import encode_value
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Work
 
-    Action = syntax_commands.AlterTableAction
+    Action = ast.AlterTableAction
     Handler = Callable[[DdlEnvironment, int, Action], Work]
 
 
@@ -391,7 +391,7 @@ def _with_type(
     type_oid, typmod, collation = column_type(environment, column.name, action.type, action.collation)
     types = Types(draft.catalog)
     using = action.expression
-    source = using if using is not None else syntax.ColumnReference(names=[column.name])
+    source = using if using is not None else ast.ColumnReference(names=[column.name])
     fields = types.stored_fields(type_oid)
     target = msgspec.structs.replace(column, type=type_oid, typmod=typmod, collation=collation, fields=fields)
     bound = expressions.bind_using(environment, source, before, target, explicit=using is not None)
@@ -403,7 +403,7 @@ def _with_type(
         if type_oid != column.type:
             sequence = draft.catalog.objects[column.sequence]
             assert isinstance(sequence, Sequence)
-            new_type = syntax_commands.SequenceOption(name="as", value=action.type)
+            new_type = ast.SequenceOption(name="as", value=action.type)
             draft.put(altered(environment, sequence, [new_type]))
     return column, msgspec.structs.replace(target, default=default, missing=None, statistics_target=-1), bound
 

@@ -19,7 +19,7 @@ from frontend.evaluation.context import PLAIN_CONTEXT, plain_context
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import walk
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog.object_ddl import parenthesised
@@ -46,7 +46,7 @@ def canonical_text(
     expression: logical.Expression,
     columns: Mapping[int, str],
     catalog: Catalog,
-    node: syntax.Expression,
+    node: ast.Expression,
     search_path: Sequence[str],
 ) -> str:
     """Return the text that the catalog stores for a bound expression.
@@ -56,7 +56,7 @@ def canonical_text(
         node: The syntax tree from which `expression` was bound.
         search_path: The search path under which it was bound.
     """
-    if any(isinstance(item, syntax.SqlValue) for item in walk(node)):
+    if any(isinstance(item, ast.SqlValue) for item in walk(node)):
         # CURRENT_DATE and similar keywords keep their spelling.
         return _as_written(node, expression, catalog, search_path)
     try:
@@ -66,7 +66,7 @@ def canonical_text(
 
 
 def _as_written(
-    node: syntax.Expression, expression: logical.Expression, catalog: Catalog, search_path: Sequence[str]
+    node: ast.Expression, expression: logical.Expression, catalog: Catalog, search_path: Sequence[str]
 ) -> str:
     """Return the text of the syntax tree, with columns unqualified because the table may be renamed."""
     tree = deepcopy(node)
@@ -76,15 +76,15 @@ def _as_written(
     schemas = {item.position: written_name(catalog, proc_by_oid(item.proc_oid))[0] for item in calls}
     qualify_functions(tree, {position: schema for position, schema in schemas.items() if schema is not None})
     for item in walk(tree):
-        if isinstance(item, syntax.ColumnReference) and not item.star:
+        if isinstance(item, ast.ColumnReference) and not item.star:
             item.names = item.names[-1:]
     return deparse_expression(tree)
 
 
-def qualify_functions(tree: syntax.Node, schemas: Mapping[int, str]) -> None:
+def qualify_functions(tree: ast.Node, schemas: Mapping[int, str]) -> None:
     """Schema-qualify calls of extension functions in place. `schemas` maps call positions to schemas."""
     for node in walk(tree) if schemas else ():
-        if isinstance(node, syntax.FunctionCall) and node.position in schemas:
+        if isinstance(node, ast.FunctionCall) and node.position in schemas:
             node.names = [schemas[node.position], node.names[-1]]
 
 
@@ -92,7 +92,7 @@ _DATETIME_TYPES = frozenset({oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, 
 
 
 def normalize_literals(
-    tree: syntax.Node, values: Mapping[int, tuple[int, Any]], catalog: Catalog, search_path: Sequence[str]
+    tree: ast.Node, values: Mapping[int, tuple[int, Any]], catalog: Catalog, search_path: Sequence[str]
 ) -> None:
     """Rewrite literals and type names in place so that they do not depend on settings or the current time.
 
@@ -112,7 +112,7 @@ def normalize_literals(
     if typed:
         _write_types(tree, typed, types)
     for node in walk(tree):
-        if isinstance(node, syntax.Constant) and node.kind == "string":
+        if isinstance(node, ast.Constant) and node.kind == "string":
             type_oid, value = values.get(node.position, (oids.TEXT, None))
             if value is not None and is_known_type(type_oid):
                 entry = type_by_oid(type_oid)
@@ -122,10 +122,10 @@ def normalize_literals(
                     node.value = entry.output(value, PLAIN_CONTEXT)
 
 
-def _qualify_types(tree: syntax.Node, types: Types, search_path: Sequence[str]) -> None:
+def _qualify_types(tree: ast.Node, types: Types, search_path: Sequence[str]) -> None:
     for node in walk(tree):
-        if isinstance(node, syntax.TypeName) or (
-            isinstance(node, syntax.FunctionCall)
+        if isinstance(node, ast.TypeName) or (
+            isinstance(node, ast.FunctionCall)
             and not procs_by_name(node.names[-1])  # The call may be the constructor of a user-defined range type.
         ):
             oid = types.lookup(node.names, search_path)
@@ -137,18 +137,16 @@ def _write_types(node: object, typed: Mapping[int, int], types: Types) -> None:
     """Add a cast to each string literal that has none and whose position is in `typed`."""
 
     def with_type(child: object) -> object:
-        if isinstance(child, syntax.Constant) and child.kind == "string" and child.position in typed:
+        if isinstance(child, ast.Constant) and child.kind == "string" and child.position in typed:
             oid = typed[child.position]
             element = element_of(oid)
             names = ["regclass"] if oid == oids.REGCLASS else types.qualified_name(element or oid)
-            name = syntax.TypeName(names, dimensions=[-1] if element else [])
-            return syntax.Cast(child, name, position=child.position)
+            name = ast.TypeName(names, dimensions=[-1] if element else [])
+            return ast.Cast(child, name, position=child.position)
         _write_types(child, typed, types)
         return child
 
-    if isinstance(node, syntax.Node) and not (
-        isinstance(node, syntax.Cast) and isinstance(node.operand, syntax.Constant)
-    ):
+    if isinstance(node, ast.Node) and not (isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant)):
         for name in node.__struct_fields__:
             setattr(node, name, with_type(getattr(node, name)))
     elif isinstance(node, list):

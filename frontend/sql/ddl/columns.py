@@ -17,7 +17,7 @@ from frontend.sql.binder.expressions import check_collation
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.sequences import SERIAL_TYPES, next_value_expression, owned_sequence
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog.relations import layout_of
 from frontend.types import oids
 from frontend.types.pg_type import type_facts
@@ -27,7 +27,6 @@ from storage.catalog.type_oids import is_user_type
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
 
 COLUMNS_MAX = 1600
 SYSTEM_COLUMN_NAMES = frozenset({"ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"})
@@ -45,12 +44,12 @@ class DefinedColumn(NamedTuple):
 
     column: Column
     sequence: Sequence | None
-    default: syntax.Expression | None
-    constraints: list[syntax_commands.Constraint]
+    default: ast.Expression | None
+    constraints: list[ast.Constraint]
 
 
 def column_type(
-    environment: DdlEnvironment, name: str, node: syntax.TypeName, collation: list[str]
+    environment: DdlEnvironment, name: str, node: ast.TypeName, collation: list[str]
 ) -> tuple[int, int, int]:
     """Return (type OID, typmod, collation OID) for a column.
 
@@ -125,9 +124,7 @@ def stored_as(environment: DdlEnvironment, column: Column, storage: str | None, 
     return column
 
 
-def define_column(
-    environment: DdlEnvironment, table: Table, node: syntax_commands.ColumnDefinition, number: int
-) -> DefinedColumn:
+def define_column(environment: DdlEnvironment, table: Table, node: ast.ColumnDefinition, number: int) -> DefinedColumn:
     """Resolve a column definition. Only the name, schema and owner of `table` are used, not its columns."""
     if node.name in SYSTEM_COLUMN_NAMES:
         raise SqlError("42701", f'column name "{node.name}" conflicts with a system column name')
@@ -145,9 +142,9 @@ def define_column(
     column = Column(number=number, name=node.name, type=type_oid, typmod=typmod, collation=collation, fields=fields)
     column = stored_as(environment, column, node.storage, node.compression)
     sequence: Sequence | None = None
-    default: syntax.Expression | None = None
+    default: ast.Expression | None = None
     nullable = has_default = False
-    constraints: list[syntax_commands.Constraint] = []
+    constraints: list[ast.Constraint] = []
     if serial:
         sequence = owned_sequence(environment, table, node.name, number, type_oid)
         column = msgspec.structs.replace(column, not_null=True)
@@ -196,11 +193,11 @@ def _check_default_kinds(column: Column, has_default: bool, where: str) -> None:
         raise SqlError("42601", f"both identity and generation expression specified for {where}")
 
 
-def _serial_type(node: syntax.TypeName) -> int:
+def _serial_type(node: ast.TypeName) -> int:
     return SERIAL_TYPES.get(node.names[0], 0) if len(node.names) == 1 else 0
 
 
-def _of_column(node: syntax_commands.Constraint, column: str) -> syntax_commands.Constraint:
+def _of_column(node: ast.Constraint, column: str) -> ast.Constraint:
     """Convert a column constraint to the equivalent table constraint."""
     if node.kind in ("primary key", "unique", "foreign key"):
         return msgspec.structs.replace(node, columns=[column])
@@ -208,7 +205,7 @@ def _of_column(node: syntax_commands.Constraint, column: str) -> syntax_commands
 
 
 def define_identity(
-    environment: DdlEnvironment, table: Table, column: Column, node: syntax_commands.Constraint
+    environment: DdlEnvironment, table: Table, column: Column, node: ast.Constraint
 ) -> tuple[Column, Sequence]:
     """Return the column marked GENERATED … AS IDENTITY, and the new sequence that it owns."""
     if column.type not in _IDENTITY_TYPES:
@@ -221,7 +218,7 @@ def define_identity(
 
 
 def with_default(
-    environment: DdlEnvironment, table: Table, column: Column, expression: syntax.Expression | None
+    environment: DdlEnvironment, table: Table, column: Column, expression: ast.Expression | None
 ) -> Column:
     """Return the column with its DEFAULT or generation expression bound and stored as canonical text.
 
@@ -248,7 +245,7 @@ def with_default(
     return msgspec.structs.replace(column, default=bound.text)
 
 
-def table_constraints(elements: list[syntax_commands.Constraint]) -> list[syntax_commands.Constraint]:
+def table_constraints(elements: list[ast.Constraint]) -> list[ast.Constraint]:
     """Sort constraints into PostgreSQL's creation order: primary key, other keys, checks, foreign keys."""
     rank = {"primary key": 0, "unique": 1, "exclusion": 1, "check": 2, "foreign key": 3}
     return sorted(elements, key=lambda node: rank[node.kind])

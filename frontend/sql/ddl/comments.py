@@ -15,11 +15,11 @@ from storage.catalog.objects import Relation, Role, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
 
 @as_generator
-def comment(environment: DdlEnvironment, node: syntax_commands.Comment) -> str:
+def comment(environment: DdlEnvironment, node: ast.Comment) -> str:
     """Execute COMMENT ON. An empty string removes the comment, as NULL does."""
     text = node.text or None
     draft = environment.draft

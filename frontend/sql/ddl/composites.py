@@ -22,18 +22,17 @@ from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.stored_texts import with_texts
 from frontend.sql.ddl.user_types import require_free_name, require_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, CompositeType, Domain, Table, UserMultirange, UserRange
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands, syntax_types
     from storage.catalog.objects import Catalog
 
 
 @as_generator
-def create_composite(environment: DdlEnvironment, node: syntax_types.CreateComposite) -> str:
+def create_composite(environment: DdlEnvironment, node: ast.CreateComposite) -> str:
     """Execute CREATE TYPE … AS (attributes)."""
     draft = environment.draft
     name = names.relation_name(node.names)
@@ -62,7 +61,7 @@ def create_composite(environment: DdlEnvironment, node: syntax_types.CreateCompo
     return "CREATE TYPE"
 
 
-def _attribute(environment: DdlEnvironment, node: syntax_commands.ColumnDefinition, number: int) -> Column:
+def _attribute(environment: DdlEnvironment, node: ast.ColumnDefinition, number: int) -> Column:
     assert node.type is not None
     type_oid, typmod, collation = column_type(environment, node.name, node.type, node.collation)
     fields = Types(environment.draft.catalog).stored_fields(type_oid)
@@ -87,7 +86,7 @@ def with_comment(record: CompositeType, name: str, text: str | None) -> Composit
 
 
 @as_generator
-def alter_composite(environment: DdlEnvironment, node: syntax_types.AlterComposite) -> str:
+def alter_composite(environment: DdlEnvironment, node: ast.AlterComposite) -> str:
     """Execute the ADD, DROP, ALTER and RENAME ATTRIBUTE actions of ALTER TYPE, in statement order."""
     for action in node.actions:
         try:
@@ -106,9 +105,7 @@ def alter_composite(environment: DdlEnvironment, node: syntax_types.AlterComposi
     return "ALTER TYPE"
 
 
-def _altered(
-    environment: DdlEnvironment, record: CompositeType, action: syntax_types.AttributeAction
-) -> list[Column] | None:
+def _altered(environment: DdlEnvironment, record: CompositeType, action: ast.AttributeAction) -> list[Column] | None:
     """Return the type's attributes after the action, or None if IF EXISTS skips the action."""
     attributes = list(record.attributes)
     place = next((at for at, item in enumerate(attributes) if item.name == action.name and not item.dropped), -1)
@@ -172,9 +169,9 @@ def _require_unselected(environment: DdlEnvironment, record: CompositeType, name
     """Raise 0A000 if a stored expression selects a field called `name`: its text would become invalid."""
     found = False
 
-    def look(tree: syntax.Node) -> None:
+    def look(tree: ast.Node) -> None:
         nonlocal found
-        found = found or any(isinstance(node, syntax.FieldSelection) and node.name == name for node in walk(tree))
+        found = found or any(isinstance(node, ast.FieldSelection) and node.name == name for node in walk(tree))
 
     def expression(text: str) -> str:
         if name in text:

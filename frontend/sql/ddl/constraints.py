@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from frontend.sql.ddl.environment import DdlEnvironment, Work
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
 Action = Literal["a", "r", "c", "n", "d"]
 _ACTIONS: dict[str, Action] = {
@@ -39,9 +39,7 @@ _ACTIONS: dict[str, Action] = {
 }
 
 
-def add_constraint(
-    environment: DdlEnvironment, table_oid: int, node: syntax_commands.Constraint, *, fresh: bool
-) -> Work:
+def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constraint, *, fresh: bool) -> Work:
     """Add one table constraint. Unless the table is `fresh` (empty), build its index or validate the rows."""
     table = environment.draft.catalog.table(table_oid)
     if node.name is not None and any(constraint.name == node.name for constraint in table.constraints):
@@ -81,7 +79,7 @@ def constraint_is_taken(environment: DdlEnvironment, table: Table, name: str) ->
 # ── keys ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _add_key(environment: DdlEnvironment, table: Table, node: syntax_commands.Constraint, fresh: bool) -> Work:
+def _add_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     primary = node.kind == "primary key"
     if primary and node.deferrable:
         raise unsupported("DEFERRABLE PRIMARY KEY", position=node.position or None)
@@ -125,7 +123,7 @@ def _add_key(environment: DdlEnvironment, table: Table, node: syntax_commands.Co
                 yield from table_rewrite.cluster_on_primary_key(environment, changed)
 
 
-def _key_constraint(index: Index, node: syntax_commands.Constraint) -> Constraint:
+def _key_constraint(index: Index, node: ast.Constraint) -> Constraint:
     return Constraint(
         oid=index.constraint,
         name=index.name,
@@ -147,7 +145,7 @@ def _not_null(table: Table, index: Index) -> Table:
     return msgspec.structs.replace(table, columns=tuple(marked))
 
 
-def _key_columns(table: Table, node: syntax_commands.Constraint) -> list[Column]:
+def _key_columns(table: Table, node: ast.Constraint) -> list[Column]:
     what = "primary key" if node.kind == "primary key" else "unique"
     found: list[Column] = []
     for name in node.columns:
@@ -165,7 +163,7 @@ def _key_columns(table: Table, node: syntax_commands.Constraint) -> list[Column]
     return found
 
 
-def _adopt_index(environment: DdlEnvironment, table: Table, node: syntax_commands.Constraint, primary: bool) -> Work:
+def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint, primary: bool) -> Work:
     """Execute ADD PRIMARY KEY | UNIQUE USING INDEX.
 
     The constraint takes over an existing unique index, which is renamed to the constraint's name.
@@ -216,7 +214,7 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: syntax_command
 # ── checks ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _add_check(environment: DdlEnvironment, table: Table, node: syntax_commands.Constraint, fresh: bool) -> Work:
+def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     assert node.expression is not None
     bound = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None, target=(oids.BOOL, -1))
     name = node.name
@@ -244,7 +242,7 @@ def _add_check(environment: DdlEnvironment, table: Table, node: syntax_commands.
 # ── foreign keys ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _add_foreign_key(environment: DdlEnvironment, table: Table, node: syntax_commands.Constraint, fresh: bool) -> Work:
+def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     reference = node.references
     assert reference is not None
     if reference.match == "partial":
@@ -367,7 +365,7 @@ def _foreign_column(table: Table, name: str) -> Column:
     return column
 
 
-def _check_generated_action(column: Column, reference: syntax_commands.ForeignKey) -> None:
+def _check_generated_action(column: Column, reference: ast.ForeignKey) -> None:
     if not column.generated:
         return
     for event, action in (("ON UPDATE", reference.on_update), ("ON DELETE", reference.on_delete)):

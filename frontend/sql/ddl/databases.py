@@ -33,8 +33,8 @@ from storage.catalog.objects import DATABASE_OID, Database, Role
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps
-    from frontend.sql.parser import syntax_commands, syntax_upkeep
-    from frontend.sql.parser.syntax import Option
+    from frontend.sql.parser import ast
+    from frontend.sql.parser.ast import Option
 
 WAIT_SECONDS = 0.1
 WAITS_MAX = 50
@@ -50,7 +50,7 @@ _REFUSED = ("icu_locale", "icu_rules", "collation_version", "oid", "location")
 # ── CREATE ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def create_database(environment: DdlEnvironment, node: syntax_upkeep.CreateDatabase) -> Steps:
+def create_database(environment: DdlEnvironment, node: ast.CreateDatabase) -> Steps:
     """Execute CREATE DATABASE by copying the template database."""
     draft = environment.draft
     options = {option.name: option for option in node.options}
@@ -210,7 +210,7 @@ def find_database(environment: DdlEnvironment, name: str) -> Database:
 # ── DROP ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def drop_database(environment: DdlEnvironment, node: syntax_upkeep.DropDatabase) -> Steps:
+def drop_database(environment: DdlEnvironment, node: ast.DropDatabase) -> Steps:
     """Execute DROP DATABASE, which drops all objects in the database."""
     context, draft = environment.context, environment.draft
     if node.if_exists and draft.catalog.database_named(node.name) is None:
@@ -263,7 +263,7 @@ def _require_no_consumers(environment: DdlEnvironment, database: Database) -> No
 
 
 @as_generator
-def alter_database(environment: DdlEnvironment, node: syntax_upkeep.AlterDatabase) -> str:
+def alter_database(environment: DdlEnvironment, node: ast.AlterDatabase) -> str:
     """Execute ALTER DATABASE … SET | RESET, or ALTER DATABASE with a list of options."""
     draft = environment.draft
     if node.setting is not None:
@@ -303,7 +303,7 @@ def _check_changes(options: Sequence[Option]) -> None:
             raise SqlError("0A000", message, position=option.position or None)
 
 
-def rename_database(environment: DdlEnvironment, node: syntax_commands.Rename) -> Steps:
+def rename_database(environment: DdlEnvironment, node: ast.Rename) -> Steps:
     """Execute ALTER DATABASE … RENAME TO."""
     draft = environment.draft
     database = find_database(environment, node.names[-1])
@@ -319,7 +319,7 @@ def rename_database(environment: DdlEnvironment, node: syntax_commands.Rename) -
     return "ALTER DATABASE"
 
 
-def set_owner(environment: DdlEnvironment, name: str, role: syntax_commands.RoleName) -> None:
+def set_owner(environment: DdlEnvironment, name: str, role: ast.RoleName) -> None:
     """Execute ALTER DATABASE … OWNER TO."""
     database = find_database(environment, name)
     owner = names.resolve_role(environment, role)

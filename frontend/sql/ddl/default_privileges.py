@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from typing import Literal
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
     ObjectKind = Literal["r", "S", "f", "T", "n"]
 
@@ -55,7 +55,7 @@ def _stored(catalog: Catalog, kind: ObjectKind, role: int, schema: int) -> Acl |
 
 
 @as_generator
-def alter_default_privileges(environment: DdlEnvironment, node: syntax_commands.AlterDefaultPrivileges) -> str:
+def alter_default_privileges(environment: DdlEnvironment, node: ast.AlterDefaultPrivileges) -> str:
     """Execute ALTER DEFAULT PRIVILEGES [FOR ROLE …] [IN SCHEMA …] GRANT | REVOKE."""
     action = node.action
     kind, acl_kind = _KINDS[action.object_kind]
@@ -87,7 +87,7 @@ def alter_default_privileges(environment: DdlEnvironment, node: syntax_commands.
 def _changed(
     environment: DdlEnvironment,
     access: Access,
-    action: syntax_commands.Grant,
+    action: ast.Grant,
     grantees: tuple[int, ...],
     letters: frozenset[str],
 ) -> Acl:

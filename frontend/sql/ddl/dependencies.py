@@ -29,7 +29,7 @@ from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import default_operator_class, operator_class_name
 from storage.catalog.objects import (
@@ -554,9 +554,9 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
     """
     found: dict[tuple[str, str], list[DropTarget]] = {}
 
-    def look(caller: DropTarget, tree: syntax.Node) -> None:
+    def look(caller: DropTarget, tree: ast.Node) -> None:
         for node in walk(tree):
-            if isinstance(node, syntax.FunctionCall) and len(node.names) == 2:
+            if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
                 found.setdefault((node.names[0], node.names[1]), []).append(caller)
 
     for item in catalog.objects.values():

@@ -28,11 +28,11 @@ from storage.catalog.objects import Column, Constraint, Domain, Field, Table, Us
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser import syntax_commands, syntax_types
-    from frontend.sql.parser.syntax import Expression
+    from frontend.sql.parser import ast
+    from frontend.sql.parser.ast import Expression
 
 
-def create_domain(environment: DdlEnvironment, node: syntax_types.CreateDomain) -> Steps:
+def create_domain(environment: DdlEnvironment, node: ast.CreateDomain) -> Steps:
     """Execute CREATE DOMAIN."""
     yield from ()
     draft, types = environment.draft, Types(environment.draft.catalog)
@@ -66,9 +66,7 @@ def create_domain(environment: DdlEnvironment, node: syntax_types.CreateDomain) 
     return "CREATE DOMAIN"
 
 
-def _with_constraints(
-    environment: DdlEnvironment, domain: Domain, constraints: list[syntax_commands.Constraint]
-) -> Domain:
+def _with_constraints(environment: DdlEnvironment, domain: Domain, constraints: list[ast.Constraint]) -> Domain:
     nullable = None
     has_default = False
     for constraint in constraints:
@@ -107,7 +105,7 @@ def _default_text(environment: DdlEnvironment, domain: Domain, node: Expression 
     return None if bound.is_null else bound.text
 
 
-def _with_check(environment: DdlEnvironment, domain: Domain, node: syntax_commands.Constraint) -> Domain:
+def _with_check(environment: DdlEnvironment, domain: Domain, node: ast.Constraint) -> Domain:
     assert node.expression is not None
     catalog, context = environment.draft.catalog, environment.context
     taken = {constraint.name for constraint in domain.constraints}
@@ -151,7 +149,7 @@ def with_comment(domain: Domain, name: str, text: str | None) -> Domain:
     return msgspec.structs.replace(domain, constraints=tuple(constraints))
 
 
-def alter_domain(environment: DdlEnvironment, node: syntax_types.AlterDomain) -> Steps:
+def alter_domain(environment: DdlEnvironment, node: ast.AlterDomain) -> Steps:
     """Execute ALTER DOMAIN, except for RENAME TO, OWNER TO and SET SCHEMA."""
     domain = require_domain(environment, node.names)
     put = environment.draft.put
@@ -176,7 +174,7 @@ def alter_domain(environment: DdlEnvironment, node: syntax_types.AlterDomain) ->
     return "ALTER DOMAIN"
 
 
-def _alter_constraint(environment: DdlEnvironment, domain: Domain, node: syntax_types.AlterDomain) -> Work:
+def _alter_constraint(environment: DdlEnvironment, domain: Domain, node: ast.AlterDomain) -> Work:
     """Execute DROP, VALIDATE or RENAME CONSTRAINT on a domain."""
     name = node.constraint_name
     found = next((constraint for constraint in domain.constraints if constraint.name == name), None)

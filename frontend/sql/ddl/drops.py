@@ -18,8 +18,8 @@ from storage.catalog.objects import Index, Relation, Sequence, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
-    from frontend.sql.parser.syntax import TypeName
+    from frontend.sql.parser import ast
+    from frontend.sql.parser.ast import TypeName
 
 _RELATIONS = frozenset(names.KIND_NAMES.values())
 
@@ -39,7 +39,7 @@ _NEVER_EXISTING = {
 
 
 @as_generator
-def drop(environment: DdlEnvironment, node: syntax_commands.Drop) -> str:
+def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
     """Execute a DROP statement for a list of objects of one kind."""
     tag = f"DROP {node.kind.upper()}"
     if node.kind == "schema":
@@ -94,7 +94,7 @@ def _has_policy(table: Relation, name: str) -> bool:
     return isinstance(table, Table) and any(policy.name == name for policy in table.policies)
 
 
-def _drop_table_part(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
+def _drop_table_part(environment: DdlEnvironment, node: ast.Drop) -> None:
     for parts in node.objects:
         table = names.find_relation(environment, names.relation_name(parts[:-1]))
         if table is None:
@@ -113,7 +113,7 @@ def _drop_table_part(environment: DdlEnvironment, node: syntax_commands.Drop) ->
         environment.context.notice("00000", f"{message}, skipping")
 
 
-def _drop_schemas(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
+def _drop_schemas(environment: DdlEnvironment, node: ast.Drop) -> None:
     removal = Removal(environment, cascade=node.cascade)
     for parts in node.objects:
         name = parts[-1]
@@ -130,7 +130,7 @@ def _drop_schemas(environment: DdlEnvironment, node: syntax_commands.Drop) -> No
     removal.run()
 
 
-def _drop_relations(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
+def _drop_relations(environment: DdlEnvironment, node: ast.Drop) -> None:
     removal = Removal(environment, cascade=node.cascade)
     for parts in node.objects:
         name = names.relation_name(parts)
@@ -155,9 +155,7 @@ def _drop_relations(environment: DdlEnvironment, node: syntax_commands.Drop) -> 
     removal.run()
 
 
-def _missing(
-    environment: DdlEnvironment, node: syntax_commands.Drop, missing_schema: str | None, parts: list[str]
-) -> None:
+def _missing(environment: DdlEnvironment, node: ast.Drop, missing_schema: str | None, parts: list[str]) -> None:
     if missing_schema is not None:
         if not node.if_exists:
             raise SqlError("3F000", f'schema "{missing_schema}" does not exist')

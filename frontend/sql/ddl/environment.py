@@ -18,7 +18,7 @@ from frontend.sql.executor.state import Sleep
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.sql.ddl.draft import CatalogDraft
-    from frontend.sql.parser import syntax
+    from frontend.sql.parser import ast
     from frontend.sql.plan import logical
     from frontend.transaction.transaction import Transaction
     from storage.catalog.databases import Catalogs
@@ -81,7 +81,7 @@ class DdlEnvironment(Protocol):
     def waits_for_commit(self, table: int) -> bool:
         """Check whether the transaction has pending deferred constraint checks on rows of the table."""
 
-    def run_query(self, query: syntax.Statement, *, stored: bool = False) -> QueryRun:
+    def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Bind, plan and run a query (or EXECUTE) against the current `draft.catalog`, for CREATE TABLE AS.
 
         Args:

@@ -27,7 +27,7 @@ from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.ddl.canonical import canonical_text, normalize_literals, qualify_functions
 from frontend.sql.ddl.view_text import qualify_view
 from frontend.sql.deparse.statements import deparse_query
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk
 from frontend.sql.system_catalog import registry
@@ -68,14 +68,14 @@ class BoundView(NamedTuple):
     grouped_keys: tuple[int, ...]
 
 
-def parse_expression(text: str) -> syntax.Expression:
+def parse_expression(text: str) -> ast.Expression:
     """Parse a stored expression into a private syntax tree that the caller may modify."""
     return deepcopy(parse_stored(text))
 
 
 def _bind(
     environment: DdlEnvironment,
-    node: syntax.Expression,
+    node: ast.Expression,
     kind: ExpressionKind,
     *,
     table: Table | None = None,
@@ -95,7 +95,7 @@ def _bind(
 
 
 def _described(
-    bound: BoundExpression, node: syntax.Expression, environment: DdlEnvironment, table: Table | None
+    bound: BoundExpression, node: ast.Expression, environment: DdlEnvironment, table: Table | None
 ) -> BoundText:
     expression = bound.expression
     columns = {} if table is None else {column.number: column.name for column in table.columns}
@@ -114,7 +114,7 @@ def _volatility(expression: logical.Expression) -> str:
 
 
 def bind_default(
-    environment: DdlEnvironment, node: syntax.Expression, column: Column, source: Column | None = None
+    environment: DdlEnvironment, node: ast.Expression, column: Column, source: Column | None = None
 ) -> BoundText:
     """Bind a DEFAULT expression for the column.
 
@@ -129,7 +129,7 @@ def bind_default(
 
 def bind_row_expression(
     environment: DdlEnvironment,
-    node: syntax.Expression,
+    node: ast.Expression,
     table: Table,
     kind: ExpressionKind,
     column: Column | None,
@@ -142,7 +142,7 @@ def bind_row_expression(
 
 
 def bind_using(
-    environment: DdlEnvironment, node: syntax.Expression, table: Table, target: Column, *, explicit: bool
+    environment: DdlEnvironment, node: ast.Expression, table: Table, target: Column, *, explicit: bool
 ) -> BoundText:
     """Bind the USING expression of ALTER COLUMN … TYPE, or the column itself if `explicit` is False.
 
@@ -209,7 +209,7 @@ def is_stored_immutable(environment: DdlEnvironment, text: str, table: Table) ->
     return _volatility(bound.expression) == "i"
 
 
-def _spell_out(tree: syntax.Select, binding: StatementBinding) -> None:
+def _spell_out(tree: ast.Select, binding: StatementBinding) -> None:
     """Rewrite a view's query in place so that columns added later and other settings cannot affect it.
 
     Column references are qualified, NATURAL joins become USING joins, and date and time literals are normalized.
@@ -227,10 +227,10 @@ def _spell_out(tree: syntax.Select, binding: StatementBinding) -> None:
         item.natural = False
         item.using = using
         if not using and item.kind != "inner":
-            item.condition = syntax.Constant(kind="boolean", value="true")
+            item.condition = ast.Constant(kind="boolean", value="true")
 
 
-def bind_view(environment: DdlEnvironment, query: syntax.Select) -> BoundView:
+def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     """Validate a view's query by binding it, and return its qualified text, columns and dependencies."""
     catalog, context = environment.draft.catalog, environment.context
     if query.into is not None:

@@ -18,17 +18,16 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names, privileges, user_types, views
 from frontend.sql.ddl.dependencies import DropTarget, Removal, callers
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
 from frontend.sql.system_catalog.initial_objects import PLPGSQL
 from storage.catalog.objects import Extension, ExtensionType
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps
-    from frontend.sql.parser import syntax_upkeep
 
 
-def create_extension(environment: DdlEnvironment, node: syntax_upkeep.CreateExtension) -> Steps:
+def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> Steps:
     """Execute CREATE EXTENSION."""
     catalog, context = environment.draft.catalog, environment.context
     if node.name in catalog.extensions or node.name == PLPGSQL.name:
@@ -45,7 +44,7 @@ def create_extension(environment: DdlEnvironment, node: syntax_upkeep.CreateExte
             hint="SELECT * FROM pg_available_extensions shows them.",
         )
     _check_release(node.name, node.release)
-    schema = names.creation_schema(environment, syntax.RelationName(node.name, node.schema))
+    schema = names.creation_schema(environment, ast.RelationName(node.name, node.schema))
     if "C" not in context.principal.database_privileges():
         raise SqlError(
             "42501",
@@ -90,11 +89,11 @@ def _create_views(
             each.statement
             for each in parse(f"CREATE VIEW {quoted}.{name} AS {function}; GRANT SELECT ON {quoted}.{name} TO PUBLIC")
         )
-        assert isinstance(create, syntax_commands.CreateView)
-        assert isinstance(grant, syntax_commands.Grant)
+        assert isinstance(create, ast.CreateView)
+        assert isinstance(grant, ast.Grant)
         yield from views.create_view(environment, create)
         yield from privileges.grant(environment, grant)
-        relation = names.find_relation(environment, syntax.RelationName(name, schema))
+        relation = names.find_relation(environment, ast.RelationName(name, schema))
         assert relation is not None
         oids.append(relation.oid)
     return tuple(oids)
@@ -118,7 +117,7 @@ def require_extension(environment: DdlEnvironment, name: str) -> Extension:
 
 
 @as_generator
-def alter_extension(environment: DdlEnvironment, node: syntax_upkeep.AlterExtension) -> str:
+def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> str:
     """Execute ALTER EXTENSION … UPDATE or SET SCHEMA."""
     extension = require_extension(environment, node.name)
     names.require_owner(environment, extension)
@@ -127,7 +126,7 @@ def alter_extension(environment: DdlEnvironment, node: syntax_upkeep.AlterExtens
         release = extension.release
         environment.context.notice("00000", f'version "{release}" of extension "{node.name}" is already installed')
         return "ALTER EXTENSION"
-    schema = names.creation_schema(environment, syntax.RelationName(node.name, node.schema))
+    schema = names.creation_schema(environment, ast.RelationName(node.name, node.schema))
     if schema.oid != extension.schema:
         used = callers(environment.draft.catalog)
         before = environment.draft.catalog.objects[extension.schema].name
@@ -143,7 +142,7 @@ def _names(extension: Extension) -> Iterator[str]:
     return (function.signature.partition("(")[0] for function in EXTENSIONS[extension.name].functions)
 
 
-def drop_extensions(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
+def drop_extensions(environment: DdlEnvironment, node: ast.Drop) -> None:
     """Execute DROP EXTENSION."""
     removal = Removal(environment, cascade=node.cascade)
     for (name,) in node.objects:

@@ -17,7 +17,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite
 from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog.relations import ACCESS_METHODS, default_operator_class
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
@@ -28,13 +28,12 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser import syntax_commands
 
 KEY_COLUMNS_MAX = 32
 _REFUSED_METHODS = ("gist", "brin", "spgist")
 
 
-def create_index(environment: DdlEnvironment, node: syntax_commands.CreateIndex) -> Steps:
+def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     """Execute CREATE [UNIQUE] INDEX."""
     found = names.require_relation(environment, node.relation)
     names.require_owner(environment, found)
@@ -113,7 +112,7 @@ def check_method(method: str | None, *, unique: bool = False) -> None:
     raise SqlError("42704", f'access method "{method}" does not exist')
 
 
-def _check_simple(method: IndexMethod, node: syntax_commands.CreateIndex) -> None:
+def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
     """Raise 0A000 if the statement uses an index feature that the non-btree access method lacks."""
     refused = None
     if node.including:
@@ -140,14 +139,14 @@ def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
 def index_record(
     environment: DdlEnvironment,
     table: Table,
-    elements: Sequence[syntax.IndexElement],
+    elements: Sequence[ast.IndexElement],
     *,
     name: str | None,
     label: str,
-    including: Sequence[syntax.IndexElement] = (),
+    including: Sequence[ast.IndexElement] = (),
     unique: bool = False,
     nulls_not_distinct: bool = False,
-    predicate: syntax.Expression | None = None,
+    predicate: ast.Expression | None = None,
     options: dict[str, str] | None = None,
     primary: bool = False,
     constraint: int = 0,
@@ -192,8 +191,8 @@ def index_record(
 def invented_name(
     environment: DdlEnvironment,
     table: Table,
-    elements: Sequence[syntax.IndexElement],
-    including: Sequence[syntax.IndexElement],
+    elements: Sequence[ast.IndexElement],
+    including: Sequence[ast.IndexElement],
     label: str,
     reserved: Collection[str] = (),
 ) -> str:
@@ -211,34 +210,34 @@ def invented_name(
     return names.choose_name(table.name, names.index_name_addition(columns), label, is_taken)
 
 
-def _expression_name(expression: syntax.Expression | None) -> str:
+def _expression_name(expression: ast.Expression | None) -> str:
     """Return an expression's part of a generated index name: its function, the cast column, or "expr"."""
     match expression:
-        case syntax.FunctionCall(names=parts):
+        case ast.FunctionCall(names=parts):
             return parts[-1]
-        case syntax.ColumnReference(names=parts) if parts:
+        case ast.ColumnReference(names=parts) if parts:
             return parts[-1]
-        case syntax.Cast(operand=operand, type=type_name):
+        case ast.Cast(operand=operand, type=type_name):
             inner = _expression_name(operand)
             return type_name.names[-1] if inner == "expr" else inner
-        case syntax.Coalesce():
+        case ast.Coalesce():
             return "coalesce"
-        case syntax.MinMax(kind=kind):
+        case ast.MinMax(kind=kind):
             return kind
-        case syntax.NullIf():
+        case ast.NullIf():
             return "nullif"
-        case syntax.Case():
+        case ast.Case():
             return "case"
-        case syntax.Collate(operand=operand):
+        case ast.Collate(operand=operand):
             return _expression_name(operand)
     return "expr"
 
 
-def _key_part(environment: DdlEnvironment, table: Table, element: syntax.IndexElement, method: IndexMethod) -> KeyPart:
+def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElement, method: IndexMethod) -> KeyPart:
     types = Types(environment.draft.catalog)
     expression: str | None = None
     name, node = element.name, element.expression
-    if isinstance(node, syntax.ColumnReference) and len(node.names) == 1 and not node.star:
+    if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and not node.star:
         name, node = node.names[0], None
     if name is not None:
         column = names.find_column(table, name)
@@ -291,7 +290,7 @@ def check_indexable(types: Types, type_oid: int, method: IndexMethod = "btree") 
 
 
 def _operator_class(
-    element: syntax.IndexElement, type_oid: int, types: Types, method: IndexMethod, extensions: Collection[str]
+    element: ast.IndexElement, type_oid: int, types: Types, method: IndexMethod, extensions: Collection[str]
 ) -> str | None:
     """Return the name of the element's operator class, or None if it is the type's default.
 
@@ -317,7 +316,7 @@ def _operator_class(
     raise SqlError("42704", f'operator class "{name}" does not exist for access method "{method}"')
 
 
-def _included(table: Table, element: syntax.IndexElement) -> int:
+def _included(table: Table, element: ast.IndexElement) -> int:
     if element.name is None or element.expression is not None:
         raise SqlError("0A000", "expressions are not supported in included columns")
     if element.opclass:
@@ -334,6 +333,6 @@ def _included(table: Table, element: syntax.IndexElement) -> int:
     return column.number
 
 
-def element_of(name: str) -> syntax.IndexElement:
+def element_of(name: str) -> ast.IndexElement:
     """Return an index element for the plain column `name`."""
-    return syntax.IndexElement(name=name)
+    return ast.IndexElement(name=name)

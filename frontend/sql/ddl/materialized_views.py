@@ -27,10 +27,10 @@ from storage.catalog.objects import MaterializedView, Table, is_temporary
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
 
-def create_materialized_view(environment: DdlEnvironment, node: syntax_commands.CreateMaterializedView) -> Steps:
+def create_materialized_view(environment: DdlEnvironment, node: ast.CreateMaterializedView) -> Steps:
     """Execute CREATE MATERIALIZED VIEW. If the view is populated, the command tag is "SELECT <row count>"."""
     query = expressions.bind_view(environment, node.query)
     if any(map(is_temporary, query.relations)):
@@ -70,7 +70,7 @@ def create_materialized_view(environment: DdlEnvironment, node: syntax_commands.
     return f"SELECT {count}"
 
 
-def refresh_materialized_view(environment: DdlEnvironment, node: syntax_commands.RefreshMaterializedView) -> Steps:
+def refresh_materialized_view(environment: DdlEnvironment, node: ast.RefreshMaterializedView) -> Steps:
     """Execute REFRESH MATERIALIZED VIEW [CONCURRENTLY] [WITH NO DATA]."""
     found = names.require_relation(environment, node.relation)
     if not isinstance(found, Table):

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax, syntax_commands
+    from frontend.sql.parser import ast
 
 NAME_BYTES_MAX = 63
 
@@ -51,19 +51,19 @@ def kind_name(item: Relation) -> str:
     return KIND_NAMES[type(item)]
 
 
-def written(name: syntax.RelationName) -> str:
+def written(name: ast.RelationName) -> str:
     """Return the name as the user wrote it, for messages."""
     return name.name if name.schema is None else f"{name.schema}.{name.name}"
 
 
-def relation_name(parts: list[str]) -> syntax.RelationName:
+def relation_name(parts: list[str]) -> ast.RelationName:
     """Convert a dotted name of one to three parts to a relation name. Raise 42601 if it has more."""
-    from frontend.sql.parser import syntax
+    from frontend.sql.parser import ast
 
     if len(parts) > 3:
         raise SqlError("42601", f"improper relation name (too many dotted names): {'.'.join(parts)}")
     schema = parts[-2] if len(parts) > 1 else None
-    return syntax.RelationName(name=parts[-1], schema=schema, catalog=parts[0] if len(parts) > 2 else None)
+    return ast.RelationName(name=parts[-1], schema=schema, catalog=parts[0] if len(parts) > 2 else None)
 
 
 # ── schemas ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -80,7 +80,7 @@ def find_schema(environment: DdlEnvironment, name: str) -> Schema:
 
 
 def creation_schema(
-    environment: DdlEnvironment, name: syntax.RelationName, persistence: syntax_commands.Persistence = "permanent"
+    environment: DdlEnvironment, name: ast.RelationName, persistence: ast.Persistence = "permanent"
 ) -> Schema:
     """Return the schema in which CREATE puts a new relation.
 
@@ -115,9 +115,7 @@ def creation_schema(
     raise SqlError("3F000", "no schema has been selected to create in")
 
 
-def _is_for_temporary(
-    environment: DdlEnvironment, name: syntax.RelationName, persistence: syntax_commands.Persistence
-) -> bool:
+def _is_for_temporary(environment: DdlEnvironment, name: ast.RelationName, persistence: ast.Persistence) -> bool:
     """Check whether a new relation goes into the session's temporary schema.
 
     It does if the statement says TEMPORARY, if the name is qualified with that schema, or if the name is unqualified
@@ -145,7 +143,7 @@ def temporary_schema(environment: DdlEnvironment) -> Schema:
     return found
 
 
-def check_database(environment: DdlEnvironment, name: syntax.RelationName) -> None:
+def check_database(environment: DdlEnvironment, name: ast.RelationName) -> None:
     """Raise 0A000 if the name refers to another database."""
     if name.catalog is not None and name.catalog != environment.context.database_name:
         text = f"{name.catalog}.{written(name)}"
@@ -155,7 +153,7 @@ def check_database(environment: DdlEnvironment, name: syntax.RelationName) -> No
 # ── relations ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def look_up(environment: DdlEnvironment, name: syntax.RelationName) -> Relation | registry.VirtualRelation | None:
+def look_up(environment: DdlEnvironment, name: ast.RelationName) -> Relation | registry.VirtualRelation | None:
     """Resolve a name to a user or system relation, or return None if there is none.
 
     Raises:
@@ -183,13 +181,13 @@ def look_up(environment: DdlEnvironment, name: syntax.RelationName) -> Relation 
     return None
 
 
-def refuse_system_relation(environment: DdlEnvironment, name: syntax.RelationName, command: str) -> None:
+def refuse_system_relation(environment: DdlEnvironment, name: ast.RelationName, command: str) -> None:
     """Raise 0A000 if the name is a system relation, for a command that PostgreSQL allows on those."""
     if isinstance(look_up(environment, name), registry.VirtualRelation):
         raise unsupported(f'{command} for the system catalog "{name.name}"')
 
 
-def find_relation(environment: DdlEnvironment, name: syntax.RelationName) -> Relation | None:
+def find_relation(environment: DdlEnvironment, name: ast.RelationName) -> Relation | None:
     """Return the user relation with this name, or None.
 
     Raises:
@@ -201,7 +199,7 @@ def find_relation(environment: DdlEnvironment, name: syntax.RelationName) -> Rel
     return found
 
 
-def missing_relation(environment: DdlEnvironment, name: syntax.RelationName) -> SqlError:
+def missing_relation(environment: DdlEnvironment, name: ast.RelationName) -> SqlError:
     """Build the error for a missing relation: 3F000 if its schema is unknown, otherwise 42P01.
 
     As in PostgreSQL's utility statements, the error has no position.
@@ -211,7 +209,7 @@ def missing_relation(environment: DdlEnvironment, name: syntax.RelationName) -> 
     return SqlError("42P01", f'relation "{written(name)}" does not exist')
 
 
-def require_relation(environment: DdlEnvironment, name: syntax.RelationName) -> Relation:
+def require_relation(environment: DdlEnvironment, name: ast.RelationName) -> Relation:
     """Return the relation with this name. Raise 3F000 for an unknown schema, 42P01 for an unknown relation."""
     found = find_relation(environment, name)
     if found is None:
@@ -219,7 +217,7 @@ def require_relation(environment: DdlEnvironment, name: syntax.RelationName) -> 
     return found
 
 
-def require_table(environment: DdlEnvironment, name: syntax.RelationName) -> Table:
+def require_table(environment: DdlEnvironment, name: ast.RelationName) -> Table:
     """Return the table with this name. Raise 42809 if the name is another kind of relation."""
     found = require_relation(environment, name)
     if not isinstance(found, Table) or isinstance(found, MaterializedView):
@@ -304,7 +302,7 @@ def require_role(environment: DdlEnvironment, name: str) -> Role:
     return found
 
 
-def resolve_role(environment: DdlEnvironment, node: syntax_commands.RoleName) -> Role:
+def resolve_role(environment: DdlEnvironment, node: ast.RoleName) -> Role:
     """Resolve a role specification (a name, CURRENT_USER, SESSION_USER). Raise 42704 for PUBLIC."""
     match node.kind:
         case "current_role" | "current_user":

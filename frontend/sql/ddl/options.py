@@ -12,7 +12,7 @@ from sys import float_info
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean
 from frontend.sql.ddl.utility_options import boolean_option
-from frontend.sql.parser.syntax import Option
+from frontend.sql.parser.ast import Option
 
 _BOOLEAN = "boolean"
 _Range = tuple[float, float]

@@ -30,11 +30,11 @@ from storage.catalog.objects import (
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
 
 @as_generator
-def reassign_owned(environment: DdlEnvironment, node: syntax_commands.ReassignOwned) -> str:
+def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
     """Execute REASSIGN OWNED BY … TO …."""
     old = _roles(environment, node.roles, "reassign", "reassign ownership of objects")
     new = names.resolve_role(environment, node.new_role)
@@ -51,7 +51,7 @@ def reassign_owned(environment: DdlEnvironment, node: syntax_commands.ReassignOw
 
 
 @as_generator
-def drop_owned(environment: DdlEnvironment, node: syntax_commands.DropOwned) -> str:
+def drop_owned(environment: DdlEnvironment, node: ast.DropOwned) -> str:
     """Execute DROP OWNED: drop the objects that the roles own, and revoke the privileges granted to them."""
     old = _roles(environment, node.roles, "drop", "drop objects")
     removal = Removal(environment, cascade=node.cascade)
@@ -72,9 +72,7 @@ def drop_owned(environment: DdlEnvironment, node: syntax_commands.DropOwned) -> 
     return "DROP OWNED"
 
 
-def _roles(
-    environment: DdlEnvironment, written: Collection[syntax_commands.RoleName], verb: str, what: str
-) -> frozenset[int]:
+def _roles(environment: DdlEnvironment, written: Collection[ast.RoleName], verb: str, what: str) -> frozenset[int]:
     """Return the OIDs of the named roles. Raise 42501 unless the current role has the privileges of each."""
     found = [names.resolve_role(environment, role) for role in written]
     for role in found:

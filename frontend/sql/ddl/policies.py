@@ -28,7 +28,7 @@ from frontend.sql.ddl.expressions import STORED_PATH
 from frontend.sql.ddl.view_text import qualify_expression
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import parsed_expression, walk
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog import registry
@@ -70,7 +70,7 @@ class _Reference(NamedTuple):
 
 
 @as_generator
-def create_policy(environment: DdlEnvironment, node: syntax_commands.CreatePolicy) -> str:
+def create_policy(environment: DdlEnvironment, node: ast.CreatePolicy) -> str:
     """Execute CREATE POLICY."""
     if node.command in ("r", "d") and node.check is not None:
         raise SqlError("42601", "WITH CHECK cannot be applied to SELECT or DELETE")
@@ -97,7 +97,7 @@ def create_policy(environment: DdlEnvironment, node: syntax_commands.CreatePolic
 
 
 @as_generator
-def alter_policy(environment: DdlEnvironment, node: syntax_commands.AlterPolicy) -> str:
+def alter_policy(environment: DdlEnvironment, node: ast.AlterPolicy) -> str:
     """Execute ALTER POLICY … TO, USING, WITH CHECK. Omitted clauses keep their current values."""
     roles = None if node.roles is None else _roles(environment, node.roles)
     table = _table(environment, node.relation)
@@ -125,7 +125,7 @@ def alter_policy(environment: DdlEnvironment, node: syntax_commands.AlterPolicy)
     return "ALTER POLICY"
 
 
-def rename_policy(environment: DdlEnvironment, node: syntax_commands.Rename) -> str:
+def rename_policy(environment: DdlEnvironment, node: ast.Rename) -> str:
     """Execute ALTER POLICY … RENAME TO."""
     assert node.relation is not None
     table = _table(environment, node.relation)
@@ -154,7 +154,7 @@ _SWITCHES = {
 
 
 @as_generator
-def switch_row_security(environment: DdlEnvironment, oid: int, action: syntax_commands.AlterTableAction) -> None:
+def switch_row_security(environment: DdlEnvironment, oid: int, action: ast.AlterTableAction) -> None:
     """Execute ALTER TABLE … ENABLE | DISABLE | FORCE | NO FORCE ROW LEVEL SECURITY."""
     table = environment.draft.catalog.table(oid)
     environment.draft.put(msgspec.structs.replace(table, **_SWITCHES[action.kind]))
@@ -166,7 +166,7 @@ HANDLERS = dict.fromkeys(_SWITCHES, switch_row_security)
 # ── helpers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _table(environment: DdlEnvironment, name: syntax.RelationName) -> Table:
+def _table(environment: DdlEnvironment, name: ast.RelationName) -> Table:
     found = names.require_relation(environment, name)
     names.require_owner(environment, found)
     if not isinstance(found, Table):
@@ -192,7 +192,7 @@ def replace_policy(environment: DdlEnvironment, table: Table, changed: Policy) -
     _put(environment, table, [changed if policy.oid == changed.oid else policy for policy in table.policies])
 
 
-def _roles(environment: DdlEnvironment, written: Sequence[syntax_commands.RoleName]) -> tuple[int, ...]:
+def _roles(environment: DdlEnvironment, written: Sequence[ast.RoleName]) -> tuple[int, ...]:
     if any(role.kind == "public" for role in written):
         if len(written) > 1:
             environment.context.notice(
@@ -209,7 +209,7 @@ def _roles(environment: DdlEnvironment, written: Sequence[syntax_commands.RoleNa
 
 
 def _bind(
-    environment: DdlEnvironment, table: Table, node: syntax.Expression, search_path: Sequence[str]
+    environment: DdlEnvironment, table: Table, node: ast.Expression, search_path: Sequence[str]
 ) -> tuple[logical.Expression, list[_Reference], Spelling]:
     """Bind a condition over a table row, and return (bound condition, column references, spelling).
 
@@ -235,7 +235,7 @@ def _bind(
     return condition, references, binding.spelling
 
 
-def _bound(environment: DdlEnvironment, table: Table, node: syntax.Expression | None) -> _Condition:
+def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | None) -> _Condition:
     """Bind a condition from a statement, and return it in stored form."""
     if node is None:
         return _Condition()
@@ -243,7 +243,7 @@ def _bound(environment: DdlEnvironment, table: Table, node: syntax.Expression | 
     tree = deepcopy(node)
     condition, references, spelling = _bind(environment, table, tree, path)
     relations = frozenset({table.oid})
-    if not any(isinstance(item, syntax.Select) for item in walk(node)):
+    if not any(isinstance(item, ast.Select) for item in walk(node)):
         columns = {column.number: column.name for column in table.columns}
         text = canonical_text(condition, columns, environment.draft.catalog, node, path)
     else:
@@ -269,18 +269,18 @@ def _uses(references: Sequence[_Reference], relations: frozenset[int]) -> frozen
     )
 
 
-def _name_sources(tree: syntax.Expression, references: Sequence[_Reference]) -> None:
+def _name_sources(tree: ast.Expression, references: Sequence[_Reference]) -> None:
     """Qualify each column with its relation, so a column added to another relation cannot capture the name."""
     places = {item.position: item.source.alias for item in references}
     for node in walk(tree):
-        if isinstance(node, syntax.ColumnReference) and len(node.names) == 1 and places.get(node.position):
+        if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and places.get(node.position):
             node.names = [places[node.position], *node.names]
 
 
 # ── propagating renames ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-Edit = Callable[[syntax.Expression, Sequence[_Reference]], None]
+Edit = Callable[[ast.Expression, Sequence[_Reference]], None]
 _Name = tuple[str, str]
 
 
@@ -311,10 +311,10 @@ def _edit(environment: DdlEnvironment, relations: Collection[int], edit: Edit) -
 def column_renamed(environment: DdlEnvironment, relation: int, attribute: int, new: str) -> None:
     """Update all policies for a column's new name. Call this before the column is renamed."""
 
-    def edit(tree: syntax.Expression, references: Sequence[_Reference]) -> None:
+    def edit(tree: ast.Expression, references: Sequence[_Reference]) -> None:
         places = {item.position for item in references if (item.relation, item.attribute) == (relation, attribute)}
         for node in walk(tree):
-            if isinstance(node, syntax.ColumnReference) and node.position in places:
+            if isinstance(node, ast.ColumnReference) and node.position in places:
                 node.names = [*node.names[:-1], new]
 
     _edit(environment, (relation,), edit)
@@ -328,16 +328,16 @@ def relations_renamed(environment: DdlEnvironment, renames: Mapping[int, tuple[_
     """
     by_name = dict(renames.values())
 
-    def edit(tree: syntax.Expression, references: Sequence[_Reference]) -> None:
+    def edit(tree: ast.Expression, references: Sequence[_Reference]) -> None:
         own = {
             item.position: renames[item.relation][1][1]
             for item in references
             if isinstance(item.source, RowSource) and item.relation in renames
         }
         for node in walk(tree):
-            if isinstance(node, syntax.ColumnReference) and node.position in own and len(node.names) > 1:
+            if isinstance(node, ast.ColumnReference) and node.position in own and len(node.names) > 1:
                 node.names = [own[node.position], node.names[-1]]
-            elif isinstance(node, syntax.TableItem):
+            elif isinstance(node, ast.TableItem):
                 before = (node.relation.schema or "", node.relation.name)
                 after = by_name.get(before)
                 if after is None:
@@ -345,6 +345,6 @@ def relations_renamed(environment: DdlEnvironment, renames: Mapping[int, tuple[_
                 node.relation = msgspec.structs.replace(node.relation, schema=after[0], name=after[1])
                 if node.alias is None and after[1] != before[1]:
                     # Column references are still qualified with the old name.
-                    node.alias = syntax.Alias(name=before[1])
+                    node.alias = ast.Alias(name=before[1])
 
     _edit(environment, renames.keys(), edit)

@@ -40,7 +40,7 @@ from storage.catalog.objects import BuiltinAcl, Domain, Index, Schema, Sequence,
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
 PRIVILEGE_CODES = {
     "select": "r",
@@ -92,7 +92,7 @@ class Change(NamedTuple):
 
 
 @as_generator
-def grant(environment: DdlEnvironment, node: syntax_commands.Grant) -> str:
+def grant(environment: DdlEnvironment, node: ast.Grant) -> str:
     """Execute GRANT … ON … TO or REVOKE … ON … FROM."""
     if node.granted_by is not None:
         grantor = names.resolve_role(environment, node.granted_by)
@@ -108,7 +108,7 @@ def grant(environment: DdlEnvironment, node: syntax_commands.Grant) -> str:
     return "GRANT" if node.grant else "REVOKE"
 
 
-def grantees_of(environment: DdlEnvironment, node: syntax_commands.Grant) -> tuple[int, ...]:
+def grantees_of(environment: DdlEnvironment, node: ast.Grant) -> tuple[int, ...]:
     """Return the OIDs of the roles that privileges are granted to or revoked from."""
     return tuple(
         [PUBLIC if role.kind == "public" else names.resolve_role(environment, role).oid for role in node.grantees]
@@ -118,7 +118,7 @@ def grantees_of(environment: DdlEnvironment, node: syntax_commands.Grant) -> tup
 # ── privileges ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def named_codes(node: syntax_commands.Grant) -> frozenset[str] | None:
+def named_codes(node: ast.Grant) -> frozenset[str] | None:
     """Return the codes of the privileges that are named without a column list, or None for ALL."""
     if not node.privileges:
         return None
@@ -146,7 +146,7 @@ def require_possible(letters: Collection[str], allowed: str, what: str) -> None:
             raise SqlError("0LP01", f"invalid privilege type {_NAMES[letter]} for {what}")
 
 
-def _chosen(node: syntax_commands.Grant, kind: AclKind) -> frozenset[str] | None:
+def _chosen(node: ast.Grant, kind: AclKind) -> frozenset[str] | None:
     if any(privilege.columns for privilege in node.privileges):
         raise SqlError("0LP01", "column privileges are only valid for relations")
     letters = named_codes(node)
@@ -222,7 +222,7 @@ def _best_grantor(principal: Principal, access: Access, letters: Collection[str]
 # ── relations and their columns ─────────────────────────────────────────────────────────────────────────────────────
 
 
-def _on_relations(environment: DdlEnvironment, node: syntax_commands.Grant, change: Change) -> None:
+def _on_relations(environment: DdlEnvironment, node: ast.Grant, change: Change) -> None:
     """Apply GRANT or REVOKE ON TABLE to relations and their columns. Sequences are also accepted."""
     letters = named_codes(node)
     for oid, is_builtin in _relations(environment, node):
@@ -250,7 +250,7 @@ def _on_relations(environment: DdlEnvironment, node: syntax_commands.Grant, chan
 
 def _on_columns(
     environment: DdlEnvironment,
-    node: syntax_commands.Grant,
+    node: ast.Grant,
     relation: Table | View,
     change: Change,
     on_whole: frozenset[str] | None,
@@ -310,7 +310,7 @@ def _column(environment: DdlEnvironment, oid: int, number: int) -> Target:
 # ── finding objects ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _targets(environment: DdlEnvironment, node: syntax_commands.Grant) -> list[Target]:
+def _targets(environment: DdlEnvironment, node: ast.Grant) -> list[Target]:
     """Return the statement's targets. For ON TABLE return none: `_on_relations` handles those with columns."""
     match node.object_kind:
         case "table":
@@ -341,7 +341,7 @@ def _targets(environment: DdlEnvironment, node: syntax_commands.Grant) -> list[T
     raise unsupported(f"{'GRANT' if node.grant else 'REVOKE'} ON {node.object_kind.upper()}")
 
 
-def _relations(environment: DdlEnvironment, node: syntax_commands.Grant) -> Iterator[tuple[int, bool]]:
+def _relations(environment: DdlEnvironment, node: ast.Grant) -> Iterator[tuple[int, bool]]:
     """Yield (OID, whether it is a system relation) for each relation that the statement names."""
     if node.all_in_schema:
         kinds = (Sequence,) if node.object_kind == "sequence" else (Table, View)
@@ -405,7 +405,7 @@ def _database(environment: DdlEnvironment, name: str) -> Target:
     return Target(access_of(database), "database", name, store)
 
 
-def _function(environment: DdlEnvironment, kind: str, signature: syntax_commands.FunctionSignature) -> Target:
+def _function(environment: DdlEnvironment, kind: str, signature: ast.FunctionSignature) -> Target:
     """Return the target for the built-in function with this signature. Raise 42883 if there is none."""
     types = Types(environment.draft.catalog)
     name = ".".join(signature.names)
@@ -427,10 +427,10 @@ def _function(environment: DdlEnvironment, kind: str, signature: syntax_commands
 
 
 def _type(environment: DdlEnvironment, parts: list[str], *, domain: bool = False) -> Target:
-    from frontend.sql.parser import syntax
+    from frontend.sql.parser import ast
 
     types = Types(environment.draft.catalog)
-    oid, _ = types.resolve(syntax.TypeName(names=parts), environment.context.search_path)
+    oid, _ = types.resolve(ast.TypeName(names=parts), environment.context.search_path)
     made = environment.draft.catalog.user_type(oid)
     if domain and not isinstance(made, Domain):
         raise SqlError("42809", f'"{types.fact(oid).name}" is not a domain')

@@ -26,7 +26,7 @@ from frontend.sql.ddl.columns import SYSTEM_COLUMN_NAMES
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.deparse.stored_text import walk
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.publications import bound_filter, is_publishable
 from storage.catalog.objects import (
@@ -44,14 +44,14 @@ from storage.catalog.objects import (
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser.syntax import Option
+    from frontend.sql.parser.ast import Option
 
 
 class _Named(NamedTuple):
     """A table named in the statement, with its row filter in stored form."""
 
     relation: Relation | registry.VirtualRelation
-    node: syntax_commands.PublicationTable
+    node: ast.PublicationTable
     filter: str | None = None
 
 
@@ -59,7 +59,7 @@ class _Named(NamedTuple):
 
 
 @as_generator
-def create_publication(environment: DdlEnvironment, node: syntax_commands.CreatePublication) -> str:
+def create_publication(environment: DdlEnvironment, node: ast.CreatePublication) -> str:
     """Execute CREATE PUBLICATION."""
     principal = environment.context.principal
     principal.require_database("C")
@@ -85,7 +85,7 @@ def create_publication(environment: DdlEnvironment, node: syntax_commands.Create
 
 
 @as_generator
-def alter_publication(environment: DdlEnvironment, node: syntax_commands.AlterPublication) -> str:
+def alter_publication(environment: DdlEnvironment, node: ast.AlterPublication) -> str:
     """Execute ALTER PUBLICATION … ADD, SET, DROP or SET (options)."""
     publication = require_publication(environment, node.name)
     names.require_owner(environment, publication)
@@ -122,7 +122,7 @@ def rename_publication(environment: DdlEnvironment, name: str, new_name: str) ->
     environment.draft.put(msgspec.structs.replace(publication, name=new_name))
 
 
-def set_owner(environment: DdlEnvironment, name: str, role: syntax_commands.RoleName) -> None:
+def set_owner(environment: DdlEnvironment, name: str, role: ast.RoleName) -> None:
     """Execute ALTER PUBLICATION … OWNER TO."""
     owner = names.resolve_role(environment, role).oid
     publication = require_publication(environment, name)
@@ -154,7 +154,7 @@ def give_to(environment: DdlEnvironment, publication: Publication, owner: int) -
     environment.draft.put(owned_by(publication, owner))
 
 
-def drop_publications(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
+def drop_publications(environment: DdlEnvironment, node: ast.Drop) -> None:
     """Execute DROP PUBLICATION. No other object can depend on a publication."""
     found = []
     for (name,) in node.objects:
@@ -234,7 +234,7 @@ def _schemas(environment: DdlEnvironment, written: Sequence[str | None]) -> list
 
 
 def _check_may_name(
-    principal: Principal, publication: Publication, node: syntax_commands.AlterPublication, schemas: Sequence[int]
+    principal: Principal, publication: Publication, node: ast.AlterPublication, schemas: Sequence[int]
 ) -> None:
     if schemas and node.action != "drop" and not principal.is_superuser:
         raise SqlError("42501", "must be superuser to add or set schemas")
@@ -250,9 +250,7 @@ def _check_may_name(
 # ── tables ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _named(
-    environment: DdlEnvironment, written: Sequence[syntax_commands.PublicationTable], *, with_filters: bool
-) -> list[_Named]:
+def _named(environment: DdlEnvironment, written: Sequence[ast.PublicationTable], *, with_filters: bool) -> list[_Named]:
     """Return the distinct relations that the statement names.
 
     Raises:
@@ -285,9 +283,9 @@ def _filter_text(environment: DdlEnvironment, named: _Named) -> str | None:
     if node is None or not isinstance(table, Table):
         return None  # A relation that is not a table is rejected later, with its own error.
     for item in walk(node):
-        if isinstance(item, syntax.ColumnReference) and item.names[-1] in SYSTEM_COLUMN_NAMES:
+        if isinstance(item, ast.ColumnReference) and item.names[-1] in SYSTEM_COLUMN_NAMES:
             raise invalid_filter("System columns are not allowed.")
-        if isinstance(item, syntax.SqlValue):
+        if isinstance(item, ast.SqlValue):
             raise invalid_filter(ONLY_SIMPLE)
     context, catalog = environment.context, environment.draft.catalog
     bound = bind_expression(

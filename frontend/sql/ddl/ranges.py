@@ -22,14 +22,14 @@ from storage.catalog.objects import Schema, UserMultirange, UserRange
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_types
-    from frontend.sql.parser.syntax import TypeName
+    from frontend.sql.parser import ast
+    from frontend.sql.parser.ast import TypeName
 
 _OPTIONS = ("subtype", "subtype_opclass", "collation", "canonical", "subtype_diff", "multirange_type_name")
 
 
 @as_generator
-def create_range(environment: DdlEnvironment, node: syntax_types.CreateRange) -> str:
+def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
     """Execute CREATE TYPE … AS RANGE (…)."""
     draft, types = environment.draft, Types(environment.draft.catalog)
     name = names.relation_name(node.names)
@@ -77,7 +77,7 @@ def create_range(environment: DdlEnvironment, node: syntax_types.CreateRange) ->
     return "CREATE TYPE"
 
 
-def _options(node: syntax_types.CreateRange) -> dict[str, TypeName]:
+def _options(node: ast.CreateRange) -> dict[str, TypeName]:
     found: dict[str, TypeName] = {}
     for option in node.options:
         if option.name not in _OPTIONS:

@@ -26,11 +26,11 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser import syntax_upkeep
-    from frontend.sql.parser.syntax import Option
+    from frontend.sql.parser import ast
+    from frontend.sql.parser.ast import Option
 
 
-def reindex(environment: DdlEnvironment, node: syntax_upkeep.Reindex) -> Steps:
+def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
     """Execute REINDEX."""
     for option in node.options:
         if option.name in ("verbose", "concurrently"):
@@ -58,7 +58,7 @@ def reindex(environment: DdlEnvironment, node: syntax_upkeep.Reindex) -> Steps:
     return "REINDEX"
 
 
-def _reindex_relation(environment: DdlEnvironment, node: syntax_upkeep.Reindex) -> Work:
+def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
     assert node.relation is not None
     names.refuse_system_relation(environment, node.relation, "REINDEX")
     found = names.require_relation(environment, node.relation)
@@ -82,7 +82,7 @@ def _reindex_relation(environment: DdlEnvironment, node: syntax_upkeep.Reindex) 
             yield from renew(environment, index.oid, concurrently=node.concurrently)
 
 
-def cluster(environment: DdlEnvironment, node: syntax_upkeep.Cluster) -> Steps:
+def cluster(environment: DdlEnvironment, node: ast.Cluster) -> Steps:
     """Execute CLUSTER."""
     _check_verbose(node.options)
     if node.relation is None:

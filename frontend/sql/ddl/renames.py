@@ -47,8 +47,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
-    from frontend.sql.parser.syntax import RelationName
+    from frontend.sql.parser import ast
+    from frontend.sql.parser.ast import RelationName
 
 _KINDS: dict[str, type[Relation]] = {
     "view": View,
@@ -59,7 +59,7 @@ _KINDS: dict[str, type[Relation]] = {
 
 
 @as_generator
-def rename(environment: DdlEnvironment, node: syntax_commands.Rename) -> str:
+def rename(environment: DdlEnvironment, node: ast.Rename) -> str:
     """Execute ALTER … RENAME."""
     match node.kind:
         case "column":
@@ -98,7 +98,7 @@ def _find(environment: DdlEnvironment, name: RelationName | None, if_exists: boo
 # ── relations ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _rename_relation(environment: DdlEnvironment, node: syntax_commands.Rename) -> str:
+def _rename_relation(environment: DdlEnvironment, node: ast.Rename) -> str:
     tag = f"ALTER {node.kind.upper()}"
     found = _find(environment, node.relation, node.if_exists)
     if found is None:
@@ -151,7 +151,7 @@ def _following(column: Column, renamed: Mapping[str, str]) -> Column:
 # ── columns and constraints ─────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _rename_column(environment: DdlEnvironment, node: syntax_commands.Rename) -> str:
+def _rename_column(environment: DdlEnvironment, node: ast.Rename) -> str:
     tag = f"ALTER {node.relation_kind.upper()}"
     found = _find(environment, node.relation, node.if_exists)
     if found is None:
@@ -245,7 +245,7 @@ def _renamed_texts(
     return changes
 
 
-def _rename_constraint(environment: DdlEnvironment, node: syntax_commands.Rename) -> str:
+def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
     found = _find(environment, node.relation, node.if_exists)
     if found is None:
         return "ALTER TABLE"
@@ -279,7 +279,7 @@ def _with_constraint_name(table: Table, oid: int, name: str) -> Table:
 # ── schemas, roles ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _rename_schema(environment: DdlEnvironment, node: syntax_commands.Rename) -> None:
+def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
     draft = environment.draft
     schema = names.find_schema(environment, node.names[-1])
     if is_temporary(schema.oid):
@@ -337,7 +337,7 @@ def _replace_literals(environment: DdlEnvironment, renamed: Mapping[str, str]) -
                 draft.put(msgspec.structs.replace(item, columns=columns))
 
 
-def _rename_role(environment: DdlEnvironment, node: syntax_commands.Rename) -> None:
+def _rename_role(environment: DdlEnvironment, node: ast.Rename) -> None:
     role = names.require_role(environment, node.names[-1])
     if role.oid == environment.context.session_role_oid:
         raise SqlError("0A000", "session user cannot be renamed")
@@ -352,7 +352,7 @@ def _rename_role(environment: DdlEnvironment, node: syntax_commands.Rename) -> N
 
 
 @as_generator
-def set_schema(environment: DdlEnvironment, node: syntax_commands.SetSchema) -> str:
+def set_schema(environment: DdlEnvironment, node: ast.SetSchema) -> str:
     """Execute ALTER … SET SCHEMA. A table's indexes and owned sequences move with it."""
     tag = f"ALTER {node.kind.upper()}"
     if node.kind in ("type", "domain"):
@@ -401,7 +401,7 @@ def set_schema(environment: DdlEnvironment, node: syntax_commands.SetSchema) -> 
 
 
 @as_generator
-def set_owner(environment: DdlEnvironment, node: syntax_commands.SetOwner) -> str:
+def set_owner(environment: DdlEnvironment, node: ast.SetOwner) -> str:
     """Execute ALTER … OWNER TO for a schema, publication, type, domain or database."""
     if node.kind == "publication":
         publications.set_owner(environment, node.names[-1], node.role)

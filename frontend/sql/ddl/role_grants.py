@@ -20,8 +20,8 @@ from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OWNER_ROLE_OID,
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
-    from frontend.sql.parser.syntax import Option
+    from frontend.sql.parser import ast
+    from frontend.sql.parser.ast import Option
 
 
 class GrantOptions(NamedTuple):
@@ -43,7 +43,7 @@ class Grant(NamedTuple):
 
 
 @as_generator
-def grant_role(environment: DdlEnvironment, node: syntax_commands.GrantRole) -> str:
+def grant_role(environment: DdlEnvironment, node: ast.GrantRole) -> str:
     """Execute GRANT role TO role or REVOKE role FROM role."""
     options = _options(node.options)
     grantor = None if node.granted_by is None else names.resolve_role(environment, node.granted_by).oid

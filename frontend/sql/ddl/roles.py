@@ -18,14 +18,14 @@ from frontend.sql.ddl import names, role_grants
 from frontend.sql.ddl.databases import find_database
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.setting_values import changed_settings
-from frontend.sql.parser import syntax_commands
+from frontend.sql.parser import ast
 from frontend.types.catalog_timestamps import to_catalog_timestamp
 from frontend.wire.auth.scram import make_verifier, parse_verifier, password_matches
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OID, FIRST_USER_OID, Database, Membership, Role
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser.syntax import Option
+    from frontend.sql.parser.ast import Option
 
 _FLAGS = {
     "superuser": "superuser",
@@ -67,7 +67,7 @@ class _Fields(TypedDict, total=False):
 
 
 @as_generator
-def create_role(environment: DdlEnvironment, node: syntax_commands.CreateRole) -> str:
+def create_role(environment: DdlEnvironment, node: ast.CreateRole) -> str:
     """Execute CREATE ROLE, USER or GROUP."""
     draft = environment.draft
     fields = _fields(environment, node.options)
@@ -174,7 +174,7 @@ def _verifier(environment: DdlEnvironment, password: str | list[str] | None) -> 
 
 
 @as_generator
-def alter_role(environment: DdlEnvironment, node: syntax_commands.AlterRole) -> str:
+def alter_role(environment: DdlEnvironment, node: ast.AlterRole) -> str:
     """Execute ALTER ROLE with options, or ALTER GROUP … ADD | DROP USER."""
     _refuse_reserved(node.role)
     fields = _fields(environment, node.options)
@@ -199,7 +199,7 @@ def alter_role(environment: DdlEnvironment, node: syntax_commands.AlterRole) -> 
     return "ALTER ROLE"
 
 
-def _refuse_reserved(node: syntax_commands.RoleName) -> None:
+def _refuse_reserved(node: ast.RoleName) -> None:
     if node.kind == "name" and node.name.startswith("pg_"):
         raise SqlError("42939", f'role name "{node.name}" is reserved', detail="Cannot alter reserved roles.")
 
@@ -252,7 +252,7 @@ def require_administrator(environment: DdlEnvironment, role: Role, verb: str) ->
 
 
 @as_generator
-def alter_role_setting(environment: DdlEnvironment, node: syntax_commands.AlterRoleSetting) -> str:
+def alter_role_setting(environment: DdlEnvironment, node: ast.AlterRoleSetting) -> str:
     """Execute ALTER ROLE … SET | RESET, which changes the initial session settings of one role or of all."""
     draft = environment.draft
     database = None if node.database is None else find_database(environment, node.database)
@@ -284,7 +284,7 @@ def alter_role_setting(environment: DdlEnvironment, node: syntax_commands.AlterR
 
 
 @as_generator
-def drop_role(environment: DdlEnvironment, node: syntax_commands.DropRole) -> str:
+def drop_role(environment: DdlEnvironment, node: ast.DropRole) -> str:
     """Execute DROP ROLE. Raise 2BP01 if the role still owns objects or holds privileges."""
     draft, context = environment.draft, environment.context
     current = _current(environment)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import initial_acl
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Schema
 
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
 def create_schema(
     environment: DdlEnvironment,
-    node: syntax_commands.CreateSchema,
-    run: Callable[[DdlEnvironment, syntax.Statement], Steps],
+    node: ast.CreateSchema,
+    run: Callable[[DdlEnvironment, ast.Statement], Steps],
 ) -> Steps:
     """Execute CREATE SCHEMA [name] [AUTHORIZATION role] [elements], using `run` to execute each element."""
     owner = (
@@ -51,28 +51,25 @@ def create_schema(
     return "CREATE SCHEMA"
 
 
-def _execution_rank(element: syntax.Statement) -> int:
+def _execution_rank(element: ast.Statement) -> int:
     """Return an element's rank in execution order: sequences, tables, views, indexes, then GRANT.
 
     This order allows an element to refer to one that is written after it.
     """
     order = (
-        syntax_commands.CreateSequence,
-        syntax_commands.CreateTable,
-        syntax_commands.CreateView,
-        syntax_commands.CreateIndex,
+        ast.CreateSequence,
+        ast.CreateTable,
+        ast.CreateView,
+        ast.CreateIndex,
     )
     return order.index(type(element)) if type(element) in order else len(order)
 
 
-def _inside(element: syntax.Statement, schema: str) -> syntax.Statement:
+def _inside(element: ast.Statement, schema: str) -> ast.Statement:
     """Qualify a schema element's name with the new schema. Raise 42P15 if it names another schema."""
     if isinstance(
         element,
-        syntax_commands.CreateTable
-        | syntax_commands.CreateView
-        | syntax_commands.CreateSequence
-        | syntax_commands.CreateIndex,
+        ast.CreateTable | ast.CreateView | ast.CreateSequence | ast.CreateIndex,
     ):
         if element.relation.schema not in (None, schema):
             raise SqlError(
@@ -84,6 +81,6 @@ def _inside(element: syntax.Statement, schema: str) -> syntax.Statement:
             )
         element.relation.schema = schema
         return element
-    if isinstance(element, syntax_commands.Grant):
+    if isinstance(element, ast.Grant):
         return element
     raise SqlError("0A000", "this kind of schema element is not supported")

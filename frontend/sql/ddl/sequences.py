@@ -19,7 +19,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.types import oids
 from storage.catalog.objects import Sequence, Table, View
 
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence as Items
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
     from storage.catalog.objects import Relation
 
 _LIMITS = {oids.INT2: (-(2**15), 2**15 - 1), oids.INT4: (-(2**31), 2**31 - 1), oids.INT8: (-(2**63), 2**63 - 1)}
@@ -84,7 +83,7 @@ def new_sequence(
     environment: DdlEnvironment,
     schema_oid: int,
     name: str,
-    options: Items[syntax_commands.SequenceOption],
+    options: Items[ast.SequenceOption],
     *,
     type_oid: int = oids.INT8,
 ) -> Sequence:
@@ -105,7 +104,7 @@ def new_sequence(
 def _with_options(
     environment: DdlEnvironment,
     sequence: Sequence,
-    options: Items[syntax_commands.SequenceOption],
+    options: Items[ast.SequenceOption],
     *,
     new: bool,
 ) -> Sequence:
@@ -114,7 +113,7 @@ def _with_options(
     type_oid = sequence.type
     if "as" in given:
         type_name = given["as"]
-        assert isinstance(type_name, syntax.TypeName)
+        assert isinstance(type_name, ast.TypeName)
         type_oid, _ = Types(environment.draft.catalog).resolve(type_name, environment.context.search_path)
         if type_oid not in _LIMITS:
             what = "identity column type" if sequence.owned_by_column and new else "sequence type"
@@ -151,7 +150,7 @@ def _with_options(
     return msgspec.structs.replace(sequence, **fields)
 
 
-def _given(options: Items[syntax_commands.SequenceOption]) -> dict[str, Any]:
+def _given(options: Items[ast.SequenceOption]) -> dict[str, Any]:
     """Return the option values by name. Raise 42601 for a repeated option."""
     given: dict[str, Any] = {}
     for option in options:
@@ -211,14 +210,14 @@ def owned_sequence(
     column_name: str,
     column_number: int,
     type_oid: int,
-    options: Items[syntax_commands.SequenceOption] = (),
+    options: Items[ast.SequenceOption] = (),
 ) -> Sequence:
     """Build the sequence of a serial or identity column, named by PostgreSQL's rule or by SEQUENCE NAME."""
     catalog = environment.draft.catalog
     schema_oid, name = table.schema, None
     for option in options:
         if option.name == "sequence name":
-            assert isinstance(option.value, syntax.RelationName)
+            assert isinstance(option.value, ast.RelationName)
             name = option.value.name
             if option.value.schema is not None:
                 schema_oid = names.creation_schema(environment, option.value).oid
@@ -250,7 +249,7 @@ def restarted(environment: DdlEnvironment, sequence: Sequence) -> Sequence:
 
 
 @as_generator
-def create_sequence(environment: DdlEnvironment, node: syntax_commands.CreateSequence) -> str:
+def create_sequence(environment: DdlEnvironment, node: ast.CreateSequence) -> str:
     """Execute CREATE SEQUENCE."""
     schema = names.creation_schema(environment, node.relation, node.persistence)
     if environment.draft.catalog.relation(schema.oid, node.relation.name) is not None:
@@ -266,7 +265,7 @@ def create_sequence(environment: DdlEnvironment, node: syntax_commands.CreateSeq
 
 
 @as_generator
-def alter_sequence(environment: DdlEnvironment, node: syntax_commands.AlterSequence) -> str:
+def alter_sequence(environment: DdlEnvironment, node: ast.AlterSequence) -> str:
     """Execute ALTER SEQUENCE with a list of options."""
     found = names.find_relation(environment, node.relation)
     if found is None:
@@ -287,9 +286,7 @@ def alter_sequence(environment: DdlEnvironment, node: syntax_commands.AlterSeque
     return "ALTER SEQUENCE"
 
 
-def altered(
-    environment: DdlEnvironment, sequence: Sequence, options: Items[syntax_commands.SequenceOption]
-) -> Sequence:
+def altered(environment: DdlEnvironment, sequence: Sequence, options: Items[ast.SequenceOption]) -> Sequence:
     """Return the sequence with the options applied.
 
     RESTART begins a new generation; otherwise the sequence continues from its current position.

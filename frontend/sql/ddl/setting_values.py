@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -13,14 +13,14 @@ if TYPE_CHECKING:
 
 
 def changed_settings(
-    environment: DdlEnvironment, before: dict[str, str], change: syntax_commands.Set | syntax_commands.Reset
+    environment: DdlEnvironment, before: dict[str, str], change: ast.Set | ast.Reset
 ) -> dict[str, str]:
     """Return the stored settings after a SET or RESET. Values are validated as by SET, and stored as written."""
     context = environment.context
     if change.name is None:
         return {name: value for name, value in before.items() if not _may_reset(context, name)}
     settings = {name: value for name, value in before.items() if name.lower() != change.name.lower()}
-    value = written_value(change) if isinstance(change, syntax_commands.Set) else None
+    value = written_value(change) if isinstance(change, ast.Set) else None
     if (value is not None or before) and change.name.lower() != "role":  # Permission to SET ROLE is checked at login.
         context.check_setting(change.name, value)
     if value is not None:
@@ -37,7 +37,7 @@ def _may_reset(context: Context, name: str) -> bool:
     return True
 
 
-def written_value(node: syntax_commands.Set) -> str | None:
+def written_value(node: ast.Set) -> str | None:
     """Return the text that SET name = … stores, or None for DEFAULT.
 
     Raises:
@@ -56,11 +56,11 @@ def written_value(node: syntax_commands.Set) -> str | None:
     return ", ".join(texts)
 
 
-def _text(value: syntax.Expression) -> str:
-    if isinstance(value, syntax.Constant):
+def _text(value: ast.Expression) -> str:
+    if isinstance(value, ast.Constant):
         return value.value
-    if isinstance(value, syntax.Operator) and value.left is None and isinstance(value.right, syntax.Constant):
+    if isinstance(value, ast.Operator) and value.left is None and isinstance(value.right, ast.Constant):
         return value.name + value.right.value
-    if isinstance(value, syntax.Cast) and isinstance(value.operand, syntax.Constant):
+    if isinstance(value, ast.Cast) and isinstance(value.operand, ast.Constant):
         return f"INTERVAL '{value.operand.value}'"
     raise SqlError("42601", "SET takes constants only", position=value.position or None)

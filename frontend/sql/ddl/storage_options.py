@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from frontend.sql.ddl.environment import DdlEnvironment, Work
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
-    Action = syntax_commands.AlterTableAction
+    Action = ast.AlterTableAction
 
 
 @as_generator

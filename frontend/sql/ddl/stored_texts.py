@@ -7,7 +7,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from storage.catalog.objects import CatalogObject, Column, Domain, Index, Publication, Table, View
 
 Change = Callable[[str], str]
@@ -50,5 +50,5 @@ def names_type(text: str | None, schema: str, name: str, *, is_query: bool = Fal
         return False
     tree = parse_view(text) if is_query else parsed_expression(text)
     return any(
-        isinstance(node, syntax.TypeName | syntax.FunctionCall) and node.names == [schema, name] for node in walk(tree)
+        isinstance(node, ast.TypeName | ast.FunctionCall) and node.names == [schema, name] for node in walk(tree)
     )

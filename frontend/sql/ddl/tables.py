@@ -27,7 +27,7 @@ from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options, without_oids
 from frontend.sql.ddl.sequences import owned_sequence
 from frontend.sql.ddl.table_rewrite import RowSink
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.types import oids
 from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
 
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from frontend.sql.plan import logical
 
 
-def create_table(environment: DdlEnvironment, node: syntax_commands.CreateTable) -> Steps:
+def create_table(environment: DdlEnvironment, node: ast.CreateTable) -> Steps:
     """Execute CREATE TABLE or CREATE TABLE AS. The latter returns the command tag "SELECT <row count>"."""
     _refuse(node)
     run = None if node.query is None else environment.run_query(node.query)
@@ -75,7 +75,7 @@ def create_table(environment: DdlEnvironment, node: syntax_commands.CreateTable)
     return "CREATE TABLE"
 
 
-def _refuse(node: syntax_commands.CreateTable) -> None:
+def _refuse(node: ast.CreateTable) -> None:
     if node.inherits:
         raise unsupported("table inheritance")
     if node.partition_by is not None or node.partition_of is not None:
@@ -91,23 +91,23 @@ def _refuse(node: syntax_commands.CreateTable) -> None:
 def _define(
     environment: DdlEnvironment,
     table: Table,
-    elements: list[syntax_commands.ColumnDefinition | syntax_commands.Constraint | syntax_commands.TableLike],
+    elements: list[ast.ColumnDefinition | ast.Constraint | ast.TableLike],
 ) -> Steps:
     draft = environment.draft
     defined: list[DefinedColumn] = []
-    wanted: list[syntax_commands.Constraint] = []
-    likes: list[tuple[syntax_commands.TableLike, Table | View, dict[int, int]]] = []
+    wanted: list[ast.Constraint] = []
+    likes: list[tuple[ast.TableLike, Table | View, dict[int, int]]] = []
     reserved: list[Sequence] = []
     for element in elements:
         number = len(defined) + 1
-        if isinstance(element, syntax_commands.ColumnDefinition):
+        if isinstance(element, ast.ColumnDefinition):
             column = define_column(environment, table, element, number)
             if column.sequence is not None:
                 reserved.append(column.sequence)
                 draft.put(column.sequence)  # Reserve the name, so that the next generated name avoids it.
             defined.append(column)
             wanted.extend(column.constraints)
-        elif isinstance(element, syntax_commands.TableLike):
+        elif isinstance(element, ast.TableLike):
             source, copied, mapping = _like_columns(environment, table, element, number)
             for column in copied:
                 if column.sequence is not None:
@@ -157,7 +157,7 @@ def _check_columns(defined: list[DefinedColumn]) -> None:
 
 
 def _like_columns(
-    environment: DdlEnvironment, table: Table, node: syntax_commands.TableLike, number: int
+    environment: DdlEnvironment, table: Table, node: ast.TableLike, number: int
 ) -> tuple[Table | View, list[DefinedColumn], dict[int, int]]:
     names.refuse_system_relation(environment, node.relation, "LIKE")
     source = names.require_relation(environment, node.relation)
@@ -219,7 +219,7 @@ def _like_columns(
 def _like_constraints(
     environment: DdlEnvironment,
     table_oid: int,
-    node: syntax_commands.TableLike,
+    node: ast.TableLike,
     source: Table | View,
     mapping: dict[int, int],
 ) -> str:
@@ -259,7 +259,7 @@ def _copy_index(
     elements = [
         indexes.element_of(table.columns[number - 1].name)
         if number
-        else syntax.IndexElement(expression=syntax.ColumnReference(names=["expr"]))
+        else ast.IndexElement(expression=ast.ColumnReference(names=["expr"]))
         for number in numbers
     ]
     including = [indexes.element_of(table.columns[mapping[number] - 1].name) for number in index.include]
@@ -342,9 +342,7 @@ def query_columns(
     return tuple(columns)
 
 
-def _create_table_as(
-    environment: DdlEnvironment, table: Table, node: syntax_commands.CreateTable, run: QueryRun
-) -> Steps:
+def _create_table_as(environment: DdlEnvironment, table: Table, node: ast.CreateTable, run: QueryRun) -> Steps:
     columns = query_columns(environment, node.columns, run.columns)
     table = msgspec.structs.replace(table, storage=environment.draft.new_storage_id(table.oid), columns=columns)
     environment.draft.put(table)

@@ -14,11 +14,11 @@ from storage.catalog.objects import Sequence, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax
+    from frontend.sql.parser import ast
 
 
 @as_generator
-def truncate(environment: DdlEnvironment, node: syntax.Truncate) -> str:
+def truncate(environment: DdlEnvironment, node: ast.Truncate) -> str:
     """Execute TRUNCATE tables [RESTART IDENTITY] [CASCADE]."""
     catalog, principal = environment.draft.catalog, environment.context.principal
     chosen: dict[int, Table] = {}

@@ -23,7 +23,7 @@ from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.stored_texts import with_texts
 from frontend.sql.deparse.statements import deparse_expression, deparse_query
 from frontend.sql.deparse.stored_text import parse_view, walk
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.types.arrays import format_array, parse_array
 from frontend.types.enums import first_keys, key_after, key_between
@@ -43,7 +43,6 @@ from storage.catalog.objects import (
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands, syntax_types
 
 LABEL_BYTES_MAX = 63
 _REAL = Struct("f")
@@ -125,7 +124,7 @@ def require_free_name(environment: DdlEnvironment, schema: int, name: str) -> No
 
 
 @as_generator
-def create_enum(environment: DdlEnvironment, node: syntax_types.CreateEnum) -> str:
+def create_enum(environment: DdlEnvironment, node: ast.CreateEnum) -> str:
     """Execute CREATE TYPE … AS ENUM."""
     draft = environment.draft
     name = names.relation_name(node.names)
@@ -162,7 +161,7 @@ def _check_label(label: str) -> None:
 
 
 @as_generator
-def alter_enum(environment: DdlEnvironment, node: syntax_types.AlterEnum) -> str:
+def alter_enum(environment: DdlEnvironment, node: ast.AlterEnum) -> str:
     """Execute ALTER TYPE … ADD VALUE or RENAME VALUE."""
     record = require_type(environment, node.names, "enum")
     assert isinstance(record, EnumType)
@@ -187,13 +186,13 @@ def _no_label(label: str) -> SqlError:
     return SqlError("22023", f'"{label}" is not an existing enum label')
 
 
-def _with_label(environment: DdlEnvironment, record: EnumType, node: syntax_types.AlterEnum) -> EnumType:
+def _with_label(environment: DdlEnvironment, record: EnumType, node: ast.AlterEnum) -> EnumType:
     labels = list(record.labels)
     place = len(labels)
     if node.place:
-        place = next((at for at, label in enumerate(labels) if label.name == node.neighbour), -1)
+        place = next((at for at, label in enumerate(labels) if label.name == node.neighbor), -1)
         if place < 0:
-            raise _no_label(node.neighbour)
+            raise _no_label(node.neighbor)
         place += node.place == "after"
     before = labels[place - 1].key if place else ""
     key = key_between(before, labels[place].key) if place < len(labels) else key_after(before)
@@ -222,8 +221,8 @@ def _shown_order(orders: list[float], place: int) -> float:
 def _rename_label(environment: DdlEnvironment, record: EnumType, old: str, new: str) -> None:
     schema = environment.draft.catalog.objects[record.schema].name
 
-    def change(node: syntax.Node) -> bool:
-        if not isinstance(node, syntax.Cast) or not isinstance(node.operand, syntax.Constant):
+    def change(node: ast.Node) -> bool:
+        if not isinstance(node, ast.Cast) or not isinstance(node.operand, ast.Constant):
             return False
         if node.type.names != [schema, record.name] or node.operand.kind != "string":
             return False
@@ -285,8 +284,8 @@ def _move(environment: DdlEnvironment, before: UserType, after: UserType) -> Non
 def type_moved(environment: DdlEnvironment, old: list[str], new: list[str]) -> None:
     """Replace a type's old [schema, name] with the new one in all stored SQL text."""
 
-    def change(node: syntax.Node) -> bool:
-        if isinstance(node, syntax.TypeName | syntax.FunctionCall) and node.names == old:
+    def change(node: ast.Node) -> bool:
+        if isinstance(node, ast.TypeName | ast.FunctionCall) and node.names == old:
             node.names = list(new)
             return True
         return False
@@ -294,7 +293,7 @@ def type_moved(environment: DdlEnvironment, old: list[str], new: list[str]) -> N
     edit_stored_texts(environment, old[1], change)
 
 
-def edit_stored_texts(environment: DdlEnvironment, word: str, change: Callable[[syntax.Node], bool]) -> None:
+def edit_stored_texts(environment: DdlEnvironment, word: str, change: Callable[[ast.Node], bool]) -> None:
     """Apply `change` to each syntax node of every stored text that contains `word`.
 
     `change` edits a node in place and returns whether it changed the node.
@@ -317,7 +316,7 @@ def edit_stored_texts(environment: DdlEnvironment, word: str, change: Callable[[
     draft.apply({item.oid: with_texts(item, expression, query) for item in objects})
 
 
-def set_owner(environment: DdlEnvironment, kind: str, parts: list[str], role: syntax_commands.RoleName) -> None:
+def set_owner(environment: DdlEnvironment, kind: str, parts: list[str], role: ast.RoleName) -> None:
     """Execute ALTER TYPE or ALTER DOMAIN … OWNER TO.
 
     Raises:
@@ -337,7 +336,7 @@ def set_owner(environment: DdlEnvironment, kind: str, parts: list[str], role: sy
     environment.draft.put(owned_by(record, owner))
 
 
-def drop_types(environment: DdlEnvironment, node: syntax_commands.Drop) -> None:
+def drop_types(environment: DdlEnvironment, node: ast.Drop) -> None:
     """Execute DROP TYPE or DROP DOMAIN."""
     removal = Removal(environment, cascade=node.cascade)
     for parts in node.objects:

@@ -21,12 +21,12 @@ from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
 CHUNK_ROWS = 512
 
 
-def vacuum(environment: DdlEnvironment, node: syntax_commands.Vacuum) -> Steps:
+def vacuum(environment: DdlEnvironment, node: ast.Vacuum) -> Steps:
     """Execute VACUUM [ANALYZE] or ANALYZE."""
     tag = "ANALYZE" if node.analyze_only else "VACUUM"
     analyze = _checked_options(node)
@@ -46,7 +46,7 @@ _WORKERS_MAX = 1024
 _BUFFERS_KB_MIN, _BUFFERS_KB_MAX = 128, 16 << 20
 
 
-def _checked_options(node: syntax_commands.Vacuum) -> bool:
+def _checked_options(node: ast.Vacuum) -> bool:
     """Validate the options as PostgreSQL does, and return whether to analyze. No other option has effect."""
     known = _FLAGS if node.analyze_only else _FLAGS | _VACUUM_FLAGS
     flags = dict(known)
@@ -85,9 +85,7 @@ def _workers(value: object) -> int:
     return workers
 
 
-def _refuse_combinations(
-    node: syntax_commands.Vacuum, flags: dict[str, bool], workers: int, buffers: int | None
-) -> None:
+def _refuse_combinations(node: ast.Vacuum, flags: dict[str, bool], workers: int, buffers: int | None) -> None:
     full, analyze = flags["full"], flags["analyze"]
     others = [name for name, value in flags.items() if value != _VACUUM_FLAGS.get(name, value)]
     for is_so, message in (
@@ -112,7 +110,7 @@ def _refuse_combinations(
             raise SqlError("0A000", message)
 
 
-def _targets(environment: DdlEnvironment, node: syntax_commands.Vacuum, tag: str) -> list[Table]:
+def _targets(environment: DdlEnvironment, node: ast.Vacuum, tag: str) -> list[Table]:
     if not node.targets:
         every = [item for item in environment.draft.catalog.objects.values() if isinstance(item, Table)]
         return [table for table in every if _may_maintain(environment, table, tag)]

@@ -14,7 +14,7 @@ from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import qualifier_of
 from frontend.sql.binder.statement import Query, Spelling, StatementBinding
 from frontend.sql.binder.types import Types
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Sequence, Table, View
@@ -22,11 +22,11 @@ from storage.catalog.objects import Sequence, Table, View
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
 
-Scope = tuple[syntax.CommonTable, ...]
+Scope = tuple[ast.CommonTable, ...]
 """The WITH queries in scope at a point in the query, outermost first."""
 
 
-def qualify_view(query: syntax.Select, environment: DdlEnvironment) -> list[int]:
+def qualify_view(query: ast.Select, environment: DdlEnvironment) -> list[int]:
     """Qualify a view's query in place. Return the OIDs of the user relations it names, in order."""
     context = environment.context
     binding = StatementBinding(environment.draft.catalog, context.search_path, registry, context)
@@ -38,7 +38,7 @@ def qualify_view(query: syntax.Select, environment: DdlEnvironment) -> list[int]
     return list(writer.relations)
 
 
-def qualify_expression(expression: syntax.Expression, environment: DdlEnvironment, spelling: Spelling) -> list[int]:
+def qualify_expression(expression: ast.Expression, environment: DdlEnvironment, spelling: Spelling) -> list[int]:
     """Qualify the subqueries of an expression in place, and return the OIDs of the user relations named.
 
     `spelling` must come from binding this same tree object.
@@ -48,7 +48,7 @@ def qualify_expression(expression: syntax.Expression, environment: DdlEnvironmen
     return list(writer.relations)
 
 
-def spell_out_joins(query: syntax.Select, environment: DdlEnvironment, relation: tuple[str, str]) -> bool:
+def spell_out_joins(query: ast.Select, environment: DdlEnvironment, relation: tuple[str, str]) -> bool:
     """Rewrite a stored query before columns are added to a relation it reads. Return whether it changed.
 
     `(a CROSS JOIN b) j (x, y, z)` names columns by position, so a new column of `a` would shift those of `b`. Such a
@@ -77,12 +77,12 @@ class _Qualifier:
         self.spelling = spelling
         self.relations: dict[int, None] = {}
 
-    def query(self, node: syntax.Select, scope: Scope) -> None:
+    def query(self, node: ast.Select, scope: Scope) -> None:
         """Qualify a query and everything nested in it."""
         if node.with_ is not None:
             names = tuple(node.with_.tables)
             for place, table in enumerate(names):
-                if isinstance(table.query, syntax.Select):
+                if isinstance(table.query, ast.Select):
                     self.query(table.query, scope + (names if node.with_.recursive else names[:place]))
                 else:
                     raise SqlError("0A000", "views must not contain data-modifying statements in WITH")
@@ -99,26 +99,26 @@ class _Qualifier:
 
     def inside(self, value: object, scope: Scope) -> None:
         """Qualify the queries nested in an expression."""
-        if isinstance(value, syntax.Select):
+        if isinstance(value, ast.Select):
             self.query(value, scope)
-        elif isinstance(value, syntax.FromItem):
+        elif isinstance(value, ast.FromItem):
             self.item(value, scope)
-        elif isinstance(value, syntax.Node):
+        elif isinstance(value, ast.Node):
             for name in value.__struct_fields__:
                 self.inside(getattr(value, name), scope)
         elif isinstance(value, list):
             for element in value:
                 self.inside(element, scope)
 
-    def item(self, item: syntax.FromItem, scope: Scope) -> None:
+    def item(self, item: ast.FromItem, scope: Scope) -> None:
         """Qualify one FROM item."""
         match item:
-            case syntax.TableItem():
+            case ast.TableItem():
                 self.relation(item, scope)
                 self.inside(item.sample, scope)
-            case syntax.SubqueryItem():
+            case ast.SubqueryItem():
                 self.query(item.query, scope)
-            case syntax.JoinItem():
+            case ast.JoinItem():
                 self.item(item.left, scope)
                 self.item(item.right, scope)
                 self.inside(item.condition, scope)
@@ -126,7 +126,7 @@ class _Qualifier:
                 for name in item.__struct_fields__:
                     self.inside(getattr(item, name), scope)
 
-    def relation(self, item: syntax.TableItem, scope: Scope) -> None:
+    def relation(self, item: ast.TableItem, scope: Scope) -> None:
         """Add the schema to a relation name, unless the name refers to a WITH query."""
         name = item.relation
         if name.schema is None and any(table.name == name.name for table in scope):
@@ -145,19 +145,18 @@ class _Qualifier:
 
     # ── stars ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def target(self, query: syntax.Select, target: syntax.Target) -> list[syntax.Target]:
+    def target(self, query: ast.Select, target: ast.Target) -> list[ast.Target]:
         """Return a target unchanged, or a star expanded to the columns that the binder resolved for it."""
         node = target.expression
         if id(node) not in self.spelling.stars:
             return [target]
         level, columns = self.spelling.stars[id(node)]
         names = [name for name, _ in columns]
-        if isinstance(node, syntax.FieldSelection):
+        if isinstance(node, ast.FieldSelection):
             return [
-                syntax.Target(expression=syntax.FieldSelection(operand=deepcopy(node.operand), name=name))
-                for name in names
+                ast.Target(expression=ast.FieldSelection(operand=deepcopy(node.operand), name=name)) for name in names
             ]
-        assert isinstance(node, syntax.ColumnReference)
+        assert isinstance(node, ast.ColumnReference)
         leaves = [leaf for item in query.from_ for leaf in _leaves(item)]
         if node.names or (len(leaves) == 1 and leaves[0] is not None):
             return _columns(node.names, names)
@@ -180,80 +179,80 @@ class _Joins(_Qualifier):
         self.relation_name = relation
         self.changed = False
 
-    def query(self, node: syntax.Select, scope: Scope) -> None:
+    def query(self, node: ast.Select, scope: Scope) -> None:
         super().query(node, scope)
         node.from_ = [self.without_alias(item) for item in node.from_]
 
-    def item(self, item: syntax.FromItem, scope: Scope) -> None:
+    def item(self, item: ast.FromItem, scope: Scope) -> None:
         super().item(item, scope)
-        if isinstance(item, syntax.JoinItem):
+        if isinstance(item, ast.JoinItem):
             item.left = self.without_alias(item.left)
             item.right = self.without_alias(item.right)
 
-    def without_alias(self, item: syntax.FromItem) -> syntax.FromItem:
+    def without_alias(self, item: ast.FromItem) -> ast.FromItem:
         """Wrap an aliased join of the relation in a subquery, so that added columns do not shift its names."""
-        if not isinstance(item, syntax.JoinItem) or item.alias is None or not self._reads(item):
+        if not isinstance(item, ast.JoinItem) or item.alias is None or not self._reads(item):
             return item
         alias, item.alias = item.alias, None
-        star = syntax.Target(expression=syntax.ColumnReference(names=[], star=True))
+        star = ast.Target(expression=ast.ColumnReference(names=[], star=True))
         self.changed = True
-        return syntax.SubqueryItem(query=syntax.Select(targets=[star], from_=[item]), alias=alias)
+        return ast.SubqueryItem(query=ast.Select(targets=[star], from_=[item]), alias=alias)
 
-    def _reads(self, item: syntax.FromItem) -> bool:
+    def _reads(self, item: ast.FromItem) -> bool:
         """Check whether the relation contributes columns to a FROM item."""
-        if isinstance(item, syntax.JoinItem):
+        if isinstance(item, ast.JoinItem):
             return self._reads(item.left) or self._reads(item.right)
-        return isinstance(item, syntax.TableItem) and (item.relation.schema, item.relation.name) == self.relation_name
+        return isinstance(item, ast.TableItem) and (item.relation.schema, item.relation.name) == self.relation_name
 
 
-def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bool, types: Types) -> syntax.Target:
+def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bool, types: Types) -> ast.Target:
     """Return the explicit target for one column of `SELECT *`.
 
     A column that a join merges from two columns or types cannot be qualified itself, but its parts can.
     """
 
-    def expression(value: logical.Expression) -> syntax.Expression | None:
+    def expression(value: logical.Expression) -> ast.Expression | None:
         qualifier = qualifier_of(level, column, value)
         if qualifier is not None:
-            return syntax.ColumnReference(names=[qualifier, column])
+            return ast.ColumnReference(names=[qualifier, column])
         if isinstance(value, logical.Cast):
             operand = expression(value.operand)
             # A join casts only between built-in types.
-            name = syntax.TypeName(["pg_catalog", types.fact(value.type).name])
-            return None if operand is None else syntax.Cast(operand, name)
+            name = ast.TypeName(["pg_catalog", types.fact(value.type).name])
+            return None if operand is None else ast.Cast(operand, name)
         if not isinstance(value, logical.Coalesce):
             return None
         parts = [expression(item) for item in value.arguments]
-        return None if None in parts else syntax.Coalesce([part for part in parts if part is not None])
+        return None if None in parts else ast.Coalesce([part for part in parts if part is not None])
 
     spelled = expression(found)
-    is_merged = not isinstance(spelled, syntax.ColumnReference)
+    is_merged = not isinstance(spelled, ast.ColumnReference)
     if spelled is None or (is_merged and not ambiguous):
         return _column([column])
-    return syntax.Target(expression=spelled, alias=column if is_merged else None)
+    return ast.Target(expression=spelled, alias=column if is_merged else None)
 
 
-def _columns(qualifier: list[str], names: list[str]) -> list[syntax.Target]:
+def _columns(qualifier: list[str], names: list[str]) -> list[ast.Target]:
     """Return the targets for the columns of one FROM item.
 
     If two columns have the same name, the star is kept. Such an item is not a table, so it never gains columns.
     """
     if len(set(names)) < len(names):
-        return [syntax.Target(expression=syntax.ColumnReference(names=qualifier, star=True))]
+        return [ast.Target(expression=ast.ColumnReference(names=qualifier, star=True))]
     return [_column([*qualifier, name]) for name in names]
 
 
-def _column(names: list[str]) -> syntax.Target:
-    return syntax.Target(expression=syntax.ColumnReference(names=names))
+def _column(names: list[str]) -> ast.Target:
+    return ast.Target(expression=ast.ColumnReference(names=names))
 
 
-def _leaves(item: syntax.FromItem) -> list[str | None]:
+def _leaves(item: ast.FromItem) -> list[str | None]:
     """Return the names that can qualify a FROM item's columns, with None for a join that merges columns."""
     match item:
-        case syntax.TableItem(alias=alias, relation=relation):
+        case ast.TableItem(alias=alias, relation=relation):
             return [relation.name if alias is None else alias.name]
-        case syntax.SubqueryItem(alias=syntax.Alias(name=name)) | syntax.FunctionItem(alias=syntax.Alias(name=name)):
+        case ast.SubqueryItem(alias=ast.Alias(name=name)) | ast.FunctionItem(alias=ast.Alias(name=name)):
             return [name]
-        case syntax.JoinItem(natural=False, using=[], alias=None, left=left, right=right):
+        case ast.JoinItem(natural=False, using=[], alias=None, left=left, right=right):
             return [*_leaves(left), *_leaves(right)]
     return [None]

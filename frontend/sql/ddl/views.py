@@ -20,7 +20,7 @@ from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import VIEW_OPTIONS, checked_options
 from frontend.sql.ddl.renames import update_dependent_views
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.types import oids
 from storage.catalog.objects import Column, View, is_temporary
 
@@ -28,22 +28,21 @@ if TYPE_CHECKING:
     from typing import Literal
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
 
 
-def _recursive(node: syntax_commands.CreateView) -> syntax.Select:
+def _recursive(node: ast.CreateView) -> ast.Select:
     """Return the query for CREATE RECURSIVE VIEW v (a) AS q: `WITH RECURSIVE v (a) AS (q) SELECT a FROM v`."""
     name = node.relation.name
-    table = syntax.CommonTable(name=name, columns=node.columns, query=node.query)
-    return syntax.Select(
-        targets=[syntax.Target(expression=syntax.ColumnReference(names=[column])) for column in node.columns],
-        from_=[syntax.TableItem(relation=syntax.RelationName(name=name))],
-        with_=syntax.With(tables=[table], recursive=True),
+    table = ast.CommonTable(name=name, columns=node.columns, query=node.query)
+    return ast.Select(
+        targets=[ast.Target(expression=ast.ColumnReference(names=[column])) for column in node.columns],
+        from_=[ast.TableItem(relation=ast.RelationName(name=name))],
+        with_=ast.With(tables=[table], recursive=True),
     )
 
 
 @as_generator
-def create_view(environment: DdlEnvironment, node: syntax_commands.CreateView) -> str:
+def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
     """Execute CREATE VIEW. OR REPLACE may append columns, but raises 42P16 if it changes existing ones."""
     query = expressions.bind_view(environment, _recursive(node) if node.recursive else node.query)
     persistence = node.persistence
@@ -102,9 +101,7 @@ def _check_option(text: str) -> Literal["", "local", "cascaded"]:
     return "local" if text == "local" else "cascaded" if text == "cascaded" else ""
 
 
-def _columns(
-    environment: DdlEnvironment, node: syntax_commands.CreateView, query: expressions.BoundView
-) -> tuple[Column, ...]:
+def _columns(environment: DdlEnvironment, node: ast.CreateView, query: expressions.BoundView) -> tuple[Column, ...]:
     types = Types(environment.draft.catalog)
     columns: list[Column] = []
     for place, source in enumerate(query.columns):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from frontend.builtin.keywords import KEYWORDS, PLAIN_IDENTIFIER, quote_identifier, quote_literal
-from frontend.sql.parser import syntax
-from frontend.sql.parser.syntax import Expression, Select, TypeName
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Expression, Select, TypeName
 
 
 def _string(text: str) -> str:
@@ -49,36 +49,36 @@ _ZONES = {
 
 # Nodes that need no parentheses inside another expression, following PostgreSQL's isSimpleNode.
 _PRIMARIES = (
-    syntax.ColumnReference,
-    syntax.Constant,
-    syntax.Parameter,
-    syntax.SqlValue,
-    syntax.Case,
-    syntax.ArrayConstructor,
-    syntax.Row,
-    syntax.Subscript,
-    syntax.FieldSelection,
-    syntax.SubqueryExpression,
-    syntax.JsonConstructor,
-    syntax.JsonFormat,
-    syntax.Coalesce,
-    syntax.NullIf,
-    syntax.MinMax,
-    syntax.Grouping,
-    syntax.SetToDefault,
-    syntax.CurrentOf,
+    ast.ColumnReference,
+    ast.Constant,
+    ast.Parameter,
+    ast.SqlValue,
+    ast.Case,
+    ast.ArrayConstructor,
+    ast.Row,
+    ast.Subscript,
+    ast.FieldSelection,
+    ast.SubqueryExpression,
+    ast.JsonConstructor,
+    ast.JsonFormat,
+    ast.Coalesce,
+    ast.NullIf,
+    ast.MinMax,
+    ast.Grouping,
+    ast.SetToDefault,
+    ast.CurrentOf,
 )
 # Nodes that are always parenthesized unless pretty-printing is on.
 _OPERATIONS = (
-    syntax.Operator,
-    syntax.Quantified,
-    syntax.BooleanExpression,
-    syntax.IsTest,
-    syntax.JsonTest,
-    syntax.Between,
-    syntax.In,
-    syntax.Like,
-    syntax.Collate,
+    ast.Operator,
+    ast.Quantified,
+    ast.BooleanExpression,
+    ast.IsTest,
+    ast.JsonTest,
+    ast.Between,
+    ast.In,
+    ast.Like,
+    ast.Collate,
 )
 _SUMS = ("+", "-")
 _PRODUCTS = ("*", "/", "%")
@@ -103,19 +103,19 @@ def _function_name(names: list[str]) -> str:
 PARENTHESISED_SYNTAX = ("is normalized", "at time zone", "overlaps")
 
 
-def _is_wordy(node: syntax.FunctionCall) -> bool:
+def _is_wordy(node: ast.FunctionCall) -> bool:
     """Check whether the call is written as a keyword operator, which needs parentheses when nested."""
     return node.syntax in PARENTHESISED_SYNTAX
 
 
 def _is_simple(node: Expression, parent: Expression) -> bool:
     """Check whether pretty-printing omits the parentheses around `node` in `parent` (isSimpleNode)."""
-    if isinstance(parent, syntax.BooleanExpression):
-        if isinstance(node, syntax.BooleanExpression):
+    if isinstance(parent, ast.BooleanExpression):
+        if isinstance(node, ast.BooleanExpression):
             # AND inside AND, or OR inside OR, keeps its parentheses, because the original was nested.
             return parent.kind != "not" and (node.kind == "not" or (node.kind, parent.kind) == ("and", "or"))
         return isinstance(node, _OPERATIONS)
-    if isinstance(node, syntax.Operator) and isinstance(parent, syntax.Operator):
+    if isinstance(node, ast.Operator) and isinstance(parent, ast.Operator):
         if node.left is None or parent.left is None or node.schema or parent.schema:
             return False
         if node.name in _PRODUCTS and parent.name in _SUMS:
@@ -175,15 +175,15 @@ class ExpressionDeparser:
     def _operand(self, node: Expression, parent: Expression | None = None) -> str:
         """Format an operand of `parent`, in parentheses unless it is unambiguous without them."""
         text = self._bare(node)
-        if isinstance(node, _PRIMARIES) or (isinstance(node, syntax.FunctionCall) and not _is_wordy(node)):
+        if isinstance(node, _PRIMARIES) or (isinstance(node, ast.FunctionCall) and not _is_wordy(node)):
             return text
-        if isinstance(node, syntax.Cast) and (self.pretty or not isinstance(parent, syntax.Cast)):
+        if isinstance(node, ast.Cast) and (self.pretty or not isinstance(parent, ast.Cast)):
             return text
         if self.pretty and parent is not None and _is_simple(node, parent):
             return text
         return f"({text})"
 
-    def _operator(self, node: syntax.Operator) -> str:
+    def _operator(self, node: ast.Operator) -> str:
         name = _operator_name(node.name, node.schema)
         right = self._operand(node.right, node)
         if node.left is None:
@@ -191,33 +191,33 @@ class ExpressionDeparser:
         gap = "" if right.startswith("\n") else " "
         return f"{self._operand(node.left, node)} {name}{gap}{right}"
 
-    def _quantified(self, node: syntax.Quantified) -> str:
+    def _quantified(self, node: ast.Quantified) -> str:
         inside = self.query(node.query) if node.query is not None else ""
         if node.array is not None:
             inside = self.expression(node.array)
-            if isinstance(node.array, syntax.SubqueryExpression) and node.array.kind == "scalar":
+            if isinstance(node.array, ast.SubqueryExpression) and node.array.kind == "scalar":
                 inside = f"({inside})"  # with only one pair, this would parse as ANY (subquery)
         name = _operator_name(node.name, node.schema)
         return f"{self._operand(node.left)} {name} {node.kind.upper()} ({inside})"
 
-    def _boolean(self, node: syntax.BooleanExpression) -> str:
+    def _boolean(self, node: ast.BooleanExpression) -> str:
         if node.kind == "not":
             return f"NOT {self._operand(node.arguments[0], node)}"
         return f" {node.kind.upper()} ".join(self._operand(argument, node) for argument in node.arguments)
 
-    def _is_test(self, node: syntax.IsTest) -> str:
+    def _is_test(self, node: ast.IsTest) -> str:
         negation = "NOT " if node.negated else ""
         if node.other is not None:
             return f"{self._operand(node.operand)} IS {negation}DISTINCT FROM {self._operand(node.other)}"
         return f"{self._operand(node.operand)} IS {negation}{node.kind.upper()}"
 
-    def _json_test(self, node: syntax.JsonTest) -> str:
+    def _json_test(self, node: ast.JsonTest) -> str:
         text = f"{self._operand(node.operand)} IS {'NOT ' if node.negated else ''}JSON"
         if node.kind != "value":
             text += " " + node.kind.upper()
         return text + (" WITH UNIQUE KEYS" if node.unique_keys else "")
 
-    def _json_constructor(self, node: syntax.JsonConstructor) -> str:
+    def _json_constructor(self, node: ast.JsonConstructor) -> str:
         texts = [self.expression(argument) for argument in node.arguments]
         is_array = node.kind in ("json_array", "json_arrayagg")
         if node.query is not None:
@@ -236,31 +236,31 @@ class ExpressionDeparser:
             inside += f" RETURNING {self.type_name(node.returning)}"
         return f"{node.kind.upper()}({inside}){self._call_suffix(node)}"
 
-    def _json_format(self, node: syntax.JsonFormat) -> str:
+    def _json_format(self, node: ast.JsonFormat) -> str:
         return f"{self.expression(node.operand)} FORMAT JSON"
 
-    def _between(self, node: syntax.Between) -> str:
+    def _between(self, node: ast.Between) -> str:
         negation = "NOT " if node.negated else ""
         symmetric = " SYMMETRIC" if node.symmetric else ""
         bounds = f"{self._operand(node.low)} AND {self._operand(node.high)}"
         return f"{self._operand(node.operand)} {negation}BETWEEN{symmetric} {bounds}"
 
-    def _in(self, node: syntax.In) -> str:
+    def _in(self, node: ast.In) -> str:
         negation = "NOT " if node.negated else ""
         if node.query is not None:
             return f"{self._operand(node.operand)} {negation}IN ({self.query(node.query)})"
         items = self._list(node.items)
         alone = node.items[0] if len(node.items) == 1 else None
-        if isinstance(alone, syntax.SubqueryExpression) and alone.kind == "scalar":
+        if isinstance(alone, ast.SubqueryExpression) and alone.kind == "scalar":
             items = f"({items})"
         return f"{self._operand(node.operand)} {negation}IN ({items})"
 
-    def _like(self, node: syntax.Like) -> str:
+    def _like(self, node: ast.Like) -> str:
         word = {"like": "LIKE", "ilike": "ILIKE", "similar": "SIMILAR TO"}[node.kind]
         text = f"{self._operand(node.operand)} {'NOT ' if node.negated else ''}{word} {self._operand(node.pattern)}"
         return text if node.escape is None else f"{text} ESCAPE {self._operand(node.escape)}"
 
-    def _case(self, node: syntax.Case) -> str:
+    def _case(self, node: ast.Case) -> str:
         """Format CASE on multiple lines, as PostgreSQL does with or without pretty-printing."""
         edge = "\n" + " " * self.indentation
         self.indentation += 4
@@ -275,22 +275,22 @@ class ExpressionDeparser:
         self.indentation -= 4
         return f"{text}{edge}END"
 
-    def _cast(self, node: syntax.Cast) -> str:
+    def _cast(self, node: ast.Cast) -> str:
         name = self.type_name(node.type)
-        if node.literal and isinstance(node.operand, syntax.Constant):
+        if node.literal and isinstance(node.operand, ast.Constant):
             # Keep the typed-literal syntax. A cast would be shorter, but would change the tree and the handling of
             # INTERVAL fields.
             return self._typed_literal(node, node.operand)
         operand = node.operand
-        literal = isinstance(operand, syntax.Parameter) or (
-            isinstance(operand, syntax.Constant) and operand.kind in ("string", "null", "bit")
+        literal = isinstance(operand, ast.Parameter) or (
+            isinstance(operand, ast.Constant) and operand.kind in ("string", "null", "bit")
         )
-        if isinstance(operand, syntax.ArrayConstructor) and not operand.elements:
+        if isinstance(operand, ast.ArrayConstructor) and not operand.elements:
             return f"ARRAY[]::{name}"
         text = self._operand(operand, node) if self.pretty or literal else f"({self.expression(operand)})"
         return f"{text}::{name}"
 
-    def _typed_literal(self, node: syntax.Cast, constant: syntax.Constant) -> str:
+    def _typed_literal(self, node: ast.Cast, constant: ast.Constant) -> str:
         value = _string(constant.value)
         name = node.type
         if name.names == ["pg_catalog", "interval"] and name.interval_fields:
@@ -300,30 +300,30 @@ class ExpressionDeparser:
             return f"{qualified(name.names)} {value}"
         return f"{self.type_name(name)} {value}"
 
-    def _collate(self, node: syntax.Collate) -> str:
+    def _collate(self, node: ast.Collate) -> str:
         return f"{self._operand(node.operand)} COLLATE {qualified(node.names)}"
 
-    def _array(self, node: syntax.ArrayConstructor) -> str:
+    def _array(self, node: ast.ArrayConstructor) -> str:
         return f"ARRAY[{self._list(node.elements)}]"
 
-    def _row(self, node: syntax.Row) -> str:
+    def _row(self, node: ast.Row) -> str:
         return f"{'ROW' if node.explicit else ''}({self._list(node.elements)})"
 
     def _indirection_base(self, node: Expression) -> str:
         """Format the operand of a subscript or field selection, in parentheses where required."""
         text = self._bare(node)
-        if isinstance(node, syntax.Parameter | syntax.Subscript | syntax.FieldSelection):
+        if isinstance(node, ast.Parameter | ast.Subscript | ast.FieldSelection):
             return text
-        if isinstance(node, syntax.SubqueryExpression) and node.kind == "scalar":
+        if isinstance(node, ast.SubqueryExpression) and node.kind == "scalar":
             return text
         return f"({text})"
 
-    def _subscript(self, node: syntax.Subscript) -> str:
+    def _subscript(self, node: ast.Subscript) -> str:
         base = node.operand
-        text = self._column(base) if isinstance(base, syntax.ColumnReference) else self._indirection_base(base)
+        text = self._column(base) if isinstance(base, ast.ColumnReference) else self._indirection_base(base)
         return text + self._indexes(node.indexes)
 
-    def _indexes(self, indexes: list[syntax.Index]) -> str:
+    def _indexes(self, indexes: list[ast.Index]) -> str:
         text = ""
         for index in indexes:
             upper = "" if index.upper is None else self.expression(index.upper)
@@ -331,37 +331,37 @@ class ExpressionDeparser:
             text += f"[{lower}:{upper}]" if index.slice else f"[{upper}]"
         return text
 
-    def _field(self, node: syntax.FieldSelection) -> str:
+    def _field(self, node: ast.FieldSelection) -> str:
         name = "*" if node.name is None else quote_identifier(node.name)
         return f"{self._indirection_base(node.operand)}.{name}"
 
-    def _subquery(self, node: syntax.SubqueryExpression) -> str:
+    def _subquery(self, node: ast.SubqueryExpression) -> str:
         word = {"scalar": "", "exists": "EXISTS ", "array": "ARRAY"}[node.kind]
         text = f"{word}({self.query(node.query)})"
         return f"({text})" if node.kind == "exists" else text
 
-    def _coalesce(self, node: syntax.Coalesce) -> str:
+    def _coalesce(self, node: ast.Coalesce) -> str:
         return f"COALESCE({self._list(node.arguments)})"
 
-    def _nullif(self, node: syntax.NullIf) -> str:
+    def _nullif(self, node: ast.NullIf) -> str:
         return f"NULLIF({self.expression(node.left)}, {self.expression(node.right)})"
 
-    def _min_max(self, node: syntax.MinMax) -> str:
+    def _min_max(self, node: ast.MinMax) -> str:
         return f"{node.kind.upper()}({self._list(node.arguments)})"
 
-    def _grouping(self, node: syntax.Grouping) -> str:
+    def _grouping(self, node: ast.Grouping) -> str:
         return f"GROUPING({self._list(node.arguments)})"
 
-    def _named_argument(self, node: syntax.NamedArgument) -> str:
+    def _named_argument(self, node: ast.NamedArgument) -> str:
         return f"{quote_identifier(node.name)} => {self.expression(node.value)}"
 
-    def _grouping_set(self, node: syntax.GroupingSet) -> str:
+    def _grouping_set(self, node: ast.GroupingSet) -> str:
         if node.kind == "empty":
             return "()"
         word = {"rollup": "ROLLUP", "cube": "CUBE", "sets": "GROUPING SETS"}[node.kind]
         return f"{word} ({self._list(node.items)})"
 
-    def _function(self, node: syntax.FunctionCall) -> str:
+    def _function(self, node: ast.FunctionCall) -> str:
         if node.syntax:
             return self._special(node)
         name = _function_name(node.names)
@@ -379,7 +379,7 @@ class ExpressionDeparser:
             text += f" WITHIN GROUP (ORDER BY {self._sort_items(node.within_group)})"
         return text + self._call_suffix(node)
 
-    def _call_suffix(self, node: syntax.FunctionCall | syntax.JsonConstructor) -> str:
+    def _call_suffix(self, node: ast.FunctionCall | ast.JsonConstructor) -> str:
         text = ""
         if node.filter is not None:
             text += f" FILTER (WHERE {self.expression(node.filter)})"
@@ -391,7 +391,7 @@ class ExpressionDeparser:
     def _variadic(self, argument: Expression) -> str:
         return "VARIADIC " + self.expression(argument)
 
-    def _special(self, node: syntax.FunctionCall) -> str:
+    def _special(self, node: ast.FunctionCall) -> str:
         """Format a call that has special SQL syntax. `node.arguments` is in the function's parameter order."""
         function = node.names[-1]
         arguments = node.arguments
@@ -399,12 +399,8 @@ class ExpressionDeparser:
         closed = [self._operand(argument) for argument in arguments]
         if node.syntax == "extract":
             field = arguments[0]
-            name = quote_literal(field.value) if isinstance(field, syntax.Constant) else text[0]
-            if (
-                isinstance(field, syntax.Constant)
-                and PLAIN_IDENTIFIER.match(field.value)
-                and field.value not in KEYWORDS
-            ):
+            name = quote_literal(field.value) if isinstance(field, ast.Constant) else text[0]
+            if isinstance(field, ast.Constant) and PLAIN_IDENTIFIER.match(field.value) and field.value not in KEYWORDS:
                 name = field.value
             return f"EXTRACT({name} FROM {text[1]})"
         if node.syntax == "substring":
@@ -423,10 +419,10 @@ class ExpressionDeparser:
             return f"TRIM({side} FROM {', '.join(text)})"
         if node.syntax == "normalize":
             form = arguments[1] if len(arguments) > 1 else None
-            return f"NORMALIZE({text[0]}{f', {form.value}' if isinstance(form, syntax.Constant) else ''})"
+            return f"NORMALIZE({text[0]}{f', {form.value}' if isinstance(form, ast.Constant) else ''})"
         if node.syntax == "is normalized":
             form = arguments[1] if len(arguments) > 1 else None
-            return f"({closed[0]} IS {f'{form.value} ' if isinstance(form, syntax.Constant) else ''}NORMALIZED)"
+            return f"({closed[0]} IS {f'{form.value} ' if isinstance(form, ast.Constant) else ''}NORMALIZED)"
         if node.syntax == "at time zone":
             return f"({closed[1]} AT TIME ZONE {closed[0]})"
         if node.syntax == "overlaps":
@@ -435,17 +431,17 @@ class ExpressionDeparser:
             return f"COLLATION FOR ({text[0]})"
         raise TypeError(f"no text form for the function syntax {node.syntax}")
 
-    def _sort_items(self, items: list[syntax.SortItem]) -> str:
+    def _sort_items(self, items: list[ast.SortItem]) -> str:
         return ", ".join(self._sort_item(item) for item in items)
 
     def _sortable(self, node: Expression) -> str:
         """Format an ORDER BY or GROUP BY item, parenthesizing complex expressions as PostgreSQL does."""
         text = self.expression(node)
-        if isinstance(node, syntax.ColumnReference | syntax.Constant | syntax.Parameter | syntax.GroupingSet):
+        if isinstance(node, ast.ColumnReference | ast.Constant | ast.Parameter | ast.GroupingSet):
             return text
-        return f"({text})" if self.pretty or isinstance(node, syntax.FunctionCall) else text
+        return f"({text})" if self.pretty or isinstance(node, ast.FunctionCall) else text
 
-    def _sort_item(self, item: syntax.SortItem) -> str:
+    def _sort_item(self, item: ast.SortItem) -> str:
         text = self._sortable(item.expression)
         if item.using is not None:
             name = item.using
@@ -456,7 +452,7 @@ class ExpressionDeparser:
             text += " NULLS FIRST" if item.nulls_first else " NULLS LAST"
         return text
 
-    def _window(self, window: syntax.WindowDefinition) -> str:
+    def _window(self, window: ast.WindowDefinition) -> str:
         parts = []
         if window.reference is not None:
             parts.append(quote_identifier(window.reference))
@@ -468,13 +464,13 @@ class ExpressionDeparser:
             parts.append(self._frame(window.frame))
         return f"({' '.join(parts)})"
 
-    def _frame(self, frame: syntax.Frame) -> str:
+    def _frame(self, frame: ast.Frame) -> str:
         text = frame.mode.upper() + " "
         start = self._bound(frame.start)
         text += start if frame.end is None else f"BETWEEN {start} AND {self._bound(frame.end)}"
         return text if frame.exclusion is None else f"{text} EXCLUDE {frame.exclusion.upper()}"
 
-    def _bound(self, bound: syntax.FrameBound) -> str:
+    def _bound(self, bound: ast.FrameBound) -> str:
         if bound.offset is None:
             return bound.kind.upper()
         return f"{self._operand(bound.offset)} {bound.kind.split()[1].upper()}"
@@ -483,13 +479,13 @@ class ExpressionDeparser:
         """Format a query. Subclasses must implement this."""
         raise NotImplementedError
 
-    def _column(self, node: syntax.ColumnReference) -> str:
+    def _column(self, node: ast.ColumnReference) -> str:
         parts = [quote_identifier(name) for name in node.names]
         if node.star:
             parts.append("*")
         return ".".join(parts)
 
-    def _constant(self, node: syntax.Constant) -> str:
+    def _constant(self, node: ast.Constant) -> str:
         if node.kind == "string":
             return _string(node.value)
         if node.kind == "bit":
@@ -498,50 +494,50 @@ class ExpressionDeparser:
             return "NULL"
         return node.value
 
-    def _parameter(self, node: syntax.Parameter) -> str:
+    def _parameter(self, node: ast.Parameter) -> str:
         return f"${node.number}"
 
-    def _default(self, node: syntax.SetToDefault) -> str:
+    def _default(self, node: ast.SetToDefault) -> str:
         return "DEFAULT"
 
-    def _current_of(self, node: syntax.CurrentOf) -> str:
+    def _current_of(self, node: ast.CurrentOf) -> str:
         return f"CURRENT OF {quote_identifier(node.cursor)}"
 
-    def _sql_value(self, node: syntax.SqlValue) -> str:
+    def _sql_value(self, node: ast.SqlValue) -> str:
         precision = "" if node.precision is None else f"({node.precision})"
         return node.name.upper() + precision
 
 
 _WRITERS: dict[type[Expression], Callable[..., str]] = {
-    syntax.ColumnReference: ExpressionDeparser._column,
-    syntax.Constant: ExpressionDeparser._constant,
-    syntax.Parameter: ExpressionDeparser._parameter,
-    syntax.FunctionCall: ExpressionDeparser._function,
-    syntax.NamedArgument: ExpressionDeparser._named_argument,
-    syntax.SqlValue: ExpressionDeparser._sql_value,
-    syntax.Operator: ExpressionDeparser._operator,
-    syntax.Quantified: ExpressionDeparser._quantified,
-    syntax.BooleanExpression: ExpressionDeparser._boolean,
-    syntax.IsTest: ExpressionDeparser._is_test,
-    syntax.JsonTest: ExpressionDeparser._json_test,
-    syntax.JsonConstructor: ExpressionDeparser._json_constructor,
-    syntax.JsonFormat: ExpressionDeparser._json_format,
-    syntax.Between: ExpressionDeparser._between,
-    syntax.In: ExpressionDeparser._in,
-    syntax.Like: ExpressionDeparser._like,
-    syntax.Case: ExpressionDeparser._case,
-    syntax.Cast: ExpressionDeparser._cast,
-    syntax.Collate: ExpressionDeparser._collate,
-    syntax.ArrayConstructor: ExpressionDeparser._array,
-    syntax.Row: ExpressionDeparser._row,
-    syntax.Subscript: ExpressionDeparser._subscript,
-    syntax.FieldSelection: ExpressionDeparser._field,
-    syntax.SubqueryExpression: ExpressionDeparser._subquery,
-    syntax.Coalesce: ExpressionDeparser._coalesce,
-    syntax.NullIf: ExpressionDeparser._nullif,
-    syntax.MinMax: ExpressionDeparser._min_max,
-    syntax.Grouping: ExpressionDeparser._grouping,
-    syntax.SetToDefault: ExpressionDeparser._default,
-    syntax.CurrentOf: ExpressionDeparser._current_of,
-    syntax.GroupingSet: ExpressionDeparser._grouping_set,
+    ast.ColumnReference: ExpressionDeparser._column,
+    ast.Constant: ExpressionDeparser._constant,
+    ast.Parameter: ExpressionDeparser._parameter,
+    ast.FunctionCall: ExpressionDeparser._function,
+    ast.NamedArgument: ExpressionDeparser._named_argument,
+    ast.SqlValue: ExpressionDeparser._sql_value,
+    ast.Operator: ExpressionDeparser._operator,
+    ast.Quantified: ExpressionDeparser._quantified,
+    ast.BooleanExpression: ExpressionDeparser._boolean,
+    ast.IsTest: ExpressionDeparser._is_test,
+    ast.JsonTest: ExpressionDeparser._json_test,
+    ast.JsonConstructor: ExpressionDeparser._json_constructor,
+    ast.JsonFormat: ExpressionDeparser._json_format,
+    ast.Between: ExpressionDeparser._between,
+    ast.In: ExpressionDeparser._in,
+    ast.Like: ExpressionDeparser._like,
+    ast.Case: ExpressionDeparser._case,
+    ast.Cast: ExpressionDeparser._cast,
+    ast.Collate: ExpressionDeparser._collate,
+    ast.ArrayConstructor: ExpressionDeparser._array,
+    ast.Row: ExpressionDeparser._row,
+    ast.Subscript: ExpressionDeparser._subscript,
+    ast.FieldSelection: ExpressionDeparser._field,
+    ast.SubqueryExpression: ExpressionDeparser._subquery,
+    ast.Coalesce: ExpressionDeparser._coalesce,
+    ast.NullIf: ExpressionDeparser._nullif,
+    ast.MinMax: ExpressionDeparser._min_max,
+    ast.Grouping: ExpressionDeparser._grouping,
+    ast.SetToDefault: ExpressionDeparser._default,
+    ast.CurrentOf: ExpressionDeparser._current_of,
+    ast.GroupingSet: ExpressionDeparser._grouping_set,
 }

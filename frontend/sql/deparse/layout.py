@@ -21,8 +21,8 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.sql.binder.column_names import NO_NAME, label
 from frontend.sql.deparse.statements import Deparser
 from frontend.sql.deparse.stored_text import walk
-from frontend.sql.parser import syntax
-from frontend.sql.parser.syntax import Expression, FromItem, Select, Target
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Expression, FromItem, Select, Target
 
 STEP = 8
 """The indentation of a subquery relative to its parent, in columns."""
@@ -91,7 +91,7 @@ class LayoutDeparser(Deparser):
         text = self.query(query)
         return f"({text})" if own and query.operation is None else text
 
-    def _common_table(self, table: syntax.CommonTable) -> str:
+    def _common_table(self, table: ast.CommonTable) -> str:
         columns = f"({', '.join(quote_identifier(name) for name in table.columns)})" if table.columns else ""
         said = {None: "", True: "MATERIALIZED ", False: "NOT MATERIALIZED "}[table.materialized]
         query = self._line("", STEP) + self.row_statement(table.query) + self._line(")", STEP)
@@ -130,9 +130,9 @@ class LayoutDeparser(Deparser):
             joined += "," + (text if text.startswith("\n") else self._line(text, 4))
         return joined
 
-    def _join(self, item: syntax.JoinItem) -> str:
+    def _join(self, item: ast.JoinItem) -> str:
         left, right = self._from_item(item.left), self._from_item(item.right)
-        if self.pretty and isinstance(item.right, syntax.JoinItem) and item.right.alias is None:
+        if self.pretty and isinstance(item.right, ast.JoinItem) and item.right.alias is None:
             right = f"({right})"
         word = {"inner": "JOIN", "left": "LEFT JOIN", "right": "RIGHT JOIN", "full": "FULL JOIN"}[item.kind]
         if item.natural:
@@ -150,7 +150,7 @@ class LayoutDeparser(Deparser):
 
 def name_targets(query: Select, names: Sequence[str]) -> None:
     """Add explicit output column aliases in place: `names` at the top level, default names elsewhere."""
-    expressions = [node.query for node in walk(query) if isinstance(node, syntax.SubqueryExpression)]
+    expressions = [node.query for node in walk(query) if isinstance(node, ast.SubqueryExpression)]
     unnamed = {id(leaf) for inner in expressions for leaf in _leaves(inner)}
     for node in walk(query):
         if isinstance(node, Select):
@@ -164,13 +164,13 @@ def name_targets(query: Select, names: Sequence[str]) -> None:
             _name(target, name)
 
 
-def qualify_columns(query: Select, columns_of: Callable[[syntax.TableItem], Collection[str]]) -> None:
+def qualify_columns(query: Select, columns_of: Callable[[ast.TableItem], Collection[str]]) -> None:
     """Qualify column names with their table in place, but unqualify them in a top level without WITH.
 
     Only queries that read a single table are changed. In other queries the names stay as written.
     """
     for node in walk(query):
-        if not isinstance(node, Select) or len(node.from_) != 1 or not isinstance(node.from_[0], syntax.TableItem):
+        if not isinstance(node, Select) or len(node.from_) != 1 or not isinstance(node.from_[0], ast.TableItem):
             continue
         table = node.from_[0]
         name = table.alias.name if table.alias is not None else table.relation.name
@@ -187,12 +187,12 @@ def qualify_columns(query: Select, columns_of: Callable[[syntax.TableItem], Coll
                 reference.names = [name, *names]
 
 
-def _own_columns(value: object) -> Iterator[syntax.ColumnReference]:
+def _own_columns(value: object) -> Iterator[ast.ColumnReference]:
     """Yield the column references in `value`, excluding those in subqueries."""
-    if isinstance(value, syntax.ColumnReference):
+    if isinstance(value, ast.ColumnReference):
         if not value.star:
             yield value
-    elif isinstance(value, syntax.Node) and not isinstance(value, Select):
+    elif isinstance(value, ast.Node) and not isinstance(value, Select):
         for name in value.__struct_fields__:
             yield from _own_columns(getattr(value, name))
     elif isinstance(value, list):
@@ -212,14 +212,14 @@ def _leaves(query: Select) -> Iterator[Select]:
 
 def _name(target: Target, name: str) -> None:
     expression: Expression = target.expression
-    if isinstance(expression, syntax.ColumnReference) and (expression.star or expression.names[-1] == name):
+    if isinstance(expression, ast.ColumnReference) and (expression.star or expression.names[-1] == name):
         target.alias = None
     else:
         target.alias = name
 
 
-def _is_scalar(node: syntax.Node) -> TypeGuard[syntax.SubqueryExpression]:
-    return isinstance(node, syntax.SubqueryExpression) and node.kind == "scalar"
+def _is_scalar(node: ast.Node) -> TypeGuard[ast.SubqueryExpression]:
+    return isinstance(node, ast.SubqueryExpression) and node.kind == "scalar"
 
 
 def _first_label(query: Select) -> str:
@@ -234,7 +234,7 @@ def _first_label(query: Select) -> str:
 def deparse_view(
     query: Select,
     names: Sequence[str],
-    columns_of: Callable[[syntax.TableItem], Collection[str]],
+    columns_of: Callable[[ast.TableItem], Collection[str]],
     *,
     pretty: bool = False,
 ) -> str:

@@ -9,7 +9,7 @@ an analyzed tree, whereas this module prints a syntax tree. The results of analy
 qualified columns) therefore appear only if they were written into the tree before it was stored. The layout is
 PostgreSQL's: parenthesized operations (fewer when pretty-printing), casts as `::`, and uppercase keywords.
 
-`parse(deparse(tree))` equals the original tree except for positions (`syntax.same`). tests/frontend/sql/test_deparse.py
+`parse(deparse(tree))` equals the original tree except for positions (`ast.same`). tests/frontend/sql/test_deparse.py
 checks this for the whole statement corpus.
 """
 
@@ -18,11 +18,11 @@ from __future__ import annotations
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.errors import SqlError
 from frontend.sql.deparse.expressions import PARENTHESISED_SYNTAX, ExpressionDeparser, qualified
-from frontend.sql.parser import syntax
-from frontend.sql.parser.syntax import Expression, FromItem, Select, Target, TypeName
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Expression, FromItem, Select, Target, TypeName
 
 
-def relation(name: syntax.RelationName) -> str:
+def relation(name: ast.RelationName) -> str:
     """Format a possibly qualified relation name, quoting its parts as needed."""
     return qualified([part for part in (name.catalog, name.schema, name.name) if part is not None])
 
@@ -31,22 +31,22 @@ def _column_list(columns: list[str]) -> str:
     return f"({', '.join(quote_identifier(name) for name in columns)})" if columns else ""
 
 
-def _locking(locking: syntax.Locking) -> str:
+def _locking(locking: ast.Locking) -> str:
     text = "FOR " + locking.strength.upper()
     if locking.relations:
         text += " OF " + ", ".join(relation(name) for name in locking.relations)
     return text if locking.wait == "block" else f"{text} {locking.wait.upper()}"
 
 
-def _from_alias(alias: syntax.Alias | None) -> str:
+def _from_alias(alias: ast.Alias | None) -> str:
     return "" if alias is None else f" {quote_identifier(alias.name)}{_column_list(alias.columns)}"
 
 
-def _alias(alias: syntax.Alias | None) -> str:
+def _alias(alias: ast.Alias | None) -> str:
     return "" if alias is None else f" AS {quote_identifier(alias.name)}{_column_list(alias.columns)}"
 
 
-def _option(option: syntax.Option) -> str:
+def _option(option: ast.Option) -> str:
     name = quote_identifier(option.name)
     if option.namespace is not None:
         name = f"{quote_identifier(option.namespace)}.{name}"
@@ -56,14 +56,12 @@ def _option(option: syntax.Option) -> str:
     return f"{name}={quote_literal(value)}"
 
 
-_CALLS = (syntax.FunctionCall, syntax.Coalesce, syntax.NullIf, syntax.MinMax, syntax.SqlValue)
+_CALLS = (ast.FunctionCall, ast.Coalesce, ast.NullIf, ast.MinMax, ast.SqlValue)
 
 
 def is_call(node: Expression) -> bool:
     """Check whether an expression prints like a function call, and so needs no parentheses in DDL."""
-    return isinstance(node, _CALLS) and not (
-        isinstance(node, syntax.FunctionCall) and node.syntax in PARENTHESISED_SYNTAX
-    )
+    return isinstance(node, _CALLS) and not (isinstance(node, ast.FunctionCall) and node.syntax in PARENTHESISED_SYNTAX)
 
 
 class Deparser(ExpressionDeparser):
@@ -105,11 +103,11 @@ class Deparser(ExpressionDeparser):
         same = (query.operation, query.all_rows) == (parent.operation, parent.all_rows) and query is parent.left
         return f"({text})" if own or (query.operation is not None and not same) else text
 
-    def _with(self, with_: syntax.With) -> str:
+    def _with(self, with_: ast.With) -> str:
         tables = ", ".join(self._common_table(table) for table in with_.tables)
         return f"WITH {'RECURSIVE ' if with_.recursive else ''}{tables}"
 
-    def _common_table(self, table: syntax.CommonTable) -> str:
+    def _common_table(self, table: ast.CommonTable) -> str:
         text = quote_identifier(table.name) + _column_list(table.columns) + " AS "
         if table.materialized is not None:
             text += "MATERIALIZED " if table.materialized else "NOT MATERIALIZED "
@@ -151,19 +149,19 @@ class Deparser(ExpressionDeparser):
         return ", ".join(self._from_item(item) for item in items)
 
     def _from_item(self, item: FromItem) -> str:
-        if isinstance(item, syntax.TableItem):
+        if isinstance(item, ast.TableItem):
             return self._table(item)
-        if isinstance(item, syntax.SubqueryItem):
+        if isinstance(item, ast.SubqueryItem):
             return f"{'LATERAL ' if item.lateral else ''}({self.query(item.query)}){_from_alias(item.alias)}"
-        if isinstance(item, syntax.FunctionItem):
+        if isinstance(item, ast.FunctionItem):
             return self._function_item(item)
-        if isinstance(item, syntax.JoinItem):
+        if isinstance(item, ast.JoinItem):
             text = self._join(item)
             bare = self.pretty and item.alias is None
             return text if bare else f"({text}){_from_alias(item.alias)}"
         raise TypeError(f"no text form for {type(item).__name__}")
 
-    def _table(self, item: syntax.TableItem) -> str:
+    def _table(self, item: ast.TableItem) -> str:
         text = ("ONLY " if item.only else "") + relation(item.relation) + _from_alias(item.alias)
         sample = item.sample
         if sample is not None:
@@ -172,22 +170,22 @@ class Deparser(ExpressionDeparser):
                 text += f" REPEATABLE ({self.expression(sample.repeatable)})"
         return text
 
-    def _record_columns(self, columns: list[syntax.RecordColumn]) -> str:
-        def one(column: syntax.RecordColumn) -> str:
+    def _record_columns(self, columns: list[ast.RecordColumn]) -> str:
+        def one(column: ast.RecordColumn) -> str:
             collation = f" COLLATE {qualified(column.collation)}" if column.collation else ""
             return f"{quote_identifier(column.name)} {self.type_name(column.type)}{collation}"
 
         return f"({', '.join(one(column) for column in columns)})"
 
-    def _modified_table(self, item: syntax.TableItem) -> str:
+    def _modified_table(self, item: ast.TableItem) -> str:
         """Format the target of UPDATE, DELETE or MERGE. AS is always printed, since some aliases need it."""
         return ("ONLY " if item.only else "") + relation(item.relation) + _alias(item.alias)
 
-    def _function_item(self, item: syntax.FunctionItem) -> str:
+    def _function_item(self, item: ast.FunctionItem) -> str:
         calls = []
         for call in item.calls:
             text = self.expression(call.call)
-            if isinstance(call.call, syntax.Cast):
+            if isinstance(call.call, ast.Cast):
                 text = f"CAST({self.expression(call.call.operand)} AS {self.type_name(call.call.type)})"
             calls.append(text + (f" AS {self._record_columns(call.columns)}" if call.columns else ""))
         text = f"ROWS FROM ({', '.join(calls)})" if item.rows_from else calls[0]
@@ -200,9 +198,9 @@ class Deparser(ExpressionDeparser):
             return f"{text} AS{name} {self._record_columns(item.columns)}"
         return text + _from_alias(item.alias)
 
-    def _join(self, item: syntax.JoinItem) -> str:
+    def _join(self, item: ast.JoinItem) -> str:
         right = self._from_item(item.right)
-        if self.pretty and isinstance(item.right, syntax.JoinItem) and item.right.alias is None:
+        if self.pretty and isinstance(item.right, ast.JoinItem) and item.right.alias is None:
             right = f"({right})"
         word = {"inner": "JOIN", "left": "LEFT JOIN", "right": "RIGHT JOIN", "full": "FULL JOIN"}[item.kind]
         if item.natural:
@@ -215,23 +213,23 @@ class Deparser(ExpressionDeparser):
         assert item.condition is not None
         return f"{self._from_item(item.left)} {word} {right} ON ({self.expression(item.condition)})"
 
-    def row_statement(self, statement: syntax.Statement) -> str:
+    def row_statement(self, statement: ast.Statement) -> str:
         """Format a query, INSERT, UPDATE, DELETE or MERGE. Raise 0A000 for any other statement."""
         if isinstance(statement, Select):
             return self.query(statement)
-        if isinstance(statement, syntax.Insert):
+        if isinstance(statement, ast.Insert):
             text = self._insert(statement)
-        elif isinstance(statement, syntax.Update):
+        elif isinstance(statement, ast.Update):
             text = f"UPDATE {self._modified_table(statement.target)} SET {self._assignments(statement.assignments)}"
             if statement.from_:
                 text += " FROM " + self._from_list(statement.from_)
             text += self._where(statement.where) + self._returning(statement.returning)
-        elif isinstance(statement, syntax.Delete):
+        elif isinstance(statement, ast.Delete):
             text = f"DELETE FROM {self._modified_table(statement.target)}"
             if statement.using:
                 text += " USING " + self._from_list(statement.using)
             text += self._where(statement.where) + self._returning(statement.returning)
-        elif isinstance(statement, syntax.Merge):
+        elif isinstance(statement, ast.Merge):
             text = f"MERGE INTO {self._modified_table(statement.target)} USING {self._from_item(statement.source)}"
             text += f" ON ({self.expression(statement.condition)})"
             text += "".join(" " + self._merge_when(when) for when in statement.whens)
@@ -245,17 +243,17 @@ class Deparser(ExpressionDeparser):
     def _returning(self, targets: list[Target]) -> str:
         return " RETURNING " + self._targets(targets) if targets else ""
 
-    def _insert_column(self, column: syntax.InsertColumn) -> str:
+    def _insert_column(self, column: ast.InsertColumn) -> str:
         text = quote_identifier(column.name)
         for step in column.steps:
             text += f".{quote_identifier(step)}" if isinstance(step, str) else self._indexes([step])
         return text
 
-    def _insert_columns(self, columns: list[syntax.InsertColumn]) -> str:
+    def _insert_columns(self, columns: list[ast.InsertColumn]) -> str:
         return f"({', '.join(self._insert_column(column) for column in columns)})"
 
-    def _assignments(self, assignments: list[syntax.Assignment]) -> str:
-        def one(assignment: syntax.Assignment) -> str:
+    def _assignments(self, assignments: list[ast.Assignment]) -> str:
+        def one(assignment: ast.Assignment) -> str:
             value = self.expression(assignment.value)
             if assignment.multiple:
                 return f"{self._insert_columns(assignment.columns)} = {value}"
@@ -263,7 +261,7 @@ class Deparser(ExpressionDeparser):
 
         return ", ".join(one(assignment) for assignment in assignments)
 
-    def _insert(self, statement: syntax.Insert) -> str:
+    def _insert(self, statement: ast.Insert) -> str:
         text = f"INSERT INTO {relation(statement.relation)}{_alias(statement.alias)}"
         if statement.columns:
             text += " " + self._insert_columns(statement.columns)
@@ -285,7 +283,7 @@ class Deparser(ExpressionDeparser):
                 text += f" DO UPDATE SET {self._assignments(conflict.assignments)}{self._where(conflict.where)}"
         return text + self._returning(statement.returning)
 
-    def _merge_when(self, when: syntax.MergeWhen) -> str:
+    def _merge_when(self, when: ast.MergeWhen) -> str:
         text = f"WHEN {'' if when.matched else 'NOT '}MATCHED"
         if when.condition is not None:
             text += f" AND {self._operand(when.condition)}"
@@ -302,7 +300,7 @@ class Deparser(ExpressionDeparser):
             text += f" OVERRIDING {when.overriding.upper()} VALUE"
         return text + (" DEFAULT VALUES" if when.values is None else f" VALUES ({self._list(when.values)})")
 
-    def index_element(self, element: syntax.IndexElement) -> str:
+    def index_element(self, element: ast.IndexElement) -> str:
         """Format an index column or expression as pg_get_indexdef does.
 
         Expressions other than function calls are parenthesized.
@@ -337,7 +335,7 @@ def deparse_query(query: Select, *, pretty: bool = False) -> str:
     return Deparser(pretty=pretty).query(query)
 
 
-def deparse_row_statement(statement: syntax.Statement, *, pretty: bool = False) -> str:
+def deparse_row_statement(statement: ast.Statement, *, pretty: bool = False) -> str:
     """Format a query, INSERT, UPDATE, DELETE or MERGE. Raise 0A000 for any other statement."""
     return Deparser(pretty=pretty).row_statement(statement)
 
@@ -347,7 +345,7 @@ def deparse_type(name: TypeName) -> str:
     return Deparser().type_name(name)
 
 
-def deparse_index_element(element: syntax.IndexElement, *, pretty: bool = False) -> str:
+def deparse_index_element(element: ast.IndexElement, *, pretty: bool = False) -> str:
     """Format an index column or expression as pg_get_indexdef does.
 
     Expressions other than function calls are parenthesized.

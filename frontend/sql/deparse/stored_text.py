@@ -9,7 +9,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.sql.deparse.statements import deparse_expression, deparse_query
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse, parse_expression
 
 Name = tuple[str, str]
@@ -17,23 +17,23 @@ Name = tuple[str, str]
 
 
 @cache
-def parsed_expression(text: str) -> syntax.Expression:
+def parsed_expression(text: str) -> ast.Expression:
     """Parse a stored expression. The tree is cached and shared; do not modify it."""
     return parse_expression(text)
 
 
-def parse_view(text: str) -> syntax.Select:
+def parse_view(text: str) -> ast.Select:
     """Parse a stored view query into a new tree. Raise XX000 if the text is not a single query."""
     statements = parse(text)
     statement = statements[0].statement
-    if len(statements) != 1 or not isinstance(statement, syntax.Select):
+    if len(statements) != 1 or not isinstance(statement, ast.Select):
         raise SqlError("XX000", "a view's stored query is not a query")
     return statement
 
 
-def walk(node: object) -> Iterator[syntax.Node]:
+def walk(node: object) -> Iterator[ast.Node]:
     """Yield every node of a syntax tree, parents first."""
-    if isinstance(node, syntax.Node):
+    if isinstance(node, ast.Node):
         yield node
         for name in node.__struct_fields__:
             yield from walk(getattr(node, name))
@@ -42,9 +42,9 @@ def walk(node: object) -> Iterator[syntax.Node]:
             yield from walk(item)
 
 
-def _change_tables(query: syntax.Select, change: Callable[[syntax.TableItem], None]) -> None:
+def _change_tables(query: ast.Select, change: Callable[[ast.TableItem], None]) -> None:
     for node in walk(query):
-        if isinstance(node, syntax.TableItem):
+        if isinstance(node, ast.TableItem):
             change(node)
 
 
@@ -53,7 +53,7 @@ def expression_with_column_renamed(text: str, old: str, new: str) -> str:
     tree = parse_expression(text)
     changed = False
     for node in walk(tree):
-        if isinstance(node, syntax.ColumnReference) and node.names and node.names[-1] == old and not node.star:
+        if isinstance(node, ast.ColumnReference) and node.names and node.names[-1] == old and not node.star:
             node.names = [*node.names[:-1], new]
             changed = True
     return deparse_expression(tree) if changed else text
@@ -67,11 +67,11 @@ def view_with_relation_renamed(text: str, before: Name, after: Name, *, alias: s
             none.
     """
 
-    def change(item: syntax.TableItem) -> None:
+    def change(item: ast.TableItem) -> None:
         if (item.relation.schema, item.relation.name) == before:
             item.relation = msgspec.structs.replace(item.relation, schema=after[0], name=after[1])
             if item.alias is None and alias is not None and alias != after[1]:
-                item.alias = syntax.Alias(name=alias)
+                item.alias = ast.Alias(name=alias)
 
     query = parse_view(text)
     _change_tables(query, change)
@@ -79,7 +79,7 @@ def view_with_relation_renamed(text: str, before: Name, after: Name, *, alias: s
 
 
 def view_following_columns(
-    query: syntax.Select, relation: Name, before: Sequence[tuple[int, str]], after: Sequence[tuple[int, str]]
+    query: ast.Select, relation: Name, before: Sequence[tuple[int, str]], after: Sequence[tuple[int, str]]
 ) -> bool:
     """Update a view's query in place after a relation's columns changed. Return True if it was modified.
 
@@ -88,13 +88,13 @@ def view_following_columns(
     already uses its name for another column or in USING.
     """
     changed = False
-    joined = {name for node in walk(query) if isinstance(node, syntax.JoinItem) for name in node.using}
+    joined = {name for node in walk(query) if isinstance(node, ast.JoinItem) for name in node.using}
 
-    def change(item: syntax.TableItem) -> None:
+    def change(item: ast.TableItem) -> None:
         nonlocal changed
         if (item.relation.schema, item.relation.name) != relation:
             return
-        alias = item.alias or syntax.Alias(name=item.relation.name)
+        alias = item.alias or ast.Alias(name=item.relation.name)
         known = {
             number: alias.columns[place] if place < len(alias.columns) else name
             for place, (number, name) in enumerate(before)
@@ -112,7 +112,7 @@ def view_following_columns(
         if columns != alias.columns:
             changed = True
             keeps = item.alias is not None and alias.name != item.relation.name
-            item.alias = syntax.Alias(name=alias.name, columns=columns) if columns or keeps else None
+            item.alias = ast.Alias(name=alias.name, columns=columns) if columns or keeps else None
 
     _change_tables(query, change)
     return changed

@@ -11,7 +11,7 @@ from frontend.errors import SqlError
 from frontend.sql.ddl.utility_options import boolean_option
 
 if TYPE_CHECKING:
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
 Node = dict[str, Any]
 
@@ -21,7 +21,7 @@ _BOOLEAN_OPTIONS = ("analyze", "verbose", "costs", "timing", "summary", "buffers
 class Options:
     """The parsed and validated options of an EXPLAIN statement."""
 
-    def __init__(self, node: syntax_commands.Explain) -> None:
+    def __init__(self, node: ast.Explain) -> None:
         self.format = "text"
         chosen: dict[str, bool] = {}
         for option in node.options:

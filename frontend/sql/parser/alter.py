@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.parser import syntax
-from frontend.sql.parser import syntax_commands as commands
+from frontend.sql.parser import ast
 from frontend.sql.parser.tables import RELATION_KINDS, TableParser
 
 SEQUENCE_OPTIONS = frozenset(("as", "cache", "cycle", "no", "increment", "maxvalue", "minvalue", "owned", "sequence"))
@@ -16,7 +15,7 @@ class AlterParser(TableParser):
 
     __slots__ = ()
 
-    def alter_relation(self, position: int) -> syntax.Statement:
+    def alter_relation(self, position: int) -> ast.Statement:
         """Parse ALTER TABLE, INDEX, VIEW, SEQUENCE, MATERIALIZED VIEW or FOREIGN TABLE, after ALTER."""
         kind = RELATION_KINDS[self.type]
         self.advance()
@@ -35,31 +34,31 @@ class AlterParser(TableParser):
         if_exists = self.type == "if" and self.ahead() == "exists"
         if if_exists:
             self.expect("if", "exists")
-        table = self.table_item_bare() if kind in ("table", "foreign table") else syntax.TableItem(self.relation())
+        table = self.table_item_bare() if kind in ("table", "foreign table") else ast.TableItem(self.relation())
         relation = table.relation
         if self.type == "rename":
             return self.rename_in(position, kind, relation, if_exists)
         if self.type == "set" and self.ahead() == "schema":
             self.expect("set", "schema")
-            return commands.SetSchema(kind, self.name(), relation, if_exists=if_exists, position=position)
+            return ast.SetSchema(kind, self.name(), relation, if_exists=if_exists, position=position)
         if kind == "sequence" and self.type in SEQUENCE_OPTIONS and self.ahead() not in ("inherit", "force"):
             options = self.sequence_options()
             if not options:
                 raise self.error()
-            return commands.AlterSequence(relation, options, if_exists, position=position)
+            return ast.AlterSequence(relation, options, if_exists, position=position)
         if self.type in ("no", "depends") and (self.type == "depends" or self.ahead() == "depends"):
             raise unsupported("DEPENDS ON EXTENSION", position=position)
         actions = [self.action(kind)]
         while self.accept(","):
             actions.append(self.action(kind))
-        return commands.AlterTable(kind, relation, actions, if_exists, table.only, asynchronous, position=position)
+        return ast.AlterTable(kind, relation, actions, if_exists, table.only, asynchronous, position=position)
 
     def rename_in(
-        self, position: int, kind: commands.RelationKind, relation: syntax.RelationName, if_exists: bool
-    ) -> commands.Rename:
+        self, position: int, kind: ast.RelationKind, relation: ast.RelationName, if_exists: bool
+    ) -> ast.Rename:
         """Parse `RENAME TO name`, `RENAME [COLUMN] a TO b` or `RENAME CONSTRAINT a TO b`."""
         self.expect("rename")
-        result = commands.Rename(kind, "", relation, kind, if_exists=if_exists, position=position)
+        result = ast.Rename(kind, "", relation, kind, if_exists=if_exists, position=position)
         if self.accept("to"):
             result.new_name = self.name()
             return result
@@ -76,11 +75,11 @@ class AlterParser(TableParser):
         result.new_name = self.name()
         return result
 
-    def action(self, kind: commands.RelationKind) -> commands.AlterTableAction:
+    def action(self, kind: ast.RelationKind) -> ast.AlterTableAction:
         """Parse one ALTER TABLE subcommand (`alter_table_cmd` in PostgreSQL's gram.y)."""
         position = self.position
         word = self.type
-        make = commands.AlterTableAction
+        make = ast.AlterTableAction
         if word == "add":
             return self.add_action(position)
         if word == "drop":
@@ -129,7 +128,7 @@ class AlterParser(TableParser):
         if word == "of":
             self.advance()
             start = self.position
-            return make("of", type=syntax.TypeName(self.qualified_name(), position=start), position=position)
+            return make("of", type=ast.TypeName(self.qualified_name(), position=start), position=position)
         if word == "not":
             self.expect("not", "of")
             return make("not of", position=position)
@@ -150,10 +149,10 @@ class AlterParser(TableParser):
             raise unsupported("OPTIONS of a foreign table", position=position)
         raise self.error()
 
-    def add_action(self, position: int) -> commands.AlterTableAction:
+    def add_action(self, position: int) -> ast.AlterTableAction:
         """Parse `ADD [COLUMN] ...` or `ADD table_constraint`."""
         self.expect("add")
-        make = commands.AlterTableAction
+        make = ast.AlterTableAction
         if self.at_table_constraint():
             return make("add constraint", constraint=self.table_constraint(), position=position)
         self.accept("column")
@@ -161,10 +160,10 @@ class AlterParser(TableParser):
         column = self.column_definition()
         return make("add column", column.name, column, if_not_exists=if_not_exists, position=position)
 
-    def drop_action(self, position: int) -> commands.AlterTableAction:
+    def drop_action(self, position: int) -> ast.AlterTableAction:
         """Parse `DROP [COLUMN] ...` or `DROP CONSTRAINT ...`."""
         self.expect("drop")
-        make = commands.AlterTableAction
+        make = ast.AlterTableAction
         if self.type == "constraint":
             self.advance()
             result = make("drop constraint", position=position)
@@ -178,12 +177,12 @@ class AlterParser(TableParser):
         result.cascade = self.cascade()
         return result
 
-    def alter_action(self, position: int) -> commands.AlterTableAction:
+    def alter_action(self, position: int) -> ast.AlterTableAction:
         """Parse `ALTER [COLUMN] ...` or `ALTER CONSTRAINT ...`."""
         self.expect("alter")
-        make = commands.AlterTableAction
+        make = ast.AlterTableAction
         if self.accept("constraint"):
-            constraint = commands.Constraint("foreign key", self.name(), position=position)
+            constraint = ast.Constraint("foreign key", self.name(), position=position)
             start = self.position
             self.table_constraint_attributes(constraint)
             if constraint.not_valid:
@@ -220,23 +219,23 @@ class AlterParser(TableParser):
         if self.accept("reset"):
             return make("reset column options", name, options=self.relation_options(), position=position)
         if self.accept("restart"):
-            option = commands.SequenceOption("restart", position=position)
+            option = ast.SequenceOption("restart", position=position)
             if self.accept("with") or self.type in ("INTEGER", "DECIMAL", "+", "-"):
                 option.value = self.whole_number()
             return make("set identity", name, sequence=[option, *self.identity_options()], position=position)
         raise self.error()
 
-    def alter_column_type(self, name: str, position: int) -> commands.AlterTableAction:
+    def alter_column_type(self, name: str, position: int) -> ast.AlterTableAction:
         self.expect("type")
-        result = commands.AlterTableAction("alter column type", name, type=self.type_name(), position=position)
+        result = ast.AlterTableAction("alter column type", name, type=self.type_name(), position=position)
         if self.accept("collate"):
             result.collation = self.qualified_name()
         if self.accept("using"):
             result.expression = self.expression()
         return result
 
-    def alter_column_set(self, name: str, position: int) -> commands.AlterTableAction:
-        make = commands.AlterTableAction
+    def alter_column_set(self, name: str, position: int) -> ast.AlterTableAction:
+        make = ast.AlterTableAction
         following = self.ahead()
         if following in ("generated", "sequence", "increment", "start", "minvalue", "maxvalue", "cache", "cycle") or (
             following in ("no", "restart", "as", "owned", "logged", "unlogged")
@@ -262,7 +261,7 @@ class AlterParser(TableParser):
             return make("set column options", name, options=self.relation_options(), position=position)
         raise self.error()
 
-    def identity_options(self) -> list[commands.SequenceOption]:
+    def identity_options(self) -> list[ast.SequenceOption]:
         """Parse any number of SET GENERATED, SET sequence_option and RESTART clauses of an identity column."""
         result = []
         while self.type in ("set", "restart"):
@@ -277,7 +276,7 @@ class AlterParser(TableParser):
                 always = self.accept("always")
                 if not always:
                     self.expect("by", "default")
-                result.append(commands.SequenceOption("generated", always, position=position))
+                result.append(ast.SequenceOption("generated", always, position=position))
                 continue
             option = self.sequence_option()
             if option is None:
@@ -285,10 +284,10 @@ class AlterParser(TableParser):
             result.append(option)
         return result
 
-    def set_action(self, position: int) -> commands.AlterTableAction:
+    def set_action(self, position: int) -> ast.AlterTableAction:
         """Parse a table-level SET subcommand, such as SET LOGGED, SET TABLESPACE or `SET (options)`."""
         self.expect("set")
-        make = commands.AlterTableAction
+        make = ast.AlterTableAction
         if self.type == "(":
             return make("set options", options=self.relation_options(), position=position)
         if self.accept("logged"):
@@ -306,10 +305,10 @@ class AlterParser(TableParser):
         self.expect("cluster")
         return make("set without cluster", position=position)
 
-    def trigger_action(self, position: int) -> commands.AlterTableAction:
+    def trigger_action(self, position: int) -> ast.AlterTableAction:
         """Parse ENABLE or DISABLE followed by TRIGGER, RULE or ROW LEVEL SECURITY."""
         enable = self.one_of("enable", "disable") == "enable"
-        make = commands.AlterTableAction
+        make = ast.AlterTableAction
         if self.accept("row"):
             self.expect("level", "security")
             return make("enable row security" if enable else "disable row security", position=position)

@@ -23,10 +23,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
+from frontend.sql.parser.ast import Select, Statement, nodes
 from frontend.sql.parser.fingerprint import BIGINT_MAX, INTEGER_MAX
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import parse
-from frontend.sql.parser.syntax import Select, Statement, nodes
 from frontend.types import oids
 from frontend.types.numeric import parse_numeric
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax, syntax_upkeep
+from frontend.sql.parser import ast
 from frontend.sql.parser.objects import ObjectParser
 
 _OPTION_WORDS = ("encoding", "location", "owner", "tablespace", "template")
@@ -15,14 +15,14 @@ class DatabaseParser(ObjectParser):
 
     __slots__ = ()
 
-    def create_database(self, position: int) -> syntax.Statement:
+    def create_database(self, position: int) -> ast.Statement:
         """Parse CREATE DATABASE, starting at the keyword DATABASE."""
         self.expect("database")
         name = self.name()
         self.accept("with")
-        return syntax_upkeep.CreateDatabase(name, self.database_options(), position=position)
+        return ast.CreateDatabase(name, self.database_options(), position=position)
 
-    def alter_database(self, position: int) -> syntax.Statement:
+    def alter_database(self, position: int) -> ast.Statement:
         """Parse ALTER DATABASE, starting at the keyword DATABASE."""
         self.expect("database")
         name = self.name()
@@ -30,21 +30,21 @@ class DatabaseParser(ObjectParser):
             return self.alter_named("database", [name], position)
         if self.type == "set" and self.ahead() == "tablespace":
             self.expect("set", "tablespace")
-            option = syntax.Option("tablespace", self.name(), position=position)
-            return syntax_upkeep.AlterDatabase(name, [option], position=position)
+            option = ast.Option("tablespace", self.name(), position=position)
+            return ast.AlterDatabase(name, [option], position=position)
         if self.type in ("reset", "set"):
-            return syntax_upkeep.AlterDatabase(name, setting=self.set_or_reset(), position=position)
+            return ast.AlterDatabase(name, setting=self.set_or_reset(), position=position)
         if self.type == "refresh":
             self.expect("refresh", "collation", "version")
-            return syntax_upkeep.AlterDatabase(name, refreshes_collation=True, position=position)
+            return ast.AlterDatabase(name, refreshes_collation=True, position=position)
         self.accept("with")
-        return syntax_upkeep.AlterDatabase(name, self.database_options(), position=position)
+        return ast.AlterDatabase(name, self.database_options(), position=position)
 
-    def drop_database(self, position: int) -> syntax.Statement:
+    def drop_database(self, position: int) -> ast.Statement:
         """Parse DROP DATABASE, starting at the keyword DATABASE."""
         self.expect("database")
         if_exists = self.if_exists()
-        result = syntax_upkeep.DropDatabase(self.name(), if_exists, position=position)
+        result = ast.DropDatabase(self.name(), if_exists, position=position)
         if self.accept("with") or self.type == "(":
             self.expect("(", "force")
             while self.accept(","):
@@ -53,9 +53,9 @@ class DatabaseParser(ObjectParser):
             result.force = True
         return result
 
-    def database_options(self) -> list[syntax.Option]:
+    def database_options(self) -> list[ast.Option]:
         """Parse `name [=] value` options up to the end of the statement. DEFAULT becomes the value None."""
-        options: list[syntax.Option] = []
+        options: list[ast.Option] = []
         while self.type not in ("EOF", ";"):
             start = self.position
             if self.type == "connection":
@@ -69,5 +69,5 @@ class DatabaseParser(ObjectParser):
             value = None if self.accept("default") else self.option_value()
             if any(option.name == name for option in options):
                 raise SqlError("42601", "conflicting or redundant options", position=start)
-            options.append(syntax.Option(name, value, position=start))
+            options.append(ast.Option(name, value, position=start))
         return options

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from frontend.builtin.keywords import KEYWORDS
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Expression, Target
 from frontend.sql.parser.expressions import QUERY_START
 from frontend.sql.parser.queries import QueryParser
-from frontend.sql.parser.syntax import Expression, Target
 from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS, SYMBOLS
 from frontend.sql.parser.types import TYPE_KEYWORDS
 
@@ -25,12 +25,12 @@ class ChangeParser(QueryParser):
 
     __slots__ = ()
 
-    def insert(self) -> syntax.Insert:
+    def insert(self) -> ast.Insert:
         position = self.position
         self.expect("insert", "into")
-        result = syntax.Insert(self.relation(), position=position)
+        result = ast.Insert(self.relation(), position=position)
         if self.accept("as"):
-            result.alias = syntax.Alias(self.name())
+            result.alias = ast.Alias(self.name())
         if self.type == "default":
             self.expect("default", "values")
         else:
@@ -56,15 +56,15 @@ class ChangeParser(QueryParser):
             probe += 1
         return self.starts_query(probe) or probe > self.index + 1
 
-    def target_columns(self) -> list[syntax.InsertColumn]:
+    def target_columns(self) -> list[ast.InsertColumn]:
         result = [self.target_column()]
         while self.accept(","):
             result.append(self.target_column())
         return result
 
-    def target_column(self) -> syntax.InsertColumn:
+    def target_column(self) -> ast.InsertColumn:
         """Parse the target of an assignment: a column name with optional field names and subscripts."""
-        result = syntax.InsertColumn(self.name(), position=self.starts[self.index - 1] + 1)
+        result = ast.InsertColumn(self.name(), position=self.starts[self.index - 1] + 1)
         while self.type in (".", "["):
             if self.accept("."):
                 result.steps.append(self.label())
@@ -72,47 +72,47 @@ class ChangeParser(QueryParser):
                 result.steps.extend(self.subscripts())
         return result
 
-    def on_conflict(self) -> syntax.OnConflict:
+    def on_conflict(self) -> ast.OnConflict:
         position = self.position
         self.expect("on", "conflict")
         target = None
         if self.type == "(":
-            target = syntax.ConflictTarget(position=self.position)
+            target = ast.ConflictTarget(position=self.position)
             self.advance()
             target.elements = self.index_elements()
             self.expect(")")
             if self.accept("where"):
                 target.where = self.expression()
         elif self.type == "on":
-            target = syntax.ConflictTarget(position=self.position)
+            target = ast.ConflictTarget(position=self.position)
             self.expect("on", "constraint")
             target.constraint = self.name()
         self.expect("do")
         if self.accept("nothing"):
-            return syntax.OnConflict(target, None, position=position)
+            return ast.OnConflict(target, None, position=position)
         self.expect("update", "set")
-        result = syntax.OnConflict(target, self.assignments(), position=position)
+        result = ast.OnConflict(target, self.assignments(), position=position)
         if self.accept("where"):
             result.where = self.expression()
         return result
 
-    def index_elements(self) -> list[syntax.IndexElement]:
+    def index_elements(self) -> list[ast.IndexElement]:
         result = [self.index_element()]
         while self.accept(","):
             result.append(self.index_element())
         return result
 
-    def index_element(self) -> syntax.IndexElement:
+    def index_element(self) -> ast.IndexElement:
         """Parse an index key (a column, function call or parenthesized expression) and its options."""
         position = self.position
         if self.type == "(":
             self.advance()
-            element = syntax.IndexElement(expression=self.expression(), position=position)
+            element = ast.IndexElement(expression=self.expression(), position=position)
             self.expect(")")
         elif self.type in COLUMN_NAMES and self.ahead() not in ("(", "."):
-            element = syntax.IndexElement(self.name(), position=position)
+            element = ast.IndexElement(self.name(), position=position)
         else:
-            element = syntax.IndexElement(expression=self.function_without_window(), position=position)
+            element = ast.IndexElement(expression=self.function_without_window(), position=position)
         if self.accept("collate"):
             element.collation = self.qualified_name()
         if self.type in COLUMN_NAMES and self.type != "nulls":
@@ -127,7 +127,7 @@ class ChangeParser(QueryParser):
         element.nulls_first = self.nulls_order()
         return element
 
-    def relation_options(self) -> list[syntax.Option]:
+    def relation_options(self) -> list[ast.Option]:
         """Parse storage parameters, `([namespace.]name [= value], ...)` (`reloptions` in gram.y)."""
         self.expect("(")
         result = [self.relation_option()]
@@ -136,9 +136,9 @@ class ChangeParser(QueryParser):
         self.expect(")")
         return result
 
-    def relation_option(self) -> syntax.Option:
+    def relation_option(self) -> ast.Option:
         position = self.position
-        result = syntax.Option(self.label(), position=position)
+        result = ast.Option(self.label(), position=position)
         if self.accept("."):
             result.namespace = result.name
             result.name = self.label()
@@ -178,26 +178,26 @@ class ChangeParser(QueryParser):
             return self.targets()
         return []
 
-    def assignments(self) -> list[syntax.Assignment]:
+    def assignments(self) -> list[ast.Assignment]:
         result = [self.assignment()]
         while self.accept(","):
             result.append(self.assignment())
         return result
 
-    def assignment(self) -> syntax.Assignment:
+    def assignment(self) -> ast.Assignment:
         position = self.position
         if self.accept("("):
             columns = self.target_columns()
             self.expect(")", "=")
             value = self.expression()
-            if isinstance(value, syntax.Row) and len(value.elements) != len(columns) and not syntax.has_star(value):
+            if isinstance(value, ast.Row) and len(value.elements) != len(columns) and not ast.has_star(value):
                 raise SqlError("42601", "number of columns does not match number of values", position=value.position)
-            return syntax.Assignment(columns, value, multiple=True, position=position)
+            return ast.Assignment(columns, value, multiple=True, position=position)
         column = self.target_column()
         self.expect("=")
-        return syntax.Assignment([column], self.expression(), position=position)
+        return ast.Assignment([column], self.expression(), position=position)
 
-    def modified_table(self) -> syntax.TableItem:
+    def modified_table(self) -> ast.TableItem:
         """Parse the target table of UPDATE, DELETE or MERGE and its optional alias.
 
         SET is accepted as an alias only after AS (`relation_expr_opt_alias` in gram.y).
@@ -205,25 +205,25 @@ class ChangeParser(QueryParser):
         result = self.table_item_bare()
         position = self.position
         if self.accept("as") or (self.type in COLUMN_NAMES and self.type != "set"):
-            result.alias = syntax.Alias(self.name(), position=position)
+            result.alias = ast.Alias(self.name(), position=position)
         return result
 
-    def update(self) -> syntax.Update:
+    def update(self) -> ast.Update:
         position = self.position
         self.expect("update")
         target = self.modified_table()
         self.expect("set")
-        result = syntax.Update(target, self.assignments(), position=position)
+        result = ast.Update(target, self.assignments(), position=position)
         if self.accept("from"):
             result.from_ = self.from_list()
         result.where = self.where_or_current_of()
         result.returning = self.returning()
         return result
 
-    def delete(self) -> syntax.Delete:
+    def delete(self) -> ast.Delete:
         position = self.position
         self.expect("delete", "from")
-        result = syntax.Delete(self.modified_table(), position=position)
+        result = ast.Delete(self.modified_table(), position=position)
         if self.accept("using"):
             result.using = self.from_list()
         result.where = self.where_or_current_of()
@@ -236,10 +236,10 @@ class ChangeParser(QueryParser):
         if self.type == "current" and self.ahead() == "of":
             position = self.position
             self.expect("current", "of")
-            return syntax.CurrentOf(self.name(), position=position)
+            return ast.CurrentOf(self.name(), position=position)
         return self.expression()
 
-    def merge(self) -> syntax.Merge:
+    def merge(self) -> ast.Merge:
         position = self.position
         self.expect("merge", "into")
         target = self.modified_table()
@@ -247,19 +247,19 @@ class ChangeParser(QueryParser):
         source = self.from_item()
         self.expect("on")
         condition = self.expression()
-        whens: list[syntax.MergeWhen] = []
+        whens: list[ast.MergeWhen] = []
         while self.type == "when" or not whens:
             whens.append(self.merge_when())
-        return syntax.Merge(target, source, condition, whens, position=position)
+        return ast.Merge(target, source, condition, whens, position=position)
 
-    def merge_when(self) -> syntax.MergeWhen:
+    def merge_when(self) -> ast.MergeWhen:
         position = self.position
         self.expect("when")
         matched = not self.accept("not")
         self.expect("matched")
         condition = self.expression() if self.accept("and") else None
         self.expect("then")
-        result = syntax.MergeWhen(matched, "nothing", condition, position=position)
+        result = ast.MergeWhen(matched, "nothing", condition, position=position)
         if self.accept("do"):
             self.expect("nothing")
         elif matched:
@@ -285,11 +285,11 @@ class ChangeParser(QueryParser):
                 result.values = self.values_row()
         return result
 
-    def truncate(self) -> syntax.Truncate:
+    def truncate(self) -> ast.Truncate:
         position = self.position
         self.expect("truncate")
         self.accept("table")
-        result = syntax.Truncate([self.table_item_bare()], position=position)
+        result = ast.Truncate([self.table_item_bare()], position=position)
         while self.accept(","):
             result.targets.append(self.table_item_bare())
         if self.type in ("continue", "restart"):

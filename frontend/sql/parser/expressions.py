@@ -18,9 +18,8 @@ from __future__ import annotations
 from typing import Literal
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.parser import syntax
-from frontend.sql.parser.json import JSON_CONSTRUCTORS, JsonParser
-from frontend.sql.parser.syntax import (
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import (
     BooleanExpression,
     ColumnReference,
     Constant,
@@ -29,6 +28,7 @@ from frontend.sql.parser.syntax import (
     Operator,
     TypeName,
 )
+from frontend.sql.parser.json import JSON_CONSTRUCTORS, JsonParser
 from frontend.sql.parser.token_stream import COLUMN_NAMES, NEGATABLE, SYMBOLS, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.types import TYPE_CONTINUATIONS, TYPE_KEYWORDS
 
@@ -69,7 +69,7 @@ RESTRICTED_OUT |= {"collate"}
 QUERY_START = frozenset(("select", "values", "with", "table"))
 
 
-SQL_VALUES: dict[str, syntax.SqlValueName] = {
+SQL_VALUES: dict[str, ast.SqlValueName] = {
     "current_date": "current_date",
     "current_time": "current_time",
     "current_timestamp": "current_timestamp",
@@ -169,9 +169,9 @@ class ExpressionParser(JsonParser):
         self.expect("(")
         query, operand = self.query_or_expression()
         self.expect(")")
-        return syntax.Quantified(name, kind, left, operand, query, schema, position=position)
+        return ast.Quantified(name, kind, left, operand, query, schema, position=position)
 
-    def query_or_expression(self) -> tuple[syntax.Select | None, Expression | None]:
+    def query_or_expression(self) -> tuple[ast.Select | None, Expression | None]:
         """Parse a query or one expression inside parentheses. Return (query, None) or (None, expression)."""
         if self.starts_query(self.index):
             return self.query(), None
@@ -186,7 +186,7 @@ class ExpressionParser(JsonParser):
         kind = self.types[index]
         return kind in QUERY_START and (kind != "values" or self.types[index + 1] == "(")
 
-    def try_query(self) -> syntax.Select | None:
+    def try_query(self) -> ast.Select | None:
         """Try to parse a query that starts with `(` and extends to the enclosing closing parenthesis.
 
         Return None, with no tokens consumed, if the text is not such a query. Backtracking is needed because `((select
@@ -238,14 +238,14 @@ class ExpressionParser(JsonParser):
             return self.is_test(left, position, restricted)
         if kind in ("isnull", "notnull"):
             self.advance()
-            return syntax.IsTest("null", left, kind == "notnull", position=position)
+            return ast.IsTest("null", left, kind == "notnull", position=position)
         if kind == "at":
             self.expect("at", "time", "zone")
             zone = self.binary(AT + 1, restricted)
             return FunctionCall(["pg_catalog", "timezone"], [zone, left], syntax="at time zone", position=position)
         if kind == "collate":
             self.advance()
-            return syntax.Collate(left, self.qualified_name(), position=position)
+            return ast.Collate(left, self.qualified_name(), position=position)
         if kind == "similar" and self.in_substring and self.ahead() != "to":
             return None
         negated = kind == "not"
@@ -265,7 +265,7 @@ class ExpressionParser(JsonParser):
             low = self.restricted_expression()
             self.expect("and")
             high = self.binary(MATCH + 1, False)
-            result = syntax.Between(left, low, high, symmetric, negated, position=position)
+            result = ast.Between(left, low, high, symmetric, negated, position=position)
         else:
             if kind == "similar":
                 self.expect("to")
@@ -280,7 +280,7 @@ class ExpressionParser(JsonParser):
             word: Literal["like", "ilike", "similar"] = (
                 "like" if kind == "like" else "ilike" if kind == "ilike" else "similar"
             )
-            result = syntax.Like(word, left, pattern, escape, negated, position=position)
+            result = ast.Like(word, left, pattern, escape, negated, position=position)
         following = self.ahead() if self.type == "not" else self.type
         if following in NEGATABLE:
             raise self.error()
@@ -290,12 +290,12 @@ class ExpressionParser(JsonParser):
         """Parse the parenthesized list or subquery after `[NOT] IN`."""
         self.expect("(")
         if self.starts_query(self.index):
-            query: syntax.Select | None = self.query()
+            query: ast.Select | None = self.query()
         else:
             query = self.try_query() if self.type == "(" else None
         items = [] if query is not None else self.expressions()
         self.expect(")")
-        return syntax.In(left, items, query, negated, position=position)
+        return ast.In(left, items, query, negated, position=position)
 
     def is_test(self, left: Expression, position: int, restricted: bool) -> Expression:
         """Parse the test that follows IS, such as `[NOT] NULL` or `[NOT] DISTINCT FROM expression`."""
@@ -310,20 +310,20 @@ class ExpressionParser(JsonParser):
             other = self.binary(IS + 1, restricted)
             if PRECEDENCE.get(self.type) == IS and not restricted:
                 raise self.error()
-            return syntax.IsTest("distinct", left, negated, other, position=position)
+            return ast.IsTest("distinct", left, negated, other, position=position)
         if kind == "document":
             raise unsupported("IS DOCUMENT", position=position)
         if restricted:
             raise self.error()
         if kind == "null":
             self.advance()
-            return syntax.IsTest("null", left, negated, position=position)
+            return ast.IsTest("null", left, negated, position=position)
         if kind == "true" or kind == "false" or kind == "unknown":
             self.advance()
             word: Literal["true", "false", "unknown"] = (
                 "true" if kind == "true" else "false" if kind == "false" else "unknown"
             )
-            return syntax.IsTest(word, left, negated, position=position)
+            return ast.IsTest(word, left, negated, position=position)
         if kind in ("normalized", "nfc", "nfd", "nfkc", "nfkd"):
             arguments: list[Expression] = [left]
             if kind != "normalized":
@@ -344,7 +344,7 @@ class ExpressionParser(JsonParser):
             elif self.accept("scalar"):
                 json_kind = "scalar"
             unique = self.unique_keys()
-            return syntax.JsonTest(left, json_kind, unique, negated, position=position)
+            return ast.JsonTest(left, json_kind, unique, negated, position=position)
         raise self.error()
 
     def explicit_operator(self) -> tuple[str, str | None]:
@@ -354,7 +354,7 @@ class ExpressionParser(JsonParser):
         self.expect(")")
         return name.name, name.schema
 
-    def operator_name(self) -> syntax.OperatorName:
+    def operator_name(self) -> ast.OperatorName:
         """Parse `[schema.]operator` (`any_operator` in gram.y)."""
         position = self.position
         schema = None
@@ -368,7 +368,7 @@ class ExpressionParser(JsonParser):
             raise self.error()
         name = self.values[self.index]
         self.advance()
-        return syntax.OperatorName(name, schema, position=position)
+        return ast.OperatorName(name, schema, position=position)
 
     def unary(self, restricted: bool) -> Expression:
         kind = self.type
@@ -390,7 +390,7 @@ class ExpressionParser(JsonParser):
             return Operator(name, None, self.binary(OTHER + 1, restricted), schema, position=position)
         if kind == "default":
             self.advance()
-            return syntax.SetToDefault(position=position)
+            return ast.SetToDefault(position=position)
         if kind == "unique":
             raise unsupported("UNIQUE predicate", position=position)
         return self.casts(self.primary())
@@ -400,7 +400,7 @@ class ExpressionParser(JsonParser):
         while self.type == "::":
             position = self.position
             self.advance()
-            operand = syntax.Cast(operand, self.type_name(), position=position)
+            operand = ast.Cast(operand, self.type_name(), position=position)
         return operand
 
     # ----------------------------------------------------------------------------------------------------- primaries
@@ -421,7 +421,7 @@ class ExpressionParser(JsonParser):
             return self.named(position)
         if kind == "PARAMETER":
             self.advance()
-            return self.indirection(syntax.Parameter(int(self.values[index]), position=position))
+            return self.indirection(ast.Parameter(int(self.values[index]), position=position))
         if kind == "(":
             return self.parenthesized(position)
         special = SPECIAL.get(kind)
@@ -445,8 +445,8 @@ class ExpressionParser(JsonParser):
             number = self.lifted_ordinals.get(position - 1)
             if number is not None:
                 self.used_ordinals.add(number)
-                return syntax.Parameter(number, self.lifted_kinds[number - 1], position=position)
-        constant_kind: syntax.ConstantKind = (
+                return ast.Parameter(number, self.lifted_kinds[number - 1], position=position)
+        constant_kind: ast.ConstantKind = (
             "integer" if kind == "INTEGER" else "string" if kind == "STRING" else "decimal"
         )
         return Constant(constant_kind, self.values[index], position=position)
@@ -469,29 +469,29 @@ class ExpressionParser(JsonParser):
         if name in WITH_PRECISION and self.accept("("):
             precision = self.integer()
             self.expect(")")
-        return syntax.SqlValue(name, precision, position=position)
+        return ast.SqlValue(name, precision, position=position)
 
     def parenthesized(self, position: int) -> Expression:
         """Parse `(expression)`, `(query)`, or a row of two or more expressions."""
         self.expect("(")
         if self.starts_query(self.index):
-            query: syntax.Select | None = self.query()
+            query: ast.Select | None = self.query()
         else:
             query = self.try_query() if self.type == "(" else None
         if query is not None:
             self.expect(")")
-            return self.indirection(syntax.SubqueryExpression("scalar", query, position=position))
+            return self.indirection(ast.SubqueryExpression("scalar", query, position=position))
         first = self.expression()
         if self.type == ",":
             elements = [first]
             while self.accept(","):
                 elements.append(self.expression())
             self.expect(")")
-            return self.overlaps(syntax.Row(elements, position=position))
+            return self.overlaps(ast.Row(elements, position=position))
         self.expect(")")
         return self.indirection(first)
 
-    def overlaps(self, left: syntax.Row) -> Expression:
+    def overlaps(self, left: ast.Row) -> Expression:
         """Parse `OVERLAPS row` after the row `left`. Return `left` itself if OVERLAPS does not follow."""
         if self.type != "overlaps":
             return left
@@ -499,7 +499,7 @@ class ExpressionParser(JsonParser):
         self.advance()
         start = self.position
         right = self.row_constructor(start) if self.type == "row" else self.parenthesized(start)
-        if not isinstance(right, syntax.Row):
+        if not isinstance(right, ast.Row):
             raise self.error()
         for side, row in (("left", left), ("right", right)):
             if len(row.elements) != 2:
@@ -512,24 +512,24 @@ class ExpressionParser(JsonParser):
         self.expect("row", "(")
         elements = [] if self.type == ")" else self.expressions()
         self.expect(")")
-        return self.overlaps(syntax.Row(elements, explicit=True, position=position))
+        return self.overlaps(ast.Row(elements, explicit=True, position=position))
 
     def indirection(self, operand: Expression) -> Expression:
         """Parse any `.name`, `.*` and `[index]` after parentheses or a parameter (`opt_indirection`)."""
         while self.type == "." or self.type == "[":
             position = self.position
             if self.type == "[":
-                operand = syntax.Subscript(operand, self.subscripts(), position=position)
+                operand = ast.Subscript(operand, self.subscripts(), position=position)
                 continue
             self.advance()
             if self.type == "*":
                 self.advance()
-                return syntax.FieldSelection(operand, None, position=position)
-            operand = syntax.FieldSelection(operand, self.label(), position=position)
+                return ast.FieldSelection(operand, None, position=position)
+            operand = ast.FieldSelection(operand, self.label(), position=position)
         return operand
 
-    def subscripts(self) -> list[syntax.Index]:
-        result: list[syntax.Index] = []
+    def subscripts(self) -> list[ast.Index]:
+        result: list[ast.Index] = []
         while self.type == "[":
             position = self.position
             self.advance()
@@ -537,9 +537,9 @@ class ExpressionParser(JsonParser):
             if self.type == ":":
                 self.advance()
                 upper = None if self.type == "]" else self.expression()
-                result.append(syntax.Index(upper, lower, slice=True, position=position))
+                result.append(ast.Index(upper, lower, slice=True, position=position))
             else:
-                result.append(syntax.Index(lower, position=position))
+                result.append(ast.Index(lower, position=position))
             self.expect("]")
         return result
 
@@ -569,14 +569,14 @@ class ExpressionParser(JsonParser):
             raise self.error(start + 1)  # a function or type name is not an expression on its own
         reference = ColumnReference(names, star, position=position)
         if self.type == "[" and not star:
-            subscript = syntax.Subscript(reference, self.subscripts(), position=position)
+            subscript = ast.Subscript(reference, self.subscripts(), position=position)
             return self.indirection(subscript)
         return reference
 
     def string_of_type(self, name: TypeName, position: int) -> Expression:
         """Parse the string of `type 'literal'` and return its cast to the type `name`."""
         value = Constant("string", self.string(), position=self.starts[self.index - 1] + 1)
-        return syntax.Cast(value, name, literal=True, position=position)
+        return ast.Cast(value, name, literal=True, position=position)
 
     def typed_literal(self, position: int) -> Expression | None:
         """Parse a literal prefixed by a keyword type name, such as `numeric(3) '1'`.

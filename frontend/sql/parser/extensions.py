@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.parser import syntax, syntax_upkeep
+from frontend.sql.parser import ast
 from frontend.sql.parser.publications import PublicationParser
 
 
@@ -12,13 +12,13 @@ class ExtensionParser(PublicationParser):
 
     __slots__ = ()
 
-    def create_extension(self, position: int) -> syntax.Statement:
+    def create_extension(self, position: int) -> ast.Statement:
         """Parse CREATE EXTENSION, starting at the keyword EXTENSION."""
         self.expect("extension")
         if_not_exists = self.accept("if")
         if if_not_exists:
             self.expect("not", "exists")
-        result = syntax_upkeep.CreateExtension(self.name(), if_not_exists=if_not_exists, position=position)
+        result = ast.CreateExtension(self.name(), if_not_exists=if_not_exists, position=position)
         self.accept("with")
         given: set[str] = set()
         while self.type in ("schema", "version", "cascade"):
@@ -35,10 +35,10 @@ class ExtensionParser(PublicationParser):
                 result.cascade = True
         return result
 
-    def alter_extension(self, position: int) -> syntax.Statement:
+    def alter_extension(self, position: int) -> ast.Statement:
         """Parse ALTER EXTENSION, starting at the keyword EXTENSION."""
         self.expect("extension")
-        result = syntax_upkeep.AlterExtension(self.name(), position=position)
+        result = ast.AlterExtension(self.name(), position=position)
         if self.type in ("add", "drop"):
             raise unsupported("ALTER EXTENSION … ADD and DROP", position=position)
         if self.accept("set"):

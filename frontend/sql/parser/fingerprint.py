@@ -26,7 +26,7 @@ import re
 from decimal import Decimal
 
 from frontend.errors import SqlError
-from frontend.sql.parser.syntax import LiftedKind
+from frontend.sql.parser.ast import LiftedKind
 from frontend.types.integers import saturating_int
 from frontend.types.numeric import parse_numeric
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Literal
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.parser import syntax
-from frontend.sql.parser.syntax import Constant, Expression, FunctionCall, TypeName, WindowDefinition
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Constant, Expression, FunctionCall, TypeName, WindowDefinition
 from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS, SYMBOLS, TYPE_FUNCTION_NAMES
 from frontend.sql.parser.types import TypeParser
 
@@ -55,7 +55,7 @@ class FunctionParser(TypeParser):
             and not (result.star or result.distinct or result.variadic)
         ):
             for argument in result.arguments:
-                if isinstance(argument, syntax.NamedArgument):
+                if isinstance(argument, ast.NamedArgument):
                     raise SqlError("42601", "type modifier cannot have parameter name", position=argument.position)
             if result.order_by:
                 raise SqlError("42601", "type modifier cannot have ORDER BY", position=position)
@@ -93,7 +93,7 @@ class FunctionParser(TypeParser):
             position = self.position
             name = self.type_function_name()
             self.advance()
-            return syntax.NamedArgument(name, self.expression(), position=position)
+            return ast.NamedArgument(name, self.expression(), position=position)
         return self.expression()
 
     def call_suffix(self, result: FunctionCall) -> FunctionCall:
@@ -124,11 +124,11 @@ class FunctionParser(TypeParser):
                 result.over = WindowDefinition(self.name(), position=position)
         return result
 
-    def order_by(self) -> list[syntax.SortItem]:
+    def order_by(self) -> list[ast.SortItem]:
         self.expect("order", "by")
         return self.sort_items()
 
-    def sort_items(self) -> list[syntax.SortItem]:
+    def sort_items(self) -> list[ast.SortItem]:
         result = [self.sort_item()]
         while self.accept(","):
             result.append(self.sort_item())
@@ -156,9 +156,9 @@ class FunctionParser(TypeParser):
             place += 1
         return self.types[place] == ")" or self.types[place + 1] in AFTER_ORDINAL
 
-    def sort_item(self) -> syntax.SortItem:
+    def sort_item(self) -> ast.SortItem:
         position = self.position
-        item = syntax.SortItem(self.expression_or_ordinal(), position=position)
+        item = ast.SortItem(self.expression_or_ordinal(), position=position)
         if self.type == "using":
             self.advance()
             if self.type == "operator":
@@ -168,7 +168,7 @@ class FunctionParser(TypeParser):
             else:
                 if self.type not in SYMBOLS:
                     raise self.error()
-                item.using = syntax.OperatorName(self.values[self.index], position=self.position)
+                item.using = ast.OperatorName(self.values[self.index], position=self.position)
                 self.advance()
         elif self.type == "asc" or self.type == "desc":
             item.descending = self.type == "desc"
@@ -204,7 +204,7 @@ class FunctionParser(TypeParser):
         self.expect(")")
         return window
 
-    def frame(self) -> syntax.Frame:
+    def frame(self) -> ast.Frame:
         position = self.position
         mode: Literal["rows", "range", "groups"] = (
             "rows" if self.type == "rows" else "range" if self.type == "range" else "groups"
@@ -214,11 +214,11 @@ class FunctionParser(TypeParser):
             start_position = self.position
             start = self.frame_bound()
             self.expect("and")
-            end: syntax.FrameBound | None = self.frame_bound()
+            end: ast.FrameBound | None = self.frame_bound()
         else:
             start_position = self.position
             start, end = self.frame_bound(), None
-        frame = syntax.Frame(mode, start, end, position=position)
+        frame = ast.Frame(mode, start, end, position=position)
         self.check_frame(start, end, start_position)
         if self.accept("exclude"):
             if self.accept("current", "row"):
@@ -233,7 +233,7 @@ class FunctionParser(TypeParser):
                 self.expect("no", "others")
         return frame
 
-    def check_frame(self, start: syntax.FrameBound, end: syntax.FrameBound | None, position: int) -> None:
+    def check_frame(self, start: ast.FrameBound, end: ast.FrameBound | None, position: int) -> None:
         """Raise 42P20 if the bounds do not form a valid window frame."""
 
         def wrong(message: str, where: int) -> SqlError:
@@ -252,20 +252,20 @@ class FunctionParser(TypeParser):
         if start.kind == "offset following" and end.kind in ("offset preceding", "current row"):
             raise wrong("frame starting from following row cannot have preceding rows", end.position)
 
-    def frame_bound(self) -> syntax.FrameBound:
+    def frame_bound(self) -> ast.FrameBound:
         position = self.position
         if self.type == "unbounded" and self.ahead() in ("preceding", "following"):
             preceding = self.ahead() == "preceding"
             self.advance()
             self.advance()
-            return syntax.FrameBound("unbounded preceding" if preceding else "unbounded following", position=position)
+            return ast.FrameBound("unbounded preceding" if preceding else "unbounded following", position=position)
         if self.type == "current" and self.ahead() == "row":
             self.advance()
             self.advance()
-            return syntax.FrameBound("current row", position=position)
+            return ast.FrameBound("current row", position=position)
         offset = self.expression()
         preceding = self.one_of("preceding", "following") == "preceding"
-        return syntax.FrameBound("offset preceding" if preceding else "offset following", offset, position=position)
+        return ast.FrameBound("offset preceding" if preceding else "offset following", offset, position=position)
 
     # --------------------------------------------------------------------------------------------- special functions
 
@@ -281,16 +281,16 @@ class FunctionParser(TypeParser):
     def case(self, position: int) -> Expression:
         self.expect("case")
         operand = None if self.type == "when" else self.expression()
-        whens: list[syntax.When] = []
+        whens: list[ast.When] = []
         while self.type == "when" or not whens:
             start = self.position
             self.expect("when")
             condition = self.expression()
             self.expect("then")
-            whens.append(syntax.When(condition, self.expression(), position=start))
+            whens.append(ast.When(condition, self.expression(), position=start))
         default = self.expression() if self.accept("else") else None
         self.expect("end")
-        return syntax.Case(operand, whens, default, position=position)
+        return ast.Case(operand, whens, default, position=position)
 
     def cast(self, position: int) -> Expression:
         self.expect("cast", "(")
@@ -298,16 +298,16 @@ class FunctionParser(TypeParser):
         self.expect("as")
         name = self.type_name()
         self.expect(")")
-        return syntax.Cast(operand, name, position=position)
+        return ast.Cast(operand, name, position=position)
 
     def exists(self, position: int) -> Expression:
         self.expect("exists")
-        return syntax.SubqueryExpression("exists", self.query_in_parentheses(), position=position)
+        return ast.SubqueryExpression("exists", self.query_in_parentheses(), position=position)
 
     def array(self, position: int) -> Expression:
         self.expect("array")
         if self.type == "(":
-            return syntax.SubqueryExpression("array", self.query_in_parentheses(), position=position)
+            return ast.SubqueryExpression("array", self.query_in_parentheses(), position=position)
         return self.array_elements(position)
 
     def array_elements(self, position: int) -> Expression:
@@ -320,19 +320,19 @@ class FunctionParser(TypeParser):
         elif self.type != "]":
             elements = self.expressions()
         self.expect("]")
-        return syntax.ArrayConstructor(elements, position=position)
+        return ast.ArrayConstructor(elements, position=position)
 
     def grouping(self, position: int) -> Expression:
         self.expect("grouping", "(")
         arguments = self.expressions()
         self.expect(")")
-        return syntax.Grouping(arguments, position=position)
+        return ast.Grouping(arguments, position=position)
 
     def coalesce(self, position: int) -> Expression:
         self.expect("coalesce", "(")
         arguments = self.expressions()
         self.expect(")")
-        return syntax.Coalesce(arguments, position=position)
+        return ast.Coalesce(arguments, position=position)
 
     def greatest_least(self, position: int) -> Expression:
         kind: Literal["greatest", "least"] = "greatest" if self.type == "greatest" else "least"
@@ -340,7 +340,7 @@ class FunctionParser(TypeParser):
         self.expect("(")
         arguments = self.expressions()
         self.expect(")")
-        return syntax.MinMax(kind, arguments, position=position)
+        return ast.MinMax(kind, arguments, position=position)
 
     def nullif(self, position: int) -> Expression:
         self.expect("nullif", "(")
@@ -348,7 +348,7 @@ class FunctionParser(TypeParser):
         self.expect(",")
         right = self.expression()
         self.expect(")")
-        return syntax.NullIf(left, right, position=position)
+        return ast.NullIf(left, right, position=position)
 
     def extract(self, position: int) -> Expression:
         self.expect("extract", "(")
@@ -430,7 +430,7 @@ class FunctionParser(TypeParser):
                 # FOR without FROM starts at 1. The cast selects the integer overload for bit strings and unknown
                 # literals.
                 integer = TypeName(["pg_catalog", "int4"])
-                arguments = [first, Constant("integer", "1"), syntax.Cast(length, integer)]
+                arguments = [first, Constant("integer", "1"), ast.Cast(length, integer)]
             form = "substring"
         else:
             return self.rest_of_plain_call("substring", first, position)

@@ -6,9 +6,9 @@ They have special clauses inside their parentheses, so they cannot be parsed as 
 from __future__ import annotations
 
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Expression, FunctionCall
 from frontend.sql.parser.functions import FunctionParser
-from frontend.sql.parser.syntax import Expression, FunctionCall
 
 JSON_CONSTRUCTORS = frozenset(("json_object", "json_array", "json_objectagg", "json_arrayagg"))
 
@@ -34,9 +34,9 @@ class JsonParser(FunctionParser):
                     arguments.append(self.argument())
                 self.expect(")")
                 return FunctionCall(["pg_catalog", kind], arguments, position=position)
-            result = syntax.JsonConstructor(kind, self.json_members(key), position=position)
+            result = ast.JsonConstructor(kind, self.json_members(key), position=position)
         else:
-            result = syntax.JsonConstructor(kind, position=position)
+            result = ast.JsonConstructor(kind, position=position)
             if kind == "json_objectagg":
                 result.arguments = self.json_member(self.expression())
             elif kind == "json_arrayagg":
@@ -82,7 +82,7 @@ class JsonParser(FunctionParser):
     def json_value(self) -> Expression:
         value = self.expression()
         position = self.position
-        return syntax.JsonFormat(value, position=position) if self.json_format() else value
+        return ast.JsonFormat(value, position=position) if self.json_format() else value
 
     def json_format(self) -> bool:
         """Consume an optional `FORMAT JSON [ENCODING UTF8]` and return whether it was present.
@@ -106,7 +106,7 @@ class JsonParser(FunctionParser):
                 )
         return True
 
-    def json_nulls(self, node: syntax.JsonConstructor) -> bool:
+    def json_nulls(self, node: ast.JsonConstructor) -> bool:
         """Parse an optional `{NULL | ABSENT} ON NULL` and return whether NULLs are omitted.
 
         By default, arrays omit NULLs and objects keep them.

@@ -9,8 +9,7 @@ from __future__ import annotations
 from typing import Literal
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.parser import syntax
-from frontend.sql.parser import syntax_commands as commands
+from frontend.sql.parser import ast
 from frontend.sql.parser.alter import AlterParser
 from frontend.sql.parser.tables import RELATION_KINDS
 from frontend.sql.parser.token_stream import COLUMN_NAMES, TYPE_FUNCTION_NAMES
@@ -95,7 +94,7 @@ class ObjectParser(AlterParser):
 
     # -------------------------------------------------------------------------------------------------------- CREATE
 
-    def create(self) -> syntax.Statement:
+    def create(self) -> ast.Statement:
         position = self.position
         self.expect("create")
         replace = False
@@ -143,49 +142,49 @@ class ObjectParser(AlterParser):
             raise self.error()
         return refused
 
-    def create_policy(self, position: int) -> syntax.Statement:
+    def create_policy(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def alter_policy(self, position: int) -> syntax.Statement:
+    def alter_policy(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def create_publication(self, position: int) -> syntax.Statement:
+    def create_publication(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def alter_publication(self, position: int) -> syntax.Statement:
+    def alter_publication(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def create_type(self, position: int) -> syntax.Statement:
+    def create_type(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def alter_type(self, position: int) -> syntax.Statement:
+    def alter_type(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def create_domain(self, position: int) -> syntax.Statement:
+    def create_domain(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def alter_domain(self, position: int) -> syntax.Statement:
+    def alter_domain(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def create_extension(self, position: int) -> syntax.Statement:
+    def create_extension(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def alter_extension(self, position: int) -> syntax.Statement:
+    def alter_extension(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def create_role(self, position: int) -> syntax.Statement:
+    def create_role(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def create_database(self, position: int) -> syntax.Statement:
+    def create_database(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def alter_database(self, position: int) -> syntax.Statement:
+    def alter_database(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def drop_database(self, position: int) -> syntax.Statement:
+    def drop_database(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def unsupported_statement(self, verb: str, position: int) -> commands.UnsupportedStatement | None:
+    def unsupported_statement(self, verb: str, position: int) -> ast.UnsupportedStatement | None:
         """Skip the statement and return an `UnsupportedStatement` if it is one of `UNSUPPORTED_KINDS`.
 
         Return None if the current token starts none of them. Raise a syntax error if only the first keywords of one
@@ -198,7 +197,7 @@ class ObjectParser(AlterParser):
             furthest = max(furthest, self.words_matching(words))
             if all(self.ahead(offset) == word for offset, word in enumerate(words)):
                 self.skip_statement()
-                return commands.UnsupportedStatement(f"{verb} {' '.join(words).upper()}", position=position)
+                return ast.UnsupportedStatement(f"{verb} {' '.join(words).upper()}", position=position)
         if furthest:
             raise self.error(self.index + furthest)
         return None
@@ -213,7 +212,7 @@ class ObjectParser(AlterParser):
                 depth -= 1
             self.advance()
 
-    def create_view(self, position: int, replace: bool, persistence: commands.Persistence) -> commands.CreateView:
+    def create_view(self, position: int, replace: bool, persistence: ast.Persistence) -> ast.CreateView:
         recursive = self.accept("recursive")
         self.expect("view")
         relation = self.relation()
@@ -225,7 +224,7 @@ class ObjectParser(AlterParser):
             options = self.relation_options()
         self.expect("as")
         query = self.query()
-        result = commands.CreateView(relation, query, columns, replace, recursive, persistence, position=position)
+        result = ast.CreateView(relation, query, columns, replace, recursive, persistence, position=position)
         result.options = options
         if self.accept("with"):
             result.check_option = "local" if self.accept("local") else "cascaded"
@@ -237,7 +236,7 @@ class ObjectParser(AlterParser):
                 raise SqlError("0A000", "WITH CHECK OPTION not supported on recursive views", position=start)
         return result
 
-    def create_materialized_view(self, position: int) -> commands.CreateMaterializedView:
+    def create_materialized_view(self, position: int) -> ast.CreateMaterializedView:
         self.expect("materialized", "view")
         if_not_exists = self.if_not_exists()
         relation = self.relation()
@@ -249,14 +248,14 @@ class ObjectParser(AlterParser):
             self.name()
         self.expect("as")
         query = self.query()
-        return commands.CreateMaterializedView(
+        return ast.CreateMaterializedView(
             relation, query, columns, if_not_exists, options, self.with_data(), position=position
         )
 
-    def create_schema(self, position: int) -> commands.CreateSchema:
+    def create_schema(self, position: int) -> ast.CreateSchema:
         self.expect("schema")
         if_not_exists = self.if_not_exists()
-        result = commands.CreateSchema(None, if_not_exists=if_not_exists, position=position)
+        result = ast.CreateSchema(None, if_not_exists=if_not_exists, position=position)
         if self.accept("authorization"):
             result.authorization = self.role()
         else:
@@ -277,19 +276,19 @@ class ObjectParser(AlterParser):
                 result.elements.append(self.create())
         return result
 
-    def grant(self) -> syntax.Statement:
+    def grant(self) -> ast.Statement:
         raise NotImplementedError
 
-    def refresh(self) -> commands.RefreshMaterializedView:
+    def refresh(self) -> ast.RefreshMaterializedView:
         position = self.position
         self.expect("refresh", "materialized", "view")
         concurrently = self.accept("concurrently")
         relation = self.relation()
-        return commands.RefreshMaterializedView(relation, concurrently, self.with_data(), position=position)
+        return ast.RefreshMaterializedView(relation, concurrently, self.with_data(), position=position)
 
     # --------------------------------------------------------------------------------------------------------- ALTER
 
-    def alter(self) -> syntax.Statement:
+    def alter(self) -> ast.Statement:
         position = self.position
         self.expect("alter")
         kind = self.type
@@ -319,21 +318,21 @@ class ObjectParser(AlterParser):
             raise self.error()
         return refused
 
-    def set_or_reset(self) -> commands.Set | commands.Reset:
+    def set_or_reset(self) -> ast.Set | ast.Reset:
         raise NotImplementedError
 
-    def alter_named(self, kind: str, names: list[str], position: int) -> syntax.Statement:
+    def alter_named(self, kind: str, names: list[str], position: int) -> ast.Statement:
         """Parse `RENAME TO name` or `OWNER TO role` for the object `names`."""
         if self.accept("rename"):
             self.expect("to")
-            return commands.Rename(kind, self.name(), names=names, position=position)
+            return ast.Rename(kind, self.name(), names=names, position=position)
         self.expect("owner", "to")
-        return commands.SetOwner(kind, names, self.role(), position=position)
+        return ast.SetOwner(kind, names, self.role(), position=position)
 
-    def alter_default_privileges(self, position: int) -> syntax.Statement:
+    def alter_default_privileges(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
-    def alter_role(self, position: int) -> syntax.Statement:
+    def alter_role(self, position: int) -> ast.Statement:
         raise NotImplementedError
 
     # ---------------------------------------------------------------------------------------------------------- DROP
@@ -359,23 +358,23 @@ class ObjectParser(AlterParser):
             count += 1
         return count
 
-    def drop(self) -> syntax.Statement:
+    def drop(self) -> ast.Statement:
         position = self.position
         self.expect("drop")
         if self.type == "owned":
             self.expect("owned", "by")
             roles = self.roles()
-            return commands.DropOwned(roles, self.cascade(), position=position)
+            return ast.DropOwned(roles, self.cascade(), position=position)
         if self.type in ("role", "user", "group") and not (self.type == "user" and self.ahead() == "mapping"):
             self.advance()
             if_exists = self.if_exists()
-            return commands.DropRole(self.roles(), if_exists, position=position)
+            return ast.DropRole(self.roles(), if_exists, position=position)
         if self.type == "database":
             return self.drop_database(position)
         if self.type in FUNCTION_KINDS:
             kind = self.type
             self.advance()
-            result = commands.Drop(kind, position=position)
+            result = ast.Drop(kind, position=position)
             result.if_exists = self.if_exists()
             result.functions = [self.function_signature(aggregate=kind == "aggregate")]
             while self.accept(","):
@@ -383,7 +382,7 @@ class ObjectParser(AlterParser):
             result.cascade = self.cascade()
             return result
         if self.type in ("type", "domain"):
-            result = commands.Drop(self.type, position=position)
+            result = ast.Drop(self.type, position=position)
             self.advance()
             result.if_exists = self.if_exists()
             result.objects = [self.type_name().names]
@@ -392,7 +391,7 @@ class ObjectParser(AlterParser):
             result.cascade = self.cascade()
             return result
         if self.type in ON_RELATION:
-            result = commands.Drop(self.type, position=position)
+            result = ast.Drop(self.type, position=position)
             self.advance()
             result.if_exists = self.if_exists()
             name = self.name()
@@ -402,14 +401,14 @@ class ObjectParser(AlterParser):
             return result
         simple = self.words(SIMPLE_DROPS, strict=False)
         if simple is not None:
-            result = commands.Drop(simple, position=position)
+            result = ast.Drop(simple, position=position)
             result.if_exists = self.if_exists()
             result.objects = [[name] for name in self.names()]
             result.cascade = self.cascade()
             return result
         qualified = self.words(QUALIFIED_DROPS, strict=False)
         if qualified is not None:
-            result = commands.Drop(qualified, position=position)
+            result = ast.Drop(qualified, position=position)
             if qualified == "index":
                 result.concurrently = self.accept("concurrently")
             result.if_exists = self.if_exists()
@@ -422,14 +421,14 @@ class ObjectParser(AlterParser):
             raise self.error()
         return refused
 
-    def function_signature(self, *, aggregate: bool = False) -> commands.FunctionSignature:
+    def function_signature(self, *, aggregate: bool = False) -> ast.FunctionSignature:
         """Parse `name [([mode] [name] type, ...)]`. An aggregate without arguments is written `name(*)`."""
         position = self.position
         named_as_function = self.type in TYPE_FUNCTION_NAMES or self.ahead() == "."
         names = self.qualified_name() if self.type in COLUMN_NAMES else [self.type_function_name()]
         if self.type == "(" and not named_as_function:
             raise self.error()
-        result = commands.FunctionSignature(names, position=position)
+        result = ast.FunctionSignature(names, position=position)
         if not aggregate and self.type != "(":
             return result
         self.expect("(")
@@ -446,7 +445,7 @@ class ObjectParser(AlterParser):
         self.expect(")")
         return result
 
-    def function_argument(self) -> syntax.TypeName | None:
+    def function_argument(self) -> ast.TypeName | None:
         """Parse `[mode] [name] type`. Return None for an OUT argument, which is not part of the signature."""
         mode = self.type if self.type in ("in", "out", "inout", "variadic") else ""
         if mode:
@@ -472,10 +471,10 @@ class ObjectParser(AlterParser):
 
     # ------------------------------------------------------------------------------------------------------- COMMENT
 
-    def comment(self) -> commands.Comment:
+    def comment(self) -> ast.Comment:
         position = self.position
         self.expect("comment", "on")
-        result = commands.Comment("", [], None, position=position)
+        result = ast.Comment("", [], None, position=position)
         kind = self.type
         if kind in FUNCTION_KINDS:
             self.advance()
@@ -522,20 +521,20 @@ class ObjectParser(AlterParser):
             result.text = self.string()
         return result
 
-    def security_label(self) -> commands.UnsupportedStatement:
+    def security_label(self) -> ast.UnsupportedStatement:
         position = self.position
         self.expect("security", "label")
         self.skip_statement()
-        return commands.UnsupportedStatement("SECURITY LABEL", position=position)
+        return ast.UnsupportedStatement("SECURITY LABEL", position=position)
 
     # --------------------------------------------------------------------------------------------- transaction modes
 
-    def transaction_modes(self) -> commands.TransactionModes | None:
+    def transaction_modes(self) -> ast.TransactionModes | None:
         """Parse transaction modes, optionally separated by commas. Return None if there are none."""
-        result: commands.TransactionModes | None = None
+        result: ast.TransactionModes | None = None
         while True:
             position = self.position
-            mode = commands.TransactionModes(position=position)
+            mode = ast.TransactionModes(position=position)
             if self.accept("isolation"):
                 self.expect("level")
                 mode.isolation = self.isolation_level()

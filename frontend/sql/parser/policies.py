@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax
-from frontend.sql.parser import syntax_commands as commands
+from frontend.sql.parser import ast
 from frontend.sql.parser.databases import DatabaseParser
 
 COMMANDS = ("all", "select", "insert", "update", "delete")
@@ -17,12 +16,12 @@ class PolicyParser(DatabaseParser):
 
     __slots__ = ()
 
-    def create_policy(self, position: int) -> syntax.Statement:
+    def create_policy(self, position: int) -> ast.Statement:
         """Parse CREATE POLICY, starting at the keyword POLICY."""
         self.expect("policy")
         name = self.name()
         self.expect("on")
-        result = commands.CreatePolicy(name, self.relation(), position=position)
+        result = ast.CreatePolicy(name, self.relation(), position=position)
         if self.accept("as"):
             start, word = self.position, self.name()
             if word not in ("permissive", "restrictive"):
@@ -41,7 +40,7 @@ class PolicyParser(DatabaseParser):
         result.using, result.check = self.policy_expressions()
         return result
 
-    def alter_policy(self, position: int) -> syntax.Statement:
+    def alter_policy(self, position: int) -> ast.Statement:
         """Parse ALTER POLICY, starting at the keyword POLICY."""
         self.expect("policy")
         if_exists = self.if_exists()
@@ -50,16 +49,16 @@ class PolicyParser(DatabaseParser):
         relation = self.relation()
         if if_exists or self.type == "rename":
             self.expect("rename", "to")
-            return commands.Rename("policy", self.name(), relation, object=name, if_exists=if_exists, position=position)
-        result = commands.AlterPolicy(name, relation, position=position)
+            return ast.Rename("policy", self.name(), relation, object=name, if_exists=if_exists, position=position)
+        result = ast.AlterPolicy(name, relation, position=position)
         if self.accept("to"):
             result.roles = self.roles()
         result.using, result.check = self.policy_expressions()
         return result
 
-    def policy_expressions(self) -> tuple[syntax.Expression | None, syntax.Expression | None]:
+    def policy_expressions(self) -> tuple[ast.Expression | None, ast.Expression | None]:
         """Parse `[USING (...)] [WITH CHECK (...)]` and return (using, check), with None for an absent clause."""
-        found: list[syntax.Expression | None] = []
+        found: list[ast.Expression | None] = []
         for words in (("using",), ("with", "check")):
             expression = None
             if self.accept(*words):

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax
-from frontend.sql.parser import syntax_commands as commands
+from frontend.sql.parser import ast
 from frontend.sql.parser.policies import PolicyParser
 
 
@@ -20,7 +19,7 @@ class _Item(NamedTuple):
     """
 
     kind: str
-    table: commands.PublicationTable | None
+    table: ast.PublicationTable | None
     plain: bool
     position: int
 
@@ -30,10 +29,10 @@ class PublicationParser(PolicyParser):
 
     __slots__ = ()
 
-    def create_publication(self, position: int) -> syntax.Statement:
+    def create_publication(self, position: int) -> ast.Statement:
         """Parse CREATE PUBLICATION, starting at the keyword PUBLICATION."""
         self.expect("publication")
-        result = commands.CreatePublication(self.name(), position=position)
+        result = ast.CreatePublication(self.name(), position=position)
         items = []
         if self.accept("for"):
             if self.accept("all"):
@@ -46,7 +45,7 @@ class PublicationParser(PolicyParser):
         result.tables, result.schemas = _by_kind(items)
         return result
 
-    def alter_publication(self, position: int) -> syntax.Statement:
+    def alter_publication(self, position: int) -> ast.Statement:
         """Parse ALTER PUBLICATION, starting at the keyword PUBLICATION."""
         self.expect("publication")
         name = self.name()
@@ -54,8 +53,8 @@ class PublicationParser(PolicyParser):
             return self.alter_named("publication", [name], position)
         if self.type == "set" and self.ahead() == "(":
             self.advance()
-            return commands.AlterPublication(name, "options", options=self.definition(), position=position)
-        result = commands.AlterPublication(name, position=position)
+            return ast.AlterPublication(name, "options", options=self.definition(), position=position)
+        result = ast.AlterPublication(name, position=position)
         match self.one_of("add", "set", "drop"):
             case "add":
                 result.action = "add"
@@ -86,10 +85,10 @@ class PublicationParser(PolicyParser):
         if kind != "table" and self.accept("current_schema"):
             return _Item(kind, None, False, position)
         if kind == "schema":
-            relation = syntax.RelationName(self.name())
-            return _Item(kind, commands.PublicationTable(relation, position=position), True, position)
+            relation = ast.RelationName(self.name())
+            return _Item(kind, ast.PublicationTable(relation, position=position), True, position)
         start = self.index
-        table = commands.PublicationTable(self.table_item_bare().relation, position=position)
+        table = ast.PublicationTable(self.table_item_bare().relation, position=position)
         plain = self.index == start + 1
         if self.type == "(":
             table.columns = self.names_in_parentheses()
@@ -100,12 +99,12 @@ class PublicationParser(PolicyParser):
         return _Item(kind, table, plain, position)
 
 
-def _by_kind(items: list[_Item]) -> tuple[list[commands.PublicationTable], list[str | None]]:
+def _by_kind(items: list[_Item]) -> tuple[list[ast.PublicationTable], list[str | None]]:
     """Split a publication's object list into (tables, schemas), where None is the current schema.
 
     Raise 42601 if an element has no kind or is not valid for its kind.
     """
-    tables: list[commands.PublicationTable] = []
+    tables: list[ast.PublicationTable] = []
     schemas: list[str | None] = []
     kind = ""
     for item in items:

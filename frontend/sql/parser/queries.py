@@ -10,12 +10,12 @@ from __future__ import annotations
 from typing import Literal, TypeVar
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import ColumnReference, Expression, FromItem, Select, Target
 from frontend.sql.parser.expressions import CALLS, PRECEDENCE, QUERY_START, SQL_VALUES, ExpressionParser
-from frontend.sql.parser.syntax import ColumnReference, Expression, FromItem, Select, Target
 from frontend.sql.parser.token_stream import BARE, COLUMN_NAMES, LABELS, TYPE_FUNCTION_NAMES
 
-AnyStatement = TypeVar("AnyStatement", bound=syntax.Statement)
+AnyStatement = TypeVar("AnyStatement", bound=ast.Statement)
 
 JOIN_START = frozenset(("join", "cross", "left", "right", "full", "inner", "natural"))
 # Tokens that can follow a select list item. Before them, `and`, `is` etc. are column aliases and not operators, as in
@@ -36,7 +36,7 @@ class QueryParser(ExpressionParser):
         """Parse a query, with or without enclosing parentheses (`SelectStmt` in gram.y)."""
         return self.query_body(self.with_clause() if self.type == "with" else None)
 
-    def query_body(self, with_: syntax.With | None) -> Select:
+    def query_body(self, with_: ast.With | None) -> Select:
         """Parse the rest of a query after its optional WITH clause, and attach `with_` to it."""
         result = self.set_operations(0)
         if with_ is not None:
@@ -116,7 +116,7 @@ class QueryParser(ExpressionParser):
     # under its first token, since backtracking can parse it twice. `whole_query` then checks that there is only one
     # clause and that it belongs to the top-level query.
 
-    def as_of(self) -> syntax.AsOf:
+    def as_of(self) -> ast.AsOf:
         position = self.position
         self.expect("as", "of")
         kind: Literal["time", "position"] = "position"
@@ -125,9 +125,9 @@ class QueryParser(ExpressionParser):
             kind = "time"
         else:
             self.expect("position")
-        return syntax.AsOf(kind, self.expression(), position=position)
+        return ast.AsOf(kind, self.expression(), position=position)
 
-    def whole_query(self, statement: AnyStatement, start: int) -> AnyStatement | syntax.AsOfQuery:
+    def whole_query(self, statement: AnyStatement, start: int) -> AnyStatement | ast.AsOfQuery:
         """Wrap a top-level statement in an `AsOfQuery` if it ends with AS OF; otherwise return it unchanged.
 
         Args:
@@ -147,9 +147,9 @@ class QueryParser(ExpressionParser):
         begin, end = self.starts[first], self.ends[behind - 1]
         rest = self.text[end : self.ends[self.index - 1]]
         source = self.text[self.starts[start] : begin] + " " * (end - begin) + rest
-        return syntax.AsOfQuery(statement, clause, source.rstrip(), position=statement.position)
+        return ast.AsOfQuery(statement, clause, source.rstrip(), position=statement.position)
 
-    def reading_statement(self) -> syntax.Statement:
+    def reading_statement(self) -> ast.Statement:
         """Parse a top-level query or DML statement. A query can end with AS OF."""
         start = self.index
         return self.whole_query(self.row_statement(), start)
@@ -189,7 +189,7 @@ class QueryParser(ExpressionParser):
                 self.expect("fetch")
                 self.one_of("first", "next")
                 if self.type in ("row", "rows"):
-                    limit = syntax.Constant("integer", "1", position=0)
+                    limit = ast.Constant("integer", "1", position=0)
                 else:
                     limit = self.fetch_count()
                 self.one_of("row", "rows")
@@ -224,10 +224,10 @@ class QueryParser(ExpressionParser):
             self.advance()
             if self.type not in ("INTEGER", "DECIMAL"):
                 raise self.error()
-            return syntax.Operator(sign, None, self.primary(), position=position)
+            return ast.Operator(sign, None, self.primary(), position=position)
         return self.primary()
 
-    def locking(self) -> syntax.Locking:
+    def locking(self) -> ast.Locking:
         position = self.position
         self.expect("for")
         strength: Literal["update", "no key update", "share", "key share"]
@@ -241,7 +241,7 @@ class QueryParser(ExpressionParser):
         else:
             self.expect("key", "share")
             strength = "key share"
-        result = syntax.Locking(strength, position=position)
+        result = ast.Locking(strength, position=position)
         if self.accept("of"):
             result.relations = self.relations()
         if self.accept("nowait"):
@@ -318,12 +318,12 @@ class QueryParser(ExpressionParser):
                 result.windows.append(self.window_definition())
         return result
 
-    def into_table(self) -> syntax.IntoTable:
+    def into_table(self) -> ast.IntoTable:
         position = self.position
         self.expect("into")
         persistence, _ = self.persistence(for_into=True)
         self.accept("table")
-        return syntax.IntoTable(self.relation(), persistence, position=position)
+        return ast.IntoTable(self.relation(), persistence, position=position)
 
     def persistence(self, *, for_into: bool = False) -> tuple[Literal["permanent", "temporary", "unlogged"], bool]:
         """Parse an optional `[LOCAL | GLOBAL] TEMP[ORARY]` or `UNLOGGED`.
@@ -342,7 +342,7 @@ class QueryParser(ExpressionParser):
             return "unlogged", True
         return "permanent", False
 
-    def window_definition(self) -> syntax.WindowDefinition:
+    def window_definition(self) -> ast.WindowDefinition:
         name = self.name()
         self.expect("as")
         window = self.window_specification()
@@ -359,19 +359,19 @@ class QueryParser(ExpressionParser):
         position = self.position
         if self.type == "(" and self.ahead() == ")":
             self.expect("(", ")")
-            return syntax.GroupingSet("empty", position=position)
+            return ast.GroupingSet("empty", position=position)
         if self.type in ("rollup", "cube") and self.ahead() == "(":
             kind: Literal["rollup", "cube"] = "rollup" if self.type == "rollup" else "cube"
             self.advance()
             self.expect("(")
             items = self.expressions()
             self.expect(")")
-            return syntax.GroupingSet(kind, items, position=position)
+            return ast.GroupingSet(kind, items, position=position)
         if self.type == "grouping" and self.ahead() == "sets":
             self.expect("grouping", "sets", "(")
             items = self.grouping_items()
             self.expect(")")
-            return syntax.GroupingSet("sets", items, position=position)
+            return ast.GroupingSet("sets", items, position=position)
         return self.expression_or_ordinal()
 
     def targets(self) -> list[Target]:
@@ -429,8 +429,8 @@ class QueryParser(ExpressionParser):
         self.move(word)
         return Target(expression, self.label(), position=self.starts[start] + 1)
 
-    def with_clause(self) -> syntax.With:
-        result = syntax.With([], position=self.position)
+    def with_clause(self) -> ast.With:
+        result = ast.With([], position=self.position)
         self.expect("with")
         if self.type == "recursive" and self.ahead() not in ("as", "("):
             self.advance()
@@ -440,7 +440,7 @@ class QueryParser(ExpressionParser):
             result.tables.append(self.common_table())
         return result
 
-    def common_table(self) -> syntax.CommonTable:
+    def common_table(self) -> ast.CommonTable:
         position = self.position
         name = self.name()
         columns = self.names_in_parentheses() if self.type == "(" else []
@@ -458,16 +458,16 @@ class QueryParser(ExpressionParser):
             raise unsupported("SEARCH clause", position=self.position)
         if self.type == "cycle":
             raise unsupported("CYCLE clause", position=self.position)
-        return syntax.CommonTable(name, columns, query, materialized, position=position)
+        return ast.CommonTable(name, columns, query, materialized, position=position)
 
-    def row_statement(self) -> syntax.Statement:
+    def row_statement(self) -> ast.Statement:
         """Parse a query or DML statement with its optional WITH clause (`PreparableStmt` in gram.y)."""
         kind = self.type
         if kind == "with":
             with_ = self.with_clause()
             if self.type in ("insert", "update", "delete", "merge"):
                 statement = self.row_statement()
-                assert isinstance(statement, syntax.Insert | syntax.Update | syntax.Delete | syntax.Merge)
+                assert isinstance(statement, ast.Insert | ast.Update | ast.Delete | ast.Merge)
                 statement.with_ = with_
                 return statement
             return self.query_body(with_)
@@ -503,7 +503,7 @@ class QueryParser(ExpressionParser):
         position = self.position
         if self.accept("cross"):
             self.expect("join")
-            return syntax.JoinItem("inner", left, self.from_primary(), position=position)
+            return ast.JoinItem("inner", left, self.from_primary(), position=position)
         natural = self.accept("natural")
         kind: Literal["inner", "left", "right", "full"] = "inner"
         if self.type in ("left", "right", "full"):
@@ -514,7 +514,7 @@ class QueryParser(ExpressionParser):
             self.accept("inner")
         self.expect("join")
         right = self.from_primary()
-        result = syntax.JoinItem(kind, left, right, natural, position=position)
+        result = ast.JoinItem(kind, left, right, natural, position=position)
         if natural:
             return result
         while self.type in JOIN_START:
@@ -566,7 +566,7 @@ class QueryParser(ExpressionParser):
             return self.subquery_item(position, lateral=False)
         self.expect("(")
         item = self.from_item()
-        if not isinstance(item, syntax.JoinItem):
+        if not isinstance(item, ast.JoinItem):
             raise self.error()
         self.expect(")")
         if item.alias is None:
@@ -585,22 +585,22 @@ class QueryParser(ExpressionParser):
 
     def subquery_item(self, position: int, *, lateral: bool) -> FromItem:
         query = self.query_in_parentheses()
-        return syntax.SubqueryItem(query, self.alias(), lateral, position=position)
+        return ast.SubqueryItem(query, self.alias(), lateral, position=position)
 
-    def alias(self) -> syntax.Alias | None:
+    def alias(self) -> ast.Alias | None:
         """Parse `[AS] name [(columns)]`. Return None if there is no alias."""
         position = self.position
         if self.type == "as" and self.at_as_of():
             return None
         if self.accept("as") or self.type in COLUMN_NAMES:
-            result = syntax.Alias(self.name(), position=position)
+            result = ast.Alias(self.name(), position=position)
         else:
             return None
         if self.type == "(":
             result.columns = self.names_in_parentheses()
         return result
 
-    def table_item_bare(self) -> syntax.TableItem:
+    def table_item_bare(self) -> ast.TableItem:
         """Parse `name [*]`, `ONLY name` or `ONLY (name)`, without an alias (`relation_expr` in gram.y)."""
         position = self.position
         if self.accept("only"):
@@ -609,13 +609,13 @@ class QueryParser(ExpressionParser):
                 self.expect(")")
             else:
                 relation = self.relation()
-            return syntax.TableItem(relation, only=True, position=position)
+            return ast.TableItem(relation, only=True, position=position)
         relation = self.relation()
         if self.type == "*":
             self.advance()
-        return syntax.TableItem(relation, position=position)
+        return ast.TableItem(relation, position=position)
 
-    def table_item(self) -> syntax.TableItem:
+    def table_item(self) -> ast.TableItem:
         result = self.table_item_bare()
         if self.type == "tablesample":
             result.sample = self.table_sample()
@@ -625,7 +625,7 @@ class QueryParser(ExpressionParser):
                 result.sample = self.table_sample()
         return result
 
-    def table_sample(self) -> syntax.TableSample:
+    def table_sample(self) -> ast.TableSample:
         position = self.position
         self.expect("tablesample")
         if self.type in COLUMN_NAMES and self.type not in TYPE_FUNCTION_NAMES and self.ahead() != ".":
@@ -639,15 +639,15 @@ class QueryParser(ExpressionParser):
             self.expect("(")
             repeatable = self.expression()
             self.expect(")")
-        return syntax.TableSample(method, arguments, repeatable, position=position)
+        return ast.TableSample(method, arguments, repeatable, position=position)
 
-    def function_item(self, position: int) -> syntax.FunctionItem:
-        result = syntax.FunctionItem([], position=position)
+    def function_item(self, position: int) -> ast.FunctionItem:
+        result = ast.FunctionItem([], position=position)
         if self.type == "rows" and self.ahead() == "from":
             result.rows_from = True
             self.expect("rows", "from", "(")
             while True:
-                call = syntax.FunctionItemCall(self.function_without_window(), position=self.position)
+                call = ast.FunctionItemCall(self.function_without_window(), position=self.position)
                 if self.accept("as"):
                     self.expect("(")
                     call.columns = self.record_columns()
@@ -657,7 +657,7 @@ class QueryParser(ExpressionParser):
                     break
             self.expect(")")
         else:
-            result.calls.append(syntax.FunctionItemCall(self.function_without_window(), position=position))
+            result.calls.append(ast.FunctionItemCall(self.function_without_window(), position=position))
         if self.type == "with" and self.ahead() == "ordinality":
             self.expect("with", "ordinality")
             result.ordinality = True
@@ -669,7 +669,7 @@ class QueryParser(ExpressionParser):
             return result
         if (self.type == "as" and not self.at_as_of()) or self.type in COLUMN_NAMES:
             self.accept("as")
-            alias = syntax.Alias(self.name(), position=alias_position)
+            alias = ast.Alias(self.name(), position=alias_position)
             if self.accept("("):
                 if self.type in COLUMN_NAMES and self.ahead() not in (",", ")"):
                     result.columns = self.record_columns()
@@ -704,27 +704,27 @@ class QueryParser(ExpressionParser):
         self.windowless = 0
         return result
 
-    def record_columns(self) -> list[syntax.RecordColumn]:
+    def record_columns(self) -> list[ast.RecordColumn]:
         result = [self.record_column()]
         while self.accept(","):
             result.append(self.record_column())
         return result
 
-    def record_column(self) -> syntax.RecordColumn:
+    def record_column(self) -> ast.RecordColumn:
         position = self.position
-        result = syntax.RecordColumn(self.name(), self.type_name(), position=position)
+        result = ast.RecordColumn(self.name(), self.type_name(), position=position)
         if self.accept("collate"):
             result.collation = self.qualified_name()
         return result
 
-    def insert(self) -> syntax.Insert:
+    def insert(self) -> ast.Insert:
         raise NotImplementedError
 
-    def update(self) -> syntax.Update:
+    def update(self) -> ast.Update:
         raise NotImplementedError
 
-    def delete(self) -> syntax.Delete:
+    def delete(self) -> ast.Delete:
         raise NotImplementedError
 
-    def merge(self) -> syntax.Merge:
+    def merge(self) -> ast.Merge:
         raise NotImplementedError

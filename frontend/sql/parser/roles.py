@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax
-from frontend.sql.parser import syntax_commands as commands
+from frontend.sql.parser import ast
 from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS
 from frontend.sql.parser.user_types import UserTypeParser
 
@@ -58,7 +57,7 @@ class RoleParser(UserTypeParser):
 
     __slots__ = ()
 
-    def create_role(self, position: int) -> commands.CreateRole:
+    def create_role(self, position: int) -> ast.CreateRole:
         kind: Literal["role", "user", "group"] = (
             "role" if self.type == "role" else "user" if self.type == "user" else "group"
         )
@@ -70,20 +69,20 @@ class RoleParser(UserTypeParser):
                 raise SqlError("42939", f'role name "{word}" is reserved', position=role.position)
             raise SqlError("42939", f"{word.upper()} cannot be used as a role name here", position=role.position)
         self.accept("with")
-        result = commands.CreateRole(kind, role.name, position=position)
+        result = ast.CreateRole(kind, role.name, position=position)
         while (option := self.role_option(creating=True)) is not None:
             result.options.append(option)
         return result
 
-    def role_option(self, *, creating: bool) -> syntax.Option | None:
+    def role_option(self, *, creating: bool) -> ast.Option | None:
         """Parse one option of CREATE ROLE or ALTER ROLE. Return None if no option follows."""
         position = self.position
         word = self.type
         if word == "password":
             self.advance()
             if self.accept("null"):
-                return syntax.Option("password", None, position=position)
-            return syntax.Option("password", self.string(), position=position)
+                return ast.Option("password", None, position=position)
+            return ast.Option("password", self.string(), position=position)
         if word in ("encrypted", "unencrypted"):
             self.advance()
             self.expect("password")
@@ -94,43 +93,43 @@ class RoleParser(UserTypeParser):
                     hint="Remove UNENCRYPTED to store the password in encrypted form instead.",
                     position=position,
                 )
-            return syntax.Option("password", self.string(), position=position)
+            return ast.Option("password", self.string(), position=position)
         if word == "inherit":
             self.advance()
-            return syntax.Option("inherit", "true", position=position)
+            return ast.Option("inherit", "true", position=position)
         if word == "connection":
             self.expect("connection", "limit")
-            return syntax.Option("connection limit", str(self.signed_integer()), position=position)
+            return ast.Option("connection limit", str(self.signed_integer()), position=position)
         if word == "valid":
             self.expect("valid", "until")
-            return syntax.Option("valid until", self.string(), position=position)
+            return ast.Option("valid until", self.string(), position=position)
         if word == "user":
             self.advance()
-            return syntax.Option("role", self.role_names(), position=position)
+            return ast.Option("role", self.role_names(), position=position)
         if word == "IDENT":
             name = self.values[self.index]
             if name in ROLE_FLAGS:
                 self.advance()
                 flag, value = ROLE_FLAGS[name]
-                return syntax.Option(flag, value, position=position)
+                return ast.Option(flag, value, position=position)
             raise SqlError("42601", f'unrecognized role option "{name}"', position=position)
         if creating:
             if word == "sysid":
                 self.advance()
-                return syntax.Option("sysid", str(self.integer()), position=position)
+                return ast.Option("sysid", str(self.integer()), position=position)
             if word in ("admin", "role"):
                 self.advance()
-                return syntax.Option(word, self.role_names(), position=position)
+                return ast.Option(word, self.role_names(), position=position)
             if word == "in":
                 self.advance()
                 self.one_of("role", "group")
-                return syntax.Option("in role", self.role_names(), position=position)
+                return ast.Option("in role", self.role_names(), position=position)
         return None
 
     def role_names(self) -> list[str]:
         return [role.name if role.kind == "name" else role.kind for role in self.roles()]
 
-    def alter_role(self, position: int) -> syntax.Statement:
+    def alter_role(self, position: int) -> ast.Statement:
         group = self.type == "group"
         self.advance()
         if self.type == "all" and not group:
@@ -139,42 +138,42 @@ class RoleParser(UserTypeParser):
         role = self.role()
         if self.type == "rename":
             self.expect("rename", "to")
-            return commands.Rename("role", self.non_reserved_word(), names=[role.name], position=position)
+            return ast.Rename("role", self.non_reserved_word(), names=[role.name], position=position)
         if group:
             add = self.one_of("add", "drop") == "add"
             self.expect("user")
             start = self.position
-            members = syntax.Option("role", self.role_names(), position=start)
-            return commands.AlterRole(role, [members], add, position=position)
+            members = ast.Option("role", self.role_names(), position=start)
+            return ast.AlterRole(role, [members], add, position=position)
         if self.type in ("in", "set", "reset"):
             return self.role_setting(role, position)
         self.accept("with")
-        result = commands.AlterRole(role, [], position=position)
+        result = ast.AlterRole(role, [], position=position)
         while (option := self.role_option(creating=False)) is not None:
             result.options.append(option)
         return result
 
-    def role_setting(self, role: commands.RoleName | None, position: int) -> commands.AlterRoleSetting:
+    def role_setting(self, role: ast.RoleName | None, position: int) -> ast.AlterRoleSetting:
         """Parse `[IN DATABASE name] {SET | RESET} ...` of ALTER ROLE. `role` is None for ALL."""
         database = None
         if self.accept("in"):
             self.expect("database")
             database = self.name()
-        return commands.AlterRoleSetting(role, database, self.set_or_reset(), position=position)
+        return ast.AlterRoleSetting(role, database, self.set_or_reset(), position=position)
 
     def variable_name(self) -> str:
         raise NotImplementedError
 
-    def reassign(self) -> commands.ReassignOwned:
+    def reassign(self) -> ast.ReassignOwned:
         position = self.position
         self.expect("reassign", "owned", "by")
         roles = self.roles()
         self.expect("to")
-        return commands.ReassignOwned(roles, self.role(), position=position)
+        return ast.ReassignOwned(roles, self.role(), position=position)
 
     # --------------------------------------------------------------------------------------------- GRANT and REVOKE
 
-    def grant(self) -> syntax.Statement:
+    def grant(self) -> ast.Statement:
         position = self.position
         self.expect("grant")
         privileges = self.privileges()
@@ -190,7 +189,7 @@ class RoleParser(UserTypeParser):
         if not privileges or privileges[0].name is None:
             raise self.error()
         self.expect("to")
-        role_grant = commands.GrantRole(True, self.role_privileges(privileges), self.roles(), position=position)
+        role_grant = ast.GrantRole(True, self.role_privileges(privileges), self.roles(), position=position)
         if self.accept("with"):
             role_grant.options.append(self.role_grant_option())
             while self.accept(","):
@@ -198,16 +197,16 @@ class RoleParser(UserTypeParser):
         role_grant.granted_by = self.granted_by()
         return role_grant
 
-    def role_grant_option(self) -> syntax.Option:
+    def role_grant_option(self) -> ast.Option:
         position = self.position
         name = self.label()
         if self.accept("option"):
             value = "true"
         else:
             value = self.one_of("true", "false")
-        return syntax.Option(name, value, position=position)
+        return ast.Option(name, value, position=position)
 
-    def revoke(self) -> syntax.Statement:
+    def revoke(self) -> ast.Statement:
         position = self.position
         self.expect("revoke")
         option_for = None
@@ -229,40 +228,40 @@ class RoleParser(UserTypeParser):
         if not privileges or privileges[0].name is None:
             raise self.error()
         self.expect("from")
-        role_grant = commands.GrantRole(False, self.role_privileges(privileges), self.roles(), position=position)
+        role_grant = ast.GrantRole(False, self.role_privileges(privileges), self.roles(), position=position)
         if option_for is not None:
-            role_grant.options.append(syntax.Option(option_for, "false", position=position))
+            role_grant.options.append(ast.Option(option_for, "false", position=position))
         role_grant.granted_by = self.granted_by()
         role_grant.cascade = self.cascade()
         return role_grant
 
-    def privileges(self) -> list[commands.Privilege]:
+    def privileges(self) -> list[ast.Privilege]:
         """Parse `ALL [PRIVILEGES] [(columns)]` or a privilege list. Return [] for ALL without columns."""
         position = self.position
         if self.accept("all"):
             self.accept("privileges")
             if self.type == "(":
-                return [commands.Privilege(None, self.names_in_parentheses(), position=position)]
+                return [ast.Privilege(None, self.names_in_parentheses(), position=position)]
             return []
         result = [self.privilege()]
         while self.accept(","):
             result.append(self.privilege())
         return result
 
-    def privilege(self) -> commands.Privilege:
+    def privilege(self) -> ast.Privilege:
         position = self.position
         if self.type == "alter":
             self.expect("alter", "system")
-            return commands.Privilege("alter system", position=position)
+            return ast.Privilege("alter system", position=position)
         if self.type in ("select", "references", "create"):
             name = self.type
             self.advance()
         else:
             name = self.name()
         columns = self.names_in_parentheses() if self.type == "(" else []
-        return commands.Privilege(name, columns, position=position)
+        return ast.Privilege(name, columns, position=position)
 
-    def role_privileges(self, privileges: list[commands.Privilege]) -> list[str]:
+    def role_privileges(self, privileges: list[ast.Privilege]) -> list[str]:
         """Return the role names of `GRANT role TO ...`, which were parsed as a privilege list.
 
         Raise 0LP01 if one of them has a column list.
@@ -276,10 +275,10 @@ class RoleParser(UserTypeParser):
             names.append(privilege.name)
         return names
 
-    def grant_on(self, grant: bool, privileges: list[commands.Privilege], position: int) -> commands.Grant:
+    def grant_on(self, grant: bool, privileges: list[ast.Privilege], position: int) -> ast.Grant:
         """Parse the ON clause of GRANT (if `grant` is true) or REVOKE."""
         self.expect("on")
-        result = commands.Grant(grant, privileges, "table", [], position=position)
+        result = ast.Grant(grant, privileges, "table", [], position=position)
         if self.accept("all"):
             result.object_kind = ALL_IN_SCHEMA[self.one_of(*ALL_IN_SCHEMA)]
             self.expect("in", "schema")
@@ -314,7 +313,7 @@ class RoleParser(UserTypeParser):
             result.objects = self.qualified_names()
         return result
 
-    def grantees(self) -> list[commands.RoleName]:
+    def grantees(self) -> list[ast.RoleName]:
         self.accept("group")
         result = [self.role()]
         while self.accept(","):
@@ -322,15 +321,15 @@ class RoleParser(UserTypeParser):
             result.append(self.role())
         return result
 
-    def granted_by(self) -> commands.RoleName | None:
+    def granted_by(self) -> ast.RoleName | None:
         if self.type == "granted":
             self.expect("granted", "by")
             return self.role()
         return None
 
-    def alter_default_privileges(self, position: int) -> commands.AlterDefaultPrivileges:
+    def alter_default_privileges(self, position: int) -> ast.AlterDefaultPrivileges:
         self.expect("default", "privileges")
-        roles: list[commands.RoleName] = []
+        roles: list[ast.RoleName] = []
         schemas: list[str] = []
         while self.type in ("in", "for"):
             if self.accept("in"):
@@ -350,7 +349,7 @@ class RoleParser(UserTypeParser):
         self.expect("on")
         kinds = {**ALL_IN_SCHEMA, "types": "type", "schemas": "schema"}
         del kinds["procedures"]
-        action = commands.Grant(grant, privileges, kinds[self.one_of(*kinds)], [], position=start)
+        action = ast.Grant(grant, privileges, kinds[self.one_of(*kinds)], [], position=start)
         self.expect("to" if grant else "from")
         action.grantees = self.grantees()
         if grant:
@@ -360,4 +359,4 @@ class RoleParser(UserTypeParser):
         else:
             action.cascade = self.cascade()
         action.grant_option = grant_option
-        return commands.AlterDefaultPrivileges(roles, schemas, action, position=position)
+        return ast.AlterDefaultPrivileges(roles, schemas, action, position=position)

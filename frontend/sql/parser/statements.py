@@ -19,11 +19,10 @@ from collections.abc import Callable
 import msgspec
 
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import CreateTable, Expression, LiftedKind, Select, Statement, TypeName
 from frontend.sql.parser.fingerprint import literals_of
 from frontend.sql.parser.lexer import tokenize
-from frontend.sql.parser.syntax import Expression, LiftedKind, Select, Statement, TypeName
-from frontend.sql.parser.syntax_commands import CreateTable
 from frontend.sql.parser.utility import CommandParser
 
 
@@ -215,23 +214,23 @@ def _queries(node: object) -> list[Select]:
     waiting = [node]
     while waiting:
         current = waiting.pop()
-        if isinstance(current, syntax.Node):
+        if isinstance(current, ast.Node):
             if isinstance(current, Select):
                 found.append(current)
             waiting.extend(
                 value
                 for name in current.__struct_fields__
-                if isinstance(value := getattr(current, name), syntax.Node | list) and value
+                if isinstance(value := getattr(current, name), ast.Node | list) and value
             )
         elif isinstance(current, list):
-            waiting.extend(item for item in current if isinstance(item, syntax.Node | list))
+            waiting.extend(item for item in current if isinstance(item, ast.Node | list))
     return found
 
 
 def _has_lifted(node: object) -> bool:
-    if isinstance(node, syntax.Parameter):
+    if isinstance(node, ast.Parameter):
         return node.lifted is not None
-    if isinstance(node, syntax.Node):
+    if isinstance(node, ast.Node):
         return any(_has_lifted(getattr(node, name)) for name in node.__struct_fields__)
     return isinstance(node, list) and any(_has_lifted(item) for item in node)
 

@@ -8,8 +8,7 @@ from __future__ import annotations
 from typing import Literal
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.parser import syntax
-from frontend.sql.parser import syntax_commands as commands
+from frontend.sql.parser import ast
 from frontend.sql.parser.dml import ChangeParser
 from frontend.sql.parser.token_stream import COLUMN_NAMES, NEGATABLE, TYPE_FUNCTION_NAMES
 
@@ -25,7 +24,7 @@ LIKE_PARTS = (
     "storage",
 )
 CONSTRAINT_START = frozenset(("constraint", "check", "unique", "primary", "foreign"))
-RELATION_KINDS: dict[str, commands.RelationKind] = {
+RELATION_KINDS: dict[str, ast.RelationKind] = {
     "table": "table",
     "index": "index",
     "view": "view",
@@ -42,16 +41,16 @@ class TableParser(ChangeParser):
 
     # -------------------------------------------------------------------------------------------------- CREATE TABLE
 
-    def create_table(self, position: int, persistence: commands.Persistence) -> commands.CreateTable:
+    def create_table(self, position: int, persistence: ast.Persistence) -> ast.CreateTable:
         """Parse CREATE TABLE, starting at the keyword TABLE."""
         self.expect("table")
         if_not_exists = self.if_not_exists()
-        result = commands.CreateTable(self.relation(), position=position)
+        result = ast.CreateTable(self.relation(), position=position)
         result.persistence = persistence
         result.if_not_exists = if_not_exists
         if self.accept("of"):
             start = self.position
-            result.of_type = syntax.TypeName(self.qualified_name(), position=start)
+            result.of_type = ast.TypeName(self.qualified_name(), position=start)
             if self.type == "(":
                 result.elements = self.typed_elements()
         elif self.type == "partition":
@@ -92,7 +91,7 @@ class TableParser(ChangeParser):
         """Check whether the current `(` begins a list of bare names, as in `CREATE TABLE t (a, b) AS`."""
         return self.ahead() in COLUMN_NAMES and self.ahead(2) in (",", ")")
 
-    def create_table_as(self, result: commands.CreateTable) -> commands.CreateTable:
+    def create_table_as(self, result: ast.CreateTable) -> ast.CreateTable:
         self.expect("as")
         if self.type == "execute":
             result.query = self.execute()
@@ -101,7 +100,7 @@ class TableParser(ChangeParser):
         result.with_data = self.with_data()
         return result
 
-    def execute(self) -> syntax.Statement:
+    def execute(self) -> ast.Statement:
         raise NotImplementedError
 
     def with_data(self) -> bool:
@@ -112,7 +111,7 @@ class TableParser(ChangeParser):
             return not without
         return True
 
-    def table_storage(self, result: commands.CreateTable) -> None:
+    def table_storage(self, result: ast.CreateTable) -> None:
         """Parse `[USING method] [WITH (...) | WITHOUT OIDS] [ON COMMIT ...] [TABLESPACE name]`."""
         if self.accept("using"):
             result.method = self.name()
@@ -131,7 +130,7 @@ class TableParser(ChangeParser):
         if self.accept("tablespace"):
             result.tablespace = self.name()
 
-    def typed_elements(self) -> list[commands.ColumnDefinition | commands.Constraint | commands.TableLike]:
+    def typed_elements(self) -> list[ast.ColumnDefinition | ast.Constraint | ast.TableLike]:
         """Parse the element list of CREATE TABLE ... OF or PARTITION OF, whose columns have no type."""
         self.expect("(")
         result = [self.typed_element()]
@@ -144,27 +143,27 @@ class TableParser(ChangeParser):
         """Check whether a table constraint starts here. EXCLUDE is not reserved and may also name a column."""
         return self.type in CONSTRAINT_START or (self.type == "exclude" and self.ahead() in ("(", "using"))
 
-    def typed_element(self) -> commands.ColumnDefinition | commands.Constraint | commands.TableLike:
+    def typed_element(self) -> ast.ColumnDefinition | ast.Constraint | ast.TableLike:
         if self.at_table_constraint():
             return self.table_constraint()
         position = self.position
-        column = commands.ColumnDefinition(self.name(), None, position=position)
+        column = ast.ColumnDefinition(self.name(), None, position=position)
         if self.accept("with"):
             self.expect("options")
         self.column_constraints(column)
         return column
 
-    def table_element(self) -> commands.ColumnDefinition | commands.Constraint | commands.TableLike:
+    def table_element(self) -> ast.ColumnDefinition | ast.Constraint | ast.TableLike:
         if self.at_table_constraint():
             return self.table_constraint()
         if self.type == "like":
             return self.table_like()
         return self.column_definition()
 
-    def table_like(self) -> commands.TableLike:
+    def table_like(self) -> ast.TableLike:
         position = self.position
         self.expect("like")
-        result = commands.TableLike(self.relation(), position=position)
+        result = ast.TableLike(self.relation(), position=position)
         included: set[str] = set()
         while self.type in ("including", "excluding"):
             including = self.type == "including"
@@ -176,9 +175,9 @@ class TableParser(ChangeParser):
         result.including = sorted(included)
         return result
 
-    def column_definition(self) -> commands.ColumnDefinition:
+    def column_definition(self) -> ast.ColumnDefinition:
         position = self.position
-        column = commands.ColumnDefinition(self.name(), self.type_name(), position=position)
+        column = ast.ColumnDefinition(self.name(), self.type_name(), position=position)
         if self.type == "storage":
             self.advance()
             column.storage = "default" if self.accept("default") else self.name()
@@ -190,7 +189,7 @@ class TableParser(ChangeParser):
         self.column_constraints(column)
         return column
 
-    def column_constraints(self, column: commands.ColumnDefinition) -> None:
+    def column_constraints(self, column: ast.ColumnDefinition) -> None:
         attributes: set[str] = set()  # attributes already given for the last constraint
         while True:
             position = self.position
@@ -214,7 +213,7 @@ class TableParser(ChangeParser):
             column.constraints.append(constraint)
             attributes.clear()
 
-    def constraint_attribute(self, constraints: list[commands.Constraint], seen: set[str]) -> bool:
+    def constraint_attribute(self, constraints: list[ast.Constraint], seen: set[str]) -> bool:
         """Parse an optional `[NOT] DEFERRABLE` or `INITIALLY ...` and apply it to the last constraint.
 
         Return whether a clause was present. `seen` holds the clauses already given for that constraint, and is updated.
@@ -249,20 +248,20 @@ class TableParser(ChangeParser):
             last.deferrable = last.initially_deferred = True
         return True
 
-    def column_constraint(self, position: int) -> commands.Constraint | None:
+    def column_constraint(self, position: int) -> ast.Constraint | None:
         """Parse one column constraint (`ColConstraintElem` in gram.y). Return None if none follows."""
         kind = self.type
         if kind == "not":
             self.expect("not", "null")
-            return commands.Constraint("not null", position=position)
+            return ast.Constraint("not null", position=position)
         if kind == "null":
             self.advance()
-            return commands.Constraint("null", position=position)
+            return ast.Constraint("null", position=position)
         if kind in ("unique", "primary"):
             return self.key_constraint(position, with_columns=False)
         if kind == "check":
             self.expect("check", "(")
-            result = commands.Constraint("check", expression=self.expression(), position=position)
+            result = ast.Constraint("check", expression=self.expression(), position=position)
             self.expect(")")
             if self.accept("no"):
                 self.expect("inherit")
@@ -270,14 +269,14 @@ class TableParser(ChangeParser):
             return result
         if kind == "default":
             self.advance()
-            return commands.Constraint("default", expression=self.restricted_expression(), position=position)
+            return ast.Constraint("default", expression=self.restricted_expression(), position=position)
         if kind == "generated":
             return self.generated(position)
         if kind == "references":
-            return commands.Constraint("foreign key", references=self.references(), position=position)
+            return ast.Constraint("foreign key", references=self.references(), position=position)
         return None
 
-    def generated(self, position: int) -> commands.Constraint:
+    def generated(self, position: int) -> ast.Constraint:
         """Parse the GENERATED clause of an identity column or a stored generated column."""
         self.expect("generated")
         always = self.accept("always")
@@ -285,7 +284,7 @@ class TableParser(ChangeParser):
             self.expect("by", "default")
         self.expect("as")
         if self.accept("identity"):
-            result = commands.Constraint("identity", identity_always=always, position=position)
+            result = ast.Constraint("identity", identity_always=always, position=position)
             if self.accept("("):
                 result.sequence = self.sequence_options()
                 if not result.sequence:
@@ -293,16 +292,16 @@ class TableParser(ChangeParser):
                 self.expect(")")
             return result
         self.expect("(")
-        result = commands.Constraint("generated", expression=self.expression(), position=position)
+        result = ast.Constraint("generated", expression=self.expression(), position=position)
         self.expect(")", "stored")
         if not always:
             raise SqlError("42601", "for a generated column, GENERATED ALWAYS must be specified", position=position)
         return result
 
-    def references(self) -> commands.ForeignKey:
+    def references(self) -> ast.ForeignKey:
         position = self.position
         self.expect("references")
-        result = commands.ForeignKey(self.relation(), position=position)
+        result = ast.ForeignKey(self.relation(), position=position)
         if self.type == "(":
             result.columns = self.names_in_parentheses()
         if self.accept("match"):
@@ -327,7 +326,7 @@ class TableParser(ChangeParser):
                 result.on_delete, result.on_delete_columns = action, columns
         return result
 
-    def referential_action(self) -> tuple[commands.ReferentialAction, list[str]]:
+    def referential_action(self) -> tuple[ast.ReferentialAction, list[str]]:
         """Parse the action of ON UPDATE or ON DELETE. Return (action, columns of SET NULL or SET DEFAULT)."""
         if self.accept("no"):
             self.expect("action")
@@ -341,17 +340,17 @@ class TableParser(ChangeParser):
         columns = self.names_in_parentheses() if self.type == "(" else []
         return ("set null" if to_null else "set default"), columns
 
-    def key_constraint(self, position: int, *, with_columns: bool) -> commands.Constraint:
+    def key_constraint(self, position: int, *, with_columns: bool) -> ast.Constraint:
         """Parse PRIMARY KEY or UNIQUE, as a table constraint if `with_columns` is set, else for a column."""
         if self.accept("unique"):
-            result = commands.Constraint("unique", position=position)
+            result = ast.Constraint("unique", position=position)
             if self.type == "nulls":
                 self.advance()
                 result.nulls_distinct = not self.accept("not")
                 self.expect("distinct")
         else:
             self.expect("primary", "key")
-            result = commands.Constraint("primary key", position=position)
+            result = ast.Constraint("primary key", position=position)
         if with_columns:
             if self.type == "using":
                 self.expect("using", "index")
@@ -367,13 +366,13 @@ class TableParser(ChangeParser):
             result.tablespace = self.name()
         return result
 
-    def definition(self) -> list[syntax.Option]:
+    def definition(self) -> list[ast.Option]:
         """Parse an option list, `(label [= value], ...)`."""
         self.expect("(")
         result = []
         while True:
             position = self.position
-            option = syntax.Option(self.label(), position=position)
+            option = ast.Option(self.label(), position=position)
             if self.accept("="):
                 option.value = self.definition_argument()
             result.append(option)
@@ -382,13 +381,13 @@ class TableParser(ChangeParser):
         self.expect(")")
         return result
 
-    def table_constraint(self) -> commands.Constraint:
+    def table_constraint(self) -> ast.Constraint:
         position = self.position
         name = self.name() if self.accept("constraint") else None
         kind = self.type
         if kind == "check":
             self.expect("check", "(")
-            result = commands.Constraint("check", expression=self.expression(), position=position)
+            result = ast.Constraint("check", expression=self.expression(), position=position)
             self.expect(")")
         elif kind in ("unique", "primary"):
             result = self.key_constraint(position, with_columns=True)
@@ -396,7 +395,7 @@ class TableParser(ChangeParser):
             result = self.exclusion(position)
         elif kind == "foreign":
             self.expect("foreign", "key")
-            result = commands.Constraint("foreign key", columns=self.names_in_parentheses(), position=position)
+            result = ast.Constraint("foreign key", columns=self.names_in_parentheses(), position=position)
             result.references = self.references()
         else:
             raise self.error()
@@ -404,9 +403,9 @@ class TableParser(ChangeParser):
         self.table_constraint_attributes(result)
         return result
 
-    def exclusion(self, position: int) -> commands.Constraint:
+    def exclusion(self, position: int) -> ast.Constraint:
         self.expect("exclude")
-        result = commands.Constraint("exclusion", position=position)
+        result = ast.Constraint("exclusion", position=position)
         if self.accept("using"):
             result.exclusion_method = self.name()
         self.expect("(")
@@ -435,7 +434,7 @@ class TableParser(ChangeParser):
             self.expect(")")
         return result
 
-    def table_constraint_attributes(self, result: commands.Constraint) -> None:
+    def table_constraint_attributes(self, result: ast.Constraint) -> None:
         """Parse DEFERRABLE, INITIALLY, NOT VALID and NO INHERIT (`ConstraintAttributeSpec` in gram.y).
 
         As in PostgreSQL, raise 42601 if they conflict and 0A000 if one does not apply to this kind of constraint.
@@ -480,7 +479,7 @@ class TableParser(ChangeParser):
                 raise SqlError("0A000", f"{label} constraints cannot be marked NO INHERIT", position=start)
             result.no_inherit = True
 
-    def partition_by(self) -> commands.PartitionBy:
+    def partition_by(self) -> ast.PartitionBy:
         position = self.position
         self.expect("partition", "by")
         strategy = self.name()
@@ -491,46 +490,46 @@ class TableParser(ChangeParser):
             if not self.accept(","):
                 break
         self.expect(")")
-        return commands.PartitionBy(strategy, elements, position=position)
+        return ast.PartitionBy(strategy, elements, position=position)
 
-    def partition_element(self) -> commands.PartitionElement:
+    def partition_element(self) -> ast.PartitionElement:
         position = self.position
         if self.accept("("):
-            result = commands.PartitionElement(self.expression(), position=position)
+            result = ast.PartitionElement(self.expression(), position=position)
             self.expect(")")
         elif self.type in COLUMN_NAMES and self.ahead() not in ("(", "."):
-            column = syntax.ColumnReference([self.name()], position=position)
-            result = commands.PartitionElement(column, position=position)
+            column = ast.ColumnReference([self.name()], position=position)
+            result = ast.PartitionElement(column, position=position)
         else:
-            result = commands.PartitionElement(self.function_without_window(), position=position)
+            result = ast.PartitionElement(self.function_without_window(), position=position)
         if self.accept("collate"):
             result.collation = self.qualified_name()
         if self.accept("using") or self.type in COLUMN_NAMES:
             result.opclass = self.qualified_name()
         return result
 
-    def partition_bound(self) -> commands.PartitionBound:
+    def partition_bound(self) -> ast.PartitionBound:
         position = self.position
         if self.accept("default"):
-            return commands.PartitionBound("default", position=position)
+            return ast.PartitionBound("default", position=position)
         self.expect("for", "values")
         if self.accept("in"):
             self.expect("(")
-            result = commands.PartitionBound("in", self.expressions(), position=position)
+            result = ast.PartitionBound("in", self.expressions(), position=position)
             self.expect(")")
         elif self.accept("from"):
             self.expect("(")
-            result = commands.PartitionBound("range", self.expressions(), position=position)
+            result = ast.PartitionBound("range", self.expressions(), position=position)
             self.expect(")", "to", "(")
             result.to_values = self.expressions()
             self.expect(")")
         else:
             self.expect("with", "(")
-            result = commands.PartitionBound("hash", position=position)
+            result = ast.PartitionBound("hash", position=position)
             while True:
                 start = self.position
                 word = self.non_reserved_word()
-                result.options.append(syntax.Option(word, str(self.integer()), position=start))
+                result.options.append(ast.Option(word, str(self.integer()), position=start))
                 if not self.accept(","):
                     break
             self.expect(")")
@@ -538,24 +537,24 @@ class TableParser(ChangeParser):
 
     # ----------------------------------------------------------------------------------------------------- sequences
 
-    def create_sequence(self, position: int, persistence: commands.Persistence) -> commands.CreateSequence:
+    def create_sequence(self, position: int, persistence: ast.Persistence) -> ast.CreateSequence:
         self.expect("sequence")
         if_not_exists = self.if_not_exists()
-        result = commands.CreateSequence(self.relation(), position=position)
+        result = ast.CreateSequence(self.relation(), position=position)
         result.options = self.sequence_options()
         result.if_not_exists = if_not_exists
         result.persistence = persistence
         return result
 
-    def sequence_options(self) -> list[commands.SequenceOption]:
+    def sequence_options(self) -> list[ast.SequenceOption]:
         result = []
         while (option := self.sequence_option()) is not None:
             result.append(option)
         return result
 
-    def sequence_option(self) -> commands.SequenceOption | None:
+    def sequence_option(self) -> ast.SequenceOption | None:
         position = self.position
-        option = commands.SequenceOption(self.type, position=position)
+        option = ast.SequenceOption(self.type, position=position)
         if self.accept("as"):
             option.value = self.simple_type()
         elif self.accept("cache"):
@@ -596,7 +595,7 @@ class TableParser(ChangeParser):
 
     # ------------------------------------------------------------------------------------------------------- indexes
 
-    def create_index(self, position: int) -> commands.CreateIndex:
+    def create_index(self, position: int) -> ast.CreateIndex:
         """Parse CREATE INDEX, starting at `[UNIQUE] INDEX`."""
         unique = self.accept("unique")
         self.expect("index")
@@ -608,7 +607,7 @@ class TableParser(ChangeParser):
             name = self.name()
         self.expect("on")
         table = self.table_item_bare()
-        result = commands.CreateIndex(table.relation, [], name, unique, concurrently, asynchronous, position=position)
+        result = ast.CreateIndex(table.relation, [], name, unique, concurrently, asynchronous, position=position)
         result.only = table.only
         result.if_not_exists = if_not_exists
         if self.accept("using"):
@@ -651,7 +650,7 @@ class TableParser(ChangeParser):
 
     # -------------------------------------------------------------------------------------------------- option lists
 
-    def role(self) -> commands.RoleName:
+    def role(self) -> ast.RoleName:
         """Parse a role name, CURRENT_ROLE, CURRENT_USER, SESSION_USER or PUBLIC (`RoleSpec` in gram.y)."""
         position = self.position
         if self.type in ("current_role", "current_user", "session_user"):
@@ -663,7 +662,7 @@ class TableParser(ChangeParser):
                 else "session_user"
             )
             self.advance()
-            return commands.RoleName(kind, position=position)
+            return ast.RoleName(kind, position=position)
         quoted = self.text.startswith('"', self.starts[self.index])
         if self.type not in COLUMN_NAMES and self.type not in TYPE_FUNCTION_NAMES:
             raise self.error()
@@ -672,10 +671,10 @@ class TableParser(ChangeParser):
             raise SqlError("42939", 'role name "none" is reserved', position=position)
         self.advance()
         if not quoted and name == "public":
-            return commands.RoleName("public", position=position)
-        return commands.RoleName("name", name, position=position)
+            return ast.RoleName("public", position=position)
+        return ast.RoleName("name", name, position=position)
 
-    def roles(self) -> list[commands.RoleName]:
+    def roles(self) -> list[ast.RoleName]:
         result = [self.role()]
         while self.accept(","):
             result.append(self.role())

@@ -18,8 +18,7 @@ from typing import NoReturn
 
 from frontend.builtin.keywords import BARE_LABELS, KEYWORDS
 from frontend.errors import SqlError, syntax_error
-from frontend.sql.parser.lexer import Tokens
-from frontend.sql.parser.syntax import (
+from frontend.sql.parser.ast import (
     AsOf,
     Expression,
     Index,
@@ -31,6 +30,7 @@ from frontend.sql.parser.syntax import (
     Statement,
     TypeName,
 )
+from frontend.sql.parser.lexer import Tokens
 from frontend.types.integers import parse_integer, saturating_int
 
 # The token types that can be a name in each context: IDENT, and the keywords that PostgreSQL's grammar allows there.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from frontend.errors import SqlError
-from frontend.sql.parser.syntax import Constant, Expression, TypeName
+from frontend.sql.parser.ast import Constant, Expression, TypeName
 from frontend.sql.parser.token_stream import TYPE_FUNCTION_NAMES, Cursor
 
 # Type keywords of the grammar → type name in the catalog.

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from frontend.sql.parser import syntax, syntax_types
-from frontend.sql.parser import syntax_commands as commands
+from frontend.sql.parser import ast
 from frontend.sql.parser.extensions import ExtensionParser
 
 
@@ -12,7 +11,7 @@ class UserTypeParser(ExtensionParser):
 
     __slots__ = ()
 
-    def create_type(self, position: int) -> syntax.Statement:
+    def create_type(self, position: int) -> ast.Statement:
         """Parse CREATE TYPE, starting at the keyword TYPE."""
         self.expect("type")
         names = self.qualified_name()
@@ -25,7 +24,7 @@ class UserTypeParser(ExtensionParser):
                 while self.accept(","):
                     attributes.append(self.attribute())
             self.expect(")")
-            return syntax_types.CreateComposite(names, attributes, position=position)
+            return ast.CreateComposite(names, attributes, position=position)
         if self.accept("enum"):
             self.expect("(")
             labels = []
@@ -34,78 +33,78 @@ class UserTypeParser(ExtensionParser):
                 while self.accept(","):
                     labels.append(self.string())
             self.expect(")")
-            return syntax_types.CreateEnum(names, labels, position=position)
+            return ast.CreateEnum(names, labels, position=position)
         if self.accept("range"):
             self.expect("(")
             options = [self.range_option()]
             while self.accept(","):
                 options.append(self.range_option())
             self.expect(")")
-            return syntax_types.CreateRange(names, options, position=position)
+            return ast.CreateRange(names, options, position=position)
         self.skip_statement()
-        return commands.UnsupportedStatement("CREATE TYPE of this kind", position=position)
+        return ast.UnsupportedStatement("CREATE TYPE of this kind", position=position)
 
-    def range_option(self) -> syntax_types.RangeOption:
+    def range_option(self) -> ast.RangeOption:
         """Parse one `name = value` option of a range type."""
         position = self.position
         name = self.label()
         self.expect("=")
         if self.type in ("STRING", "INTEGER", "DECIMAL"):
-            value = syntax.TypeName([self.values[self.index]], position=position)
+            value = ast.TypeName([self.values[self.index]], position=position)
             self.advance()
         else:
             value = self.type_name()
-        return syntax_types.RangeOption(name, value, position=position)
+        return ast.RangeOption(name, value, position=position)
 
-    def attribute(self) -> commands.ColumnDefinition:
+    def attribute(self) -> ast.ColumnDefinition:
         """Parse an attribute of a composite type, `name type [COLLATE collation]`."""
         position = self.position
-        result = commands.ColumnDefinition(self.name(), self.type_name(), position=position)
+        result = ast.ColumnDefinition(self.name(), self.type_name(), position=position)
         if self.accept("collate"):
             result.collation = self.qualified_name()
         return result
 
-    def attribute_action(self) -> syntax_types.AttributeAction:
+    def attribute_action(self) -> ast.AttributeAction:
         """Parse ADD, DROP or ALTER ATTRIBUTE."""
         position = self.position
         verb = self.one_of("add", "drop", "alter")
         self.expect("attribute")
         if verb == "add":
             definition = self.attribute()
-            result = syntax_types.AttributeAction("add", definition.name, definition, position=position)
+            result = ast.AttributeAction("add", definition.name, definition, position=position)
         elif verb == "drop":
             if_exists = self.if_exists()
-            result = syntax_types.AttributeAction("drop", self.name(), if_exists=if_exists, position=position)
+            result = ast.AttributeAction("drop", self.name(), if_exists=if_exists, position=position)
         else:
             name = self.name()
             if self.accept("set"):
                 self.expect("data")
             self.expect("type")
-            definition = commands.ColumnDefinition(name, self.type_name(), position=position)
+            definition = ast.ColumnDefinition(name, self.type_name(), position=position)
             if self.accept("collate"):
                 definition.collation = self.qualified_name()
-            result = syntax_types.AttributeAction("alter", name, definition, position=position)
+            result = ast.AttributeAction("alter", name, definition, position=position)
         self.cascade()
         return result
 
-    def create_domain(self, position: int) -> syntax.Statement:
+    def create_domain(self, position: int) -> ast.Statement:
         """Parse CREATE DOMAIN, starting at the keyword DOMAIN."""
         self.expect("domain")
         names = self.qualified_name()
         self.accept("as")
         type_name = self.type_name()
-        column = commands.ColumnDefinition("", type_name, position=position)
+        column = ast.ColumnDefinition("", type_name, position=position)
         self.column_constraints(column)
-        return syntax_types.CreateDomain(names, type_name, column.constraints, column.collation, position=position)
+        return ast.CreateDomain(names, type_name, column.constraints, column.collation, position=position)
 
-    def alter_domain(self, position: int) -> syntax.Statement:
+    def alter_domain(self, position: int) -> ast.Statement:
         """Parse ALTER DOMAIN, starting at the keyword DOMAIN."""
         self.expect("domain")
         names = self.qualified_name()
-        result = syntax_types.AlterDomain(names, "drop default", position=position)
+        result = ast.AlterDomain(names, "drop default", position=position)
         if self.type == "set" and self.ahead() == "schema":
             self.expect("set", "schema")
-            return commands.SetSchema("domain", self.name(), names=names, position=position)
+            return ast.SetSchema("domain", self.name(), names=names, position=position)
         if self.accept("set"):
             if self.accept("not"):
                 self.expect("null")
@@ -136,52 +135,52 @@ class UserTypeParser(ExtensionParser):
             return self.alter_named("domain", names, position)
         return result
 
-    def domain_constraint(self) -> commands.Constraint:
+    def domain_constraint(self) -> ast.Constraint:
         """Parse `[CONSTRAINT name] CHECK (...) [NOT VALID]`."""
         position = self.position
         name = self.name() if self.accept("constraint") else None
         self.expect("check", "(")
-        result = commands.Constraint("check", name, expression=self.expression(), position=position)
+        result = ast.Constraint("check", name, expression=self.expression(), position=position)
         self.expect(")")
         if self.accept("not"):
             self.expect("valid")
             result.not_valid = True
         return result
 
-    def alter_type(self, position: int) -> syntax.Statement:
+    def alter_type(self, position: int) -> ast.Statement:
         """Parse ALTER TYPE, starting at the keyword TYPE."""
         self.expect("type")
         names = self.qualified_name()
         if self.type == "add" and self.ahead() == "value":
             self.expect("add", "value")
-            result = syntax_types.AlterEnum(names, position=position)
+            result = ast.AlterEnum(names, position=position)
             result.if_not_exists = self.if_not_exists()
             result.label = self.string()
             if self.type in ("before", "after"):
                 result.place = "before" if self.one_of("before", "after") == "before" else "after"
-                result.neighbour = self.string()
+                result.neighbor = self.string()
             return result
         if self.type in ("add", "drop", "alter"):
             actions = [self.attribute_action()]
             while self.accept(","):
                 actions.append(self.attribute_action())
-            return syntax_types.AlterComposite(names, actions, position=position)
+            return ast.AlterComposite(names, actions, position=position)
         if self.type == "rename" and self.ahead() == "attribute":
             self.expect("rename", "attribute")
-            action = syntax_types.AttributeAction("rename", self.name(), position=self.position)
+            action = ast.AttributeAction("rename", self.name(), position=self.position)
             self.expect("to")
             action.new_name = self.name()
             self.cascade()
-            return syntax_types.AlterComposite(names, [action], position=position)
+            return ast.AlterComposite(names, [action], position=position)
         if self.type == "rename" and self.ahead() == "value":
             self.expect("rename", "value")
             old = self.string()
             self.expect("to")
-            return syntax_types.AlterEnum(names, self.string(), renamed=old, position=position)
+            return ast.AlterEnum(names, self.string(), renamed=old, position=position)
         if self.type == "set" and self.ahead() == "schema":
             self.expect("set", "schema")
-            return commands.SetSchema("type", self.name(), names=names, position=position)
+            return ast.SetSchema("type", self.name(), names=names, position=position)
         if self.type == "owner" or (self.type == "rename" and self.ahead() == "to"):
             return self.alter_named("type", names, position)
         self.skip_statement()
-        return commands.UnsupportedStatement("ALTER TYPE of this kind", position=position)
+        return ast.UnsupportedStatement("ALTER TYPE of this kind", position=position)

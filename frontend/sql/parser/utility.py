@@ -5,10 +5,9 @@ from __future__ import annotations
 from typing import Literal, cast
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.parser import syntax, syntax_upkeep
-from frontend.sql.parser import syntax_commands as commands
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Constant, Option
 from frontend.sql.parser.roles import RoleParser
-from frontend.sql.parser.syntax import Constant, Option
 from frontend.sql.parser.token_stream import COLUMN_NAMES, TYPE_FUNCTION_NAMES
 
 LOCK_MODES = (
@@ -30,14 +29,14 @@ class CommandParser(RoleParser):
 
     # ------------------------------------------------------------------------------------------------------ settings
 
-    def set(self) -> syntax.Statement:
+    def set(self) -> ast.Statement:
         position = self.position
         self.expect("set")
         if self.type == "constraints" and self.ahead() not in ("to", "=", "."):
             self.advance()
             constraints = [] if self.accept("all") else self.relations()
             deferred = self.one_of("deferred", "immediate") == "deferred"
-            return commands.SetConstraints(constraints, deferred, position=position)
+            return ast.SetConstraints(constraints, deferred, position=position)
         local = False
         session = False
         if self.type == "local" and self.ahead() not in ("to", "=", ".", "from"):
@@ -49,23 +48,23 @@ class CommandParser(RoleParser):
         if self.type == "transaction" and self.ahead() not in ("to", "=", ".", "from"):
             self.advance()
             if self.accept("snapshot"):
-                modes = commands.TransactionModes()
-                return commands.SetTransaction(modes, False, local, self.string(), position=position)
+                modes = ast.TransactionModes()
+                return ast.SetTransaction(modes, False, local, self.string(), position=position)
             found = self.transaction_modes()
             if found is None:
                 raise self.error()
-            return commands.SetTransaction(found, False, local, position=position)
+            return ast.SetTransaction(found, False, local, position=position)
         if session and self.type == "characteristics":
             self.expect("characteristics", "as", "transaction")
             found = self.transaction_modes()
             if found is None:
                 raise self.error()
-            return commands.SetTransaction(found, True, position=position)
+            return ast.SetTransaction(found, True, position=position)
         return self.setting(local, position)
 
-    def setting(self, local: bool, position: int) -> commands.Set:
+    def setting(self, local: bool, position: int) -> ast.Set:
         """Parse the part of a SET statement after `SET [LOCAL | SESSION]` (`set_rest_more` in gram.y)."""
-        make = commands.Set
+        make = ast.Set
         kind, following = self.type, self.ahead()
         if following in ("to", "=", ".", "from"):
             return self.generic_setting(local, position)
@@ -97,7 +96,7 @@ class CommandParser(RoleParser):
             raise unsupported("XML", position=position)
         return self.generic_setting(local, position)
 
-    def generic_setting(self, local: bool, position: int) -> commands.Set:
+    def generic_setting(self, local: bool, position: int) -> ast.Set:
         """Parse `name {TO | =} {value, ... | DEFAULT}` (`generic_set` in gram.y)."""
         name = self.variable_name()
         if self.type == "from":
@@ -105,11 +104,11 @@ class CommandParser(RoleParser):
             raise unsupported("SET … FROM CURRENT outside of a function", position=self.position)
         self.one_of("to", "=")
         if self.accept("default"):
-            return commands.Set(name, None, local, position=position)
+            return ast.Set(name, None, local, position=position)
         values = [self.setting_value()]
         while self.accept(","):
             values.append(self.setting_value())
-        return commands.Set(name, values, local, position=position)
+        return ast.Set(name, values, local, position=position)
 
     def variable_name(self) -> str:
         name = self.name()
@@ -117,7 +116,7 @@ class CommandParser(RoleParser):
             name += "." + self.name()
         return name
 
-    def setting_value(self) -> syntax.Expression:
+    def setting_value(self) -> ast.Expression:
         """Parse one value of a setting: a word (including ON), a string or a number (`var_value` in gram.y)."""
         position = self.position
         if self.type in ("INTEGER", "DECIMAL", "+", "-"):
@@ -140,7 +139,7 @@ class CommandParser(RoleParser):
         position = self.position
         return Constant("string", self.string(), position=position)
 
-    def zone(self) -> list[syntax.Expression] | None:
+    def zone(self) -> list[ast.Expression] | None:
         """Parse the value of SET TIME ZONE (`zone_value` in gram.y). Return None for DEFAULT and LOCAL."""
         position = self.position
         if self.type in ("default", "local"):
@@ -151,7 +150,7 @@ class CommandParser(RoleParser):
         if self.type == "IDENT":
             return [self.word_or_string()]
         if self.type == "interval":
-            name = syntax.TypeName(["pg_catalog", "interval"], position=position)
+            name = ast.TypeName(["pg_catalog", "interval"], position=position)
             self.advance()
             if self.accept("("):
                 name.modifiers = [Constant("integer", str(self.integer()))]
@@ -160,15 +159,15 @@ class CommandParser(RoleParser):
             name.interval_fields = self.interval_fields(name.modifiers)
             if name.interval_fields not in (None, "hour", "minute", "hour to minute"):
                 raise self.failure("time zone interval must be HOUR or HOUR TO MINUTE", position)
-            return [syntax.Cast(value, name, literal=True, position=position)]
+            return [ast.Cast(value, name, literal=True, position=position)]
         text = self.number_text()
         kind: Literal["integer", "decimal"] = "integer" if text.lstrip("-").isdigit() else "decimal"
         return [Constant(kind, text, position=position)]
 
-    def reset(self) -> commands.Reset:
+    def reset(self) -> ast.Reset:
         position = self.position
         self.expect("reset")
-        return commands.Reset(self.variable_or_all(), position=position)
+        return ast.Reset(self.variable_or_all(), position=position)
 
     def variable_or_all(self) -> str | None:
         """Parse the setting name after SHOW or RESET. Return None for ALL."""
@@ -183,12 +182,12 @@ class CommandParser(RoleParser):
             return "session_authorization"
         return self.variable_name()
 
-    def show(self) -> commands.Show:
+    def show(self) -> ast.Show:
         position = self.position
         self.expect("show")
-        return commands.Show(self.variable_or_all(), position=position)
+        return ast.Show(self.variable_or_all(), position=position)
 
-    def set_or_reset(self) -> commands.Set | commands.Reset:
+    def set_or_reset(self) -> ast.Set | ast.Reset:
         if self.type == "reset":
             return self.reset()
         position = self.position
@@ -197,12 +196,12 @@ class CommandParser(RoleParser):
 
     # -------------------------------------------------------------------------------------------------- transactions
 
-    def transaction(self) -> commands.Transaction:
+    def transaction(self) -> ast.Transaction:
         """Parse a transaction control statement, such as BEGIN, COMMIT, ROLLBACK or SAVEPOINT."""
         position = self.position
         word = self.type
         self.advance()
-        make = commands.Transaction
+        make = ast.Transaction
         if word == "begin":
             if self.type in ("work", "transaction"):
                 self.advance()
@@ -236,7 +235,7 @@ class CommandParser(RoleParser):
 
     # ---------------------------------------------------------------------------------- prepared statements, cursors
 
-    def prepare(self) -> syntax.Statement:
+    def prepare(self) -> ast.Statement:
         if self.ahead() == "transaction" and self.ahead(2) == "STRING":
             return self.transaction()
         position = self.position
@@ -249,30 +248,30 @@ class CommandParser(RoleParser):
                 types.append(self.type_name())
             self.expect(")")
         self.expect("as")
-        return commands.Prepare(name, types, self.reading_statement(), position=position)
+        return ast.Prepare(name, types, self.reading_statement(), position=position)
 
-    def execute(self) -> commands.Execute:
+    def execute(self) -> ast.Execute:
         position = self.position
         self.expect("execute")
-        result = commands.Execute(self.name(), position=position)
+        result = ast.Execute(self.name(), position=position)
         if self.accept("("):
             result.arguments = self.expressions()
             self.expect(")")
         return result
 
-    def deallocate(self) -> commands.Deallocate:
+    def deallocate(self) -> ast.Deallocate:
         position = self.position
         self.expect("deallocate")
         if self.type == "prepare" and (self.ahead() in COLUMN_NAMES or self.ahead() == "all"):
             self.advance()
         if self.accept("all"):
-            return commands.Deallocate(None, position=position)
-        return commands.Deallocate(self.name(), position=position)
+            return ast.Deallocate(None, position=position)
+        return ast.Deallocate(self.name(), position=position)
 
-    def declare(self) -> commands.DeclareCursor:
+    def declare(self) -> ast.DeclareCursor:
         position = self.position
         self.expect("declare")
-        result = commands.DeclareCursor(self.name(), syntax.Select(), position=position)
+        result = ast.DeclareCursor(self.name(), ast.Select(), position=position)
         while True:
             if self.accept("binary"):
                 result.binary = True
@@ -297,11 +296,11 @@ class CommandParser(RoleParser):
         result.query = self.whole_query(self.query(), start)
         return result
 
-    def fetch(self) -> commands.Fetch:
+    def fetch(self) -> ast.Fetch:
         """Parse FETCH or MOVE."""
         position = self.position
         move = self.one_of("fetch", "move") == "move"
-        result = commands.Fetch("", "forward", move=move, position=position)
+        result = ast.Fetch("", "forward", move=move, position=position)
         word = self.type
         if word in ("INTEGER", "+", "-"):
             result.count = self.signed_integer()
@@ -333,16 +332,16 @@ class CommandParser(RoleParser):
         result.cursor = self.name()
         return result
 
-    def close(self) -> commands.CloseCursor:
+    def close(self) -> ast.CloseCursor:
         position = self.position
         self.expect("close")
         if self.accept("all"):
-            return commands.CloseCursor(None, position=position)
-        return commands.CloseCursor(self.name(), position=position)
+            return ast.CloseCursor(None, position=position)
+        return ast.CloseCursor(self.name(), position=position)
 
     # ------------------------------------------------------------------------------------------------ EXPLAIN, COPY
 
-    def explain(self) -> commands.Explain:
+    def explain(self) -> ast.Explain:
         position = self.position
         self.expect("explain")
         options = []
@@ -354,20 +353,20 @@ class CommandParser(RoleParser):
                 if self.type == word or (word == "analyze" and self.type == "analyse"):
                     self.advance()
                     options.append(Option(word, position=start))
-        return commands.Explain(self.explainable(), options, position=position)
+        return ast.Explain(self.explainable(), options, position=position)
 
     def is_option_list(self) -> bool:
         """Check whether the parenthesis after EXPLAIN begins an option list, not a query."""
         return self.ahead() not in ("select", "values", "with", "table", "(")
 
-    def explainable(self) -> syntax.Statement:
+    def explainable(self) -> ast.Statement:
         """Parse a statement that can follow EXPLAIN."""
         kind = self.type
         if kind == "create":
             if self.ahead() not in ("table", "temp", "temporary", "local", "global", "unlogged", "materialized"):
                 raise self.error(self.index + 1)
             created = self.create()
-            if isinstance(created, commands.CreateTable) and created.query is None:
+            if isinstance(created, ast.CreateTable) and created.query is None:
                 raise self.error()
             return created
         if kind == "declare":
@@ -400,10 +399,10 @@ class CommandParser(RoleParser):
         self.expect(")")
         return result
 
-    def copy(self) -> commands.Copy:
+    def copy(self) -> ast.Copy:
         position = self.position
         self.expect("copy")
-        result = commands.Copy(None, position=position)
+        result = ast.Copy(None, position=position)
         binary = self.type == "binary"
         binary_position = self.position
         if self.type == "(":
@@ -505,12 +504,12 @@ class CommandParser(RoleParser):
 
     # --------------------------------------------------------------------------------------------------- maintenance
 
-    def vacuum(self) -> commands.Vacuum:
+    def vacuum(self) -> ast.Vacuum:
         """Parse VACUUM or ANALYZE."""
         position = self.position
         analyze_only = self.type != "vacuum"
         self.advance()
-        result = commands.Vacuum(analyze_only=analyze_only, position=position)
+        result = ast.Vacuum(analyze_only=analyze_only, position=position)
         if self.type == "(":
             result.options = self.utility_options()
         else:
@@ -525,12 +524,12 @@ class CommandParser(RoleParser):
                 result.targets.append(self.vacuum_target())
         return result
 
-    def reindex(self) -> syntax_upkeep.Reindex:
+    def reindex(self) -> ast.Reindex:
         position = self.position
         self.expect("reindex")
         options = self.utility_options() if self.type == "(" else []
-        kind = cast(syntax_upkeep.ReindexKind, self.one_of("index", "table", "schema", "database", "system"))
-        result = syntax_upkeep.Reindex(kind, options=options, position=position)
+        kind = cast(ast.ReindexKind, self.one_of("index", "table", "schema", "database", "system"))
+        result = ast.Reindex(kind, options=options, position=position)
         result.concurrently = self.accept("concurrently")
         if result.kind in ("index", "table"):
             result.relation = self.relation()
@@ -538,11 +537,11 @@ class CommandParser(RoleParser):
             result.name = self.name()
         return result
 
-    def cluster(self) -> syntax_upkeep.Cluster:
+    def cluster(self) -> ast.Cluster:
         """Parse CLUSTER, including the old form `CLUSTER index ON table`."""
         position = self.position
         self.expect("cluster")
-        result = syntax_upkeep.Cluster(position=position)
+        result = ast.Cluster(position=position)
         if self.type == "(":
             result.options = self.utility_options()
         elif self.type == "verbose":
@@ -559,18 +558,18 @@ class CommandParser(RoleParser):
         result.relation = relation
         return result
 
-    def vacuum_target(self) -> commands.VacuumTarget:
+    def vacuum_target(self) -> ast.VacuumTarget:
         position = self.position
-        result = commands.VacuumTarget(self.relation(), position=position)
+        result = ast.VacuumTarget(self.relation(), position=position)
         if self.type == "(":
             result.columns = self.names_in_parentheses()
         return result
 
-    def lock(self) -> commands.Lock:
+    def lock(self) -> ast.Lock:
         position = self.position
         self.expect("lock")
         self.accept("table")
-        result = commands.Lock([self.table_item_bare()], position=position)
+        result = ast.Lock([self.table_item_bare()], position=position)
         while self.accept(","):
             result.targets.append(self.table_item_bare())
         if self.accept("in"):
@@ -590,7 +589,7 @@ class CommandParser(RoleParser):
             if not any((*words, "mode")[: count + 1] == taken for words in LOCK_MODES):
                 raise self.error(self.index + count)
 
-    def discard(self) -> commands.Discard:
+    def discard(self) -> ast.Discard:
         position = self.position
         self.expect("discard")
         word = self.one_of("all", "temp", "temporary", "plans", "sequences")
@@ -601,29 +600,29 @@ class CommandParser(RoleParser):
             target = "plans"
         elif word == "sequences":
             target = "sequences"
-        return commands.Discard(target, position=position)
+        return ast.Discard(target, position=position)
 
-    def listen(self) -> syntax.Statement:
+    def listen(self) -> ast.Statement:
         """Parse LISTEN, UNLISTEN or NOTIFY."""
         position = self.position
         word = self.one_of("listen", "notify", "unlisten")
         if word == "unlisten" and self.type == "*":
             self.advance()
-            return commands.Unlisten(None, position=position)
+            return ast.Unlisten(None, position=position)
         channel = self.name()
         if word == "listen":
-            return commands.Listen(channel, position=position)
+            return ast.Listen(channel, position=position)
         if word == "unlisten":
-            return commands.Unlisten(channel, position=position)
+            return ast.Unlisten(channel, position=position)
         payload = self.string() if self.accept(",") else None
-        return commands.Notify(channel, payload, position=position)
+        return ast.Notify(channel, payload, position=position)
 
-    def checkpoint(self) -> commands.Checkpoint:
+    def checkpoint(self) -> ast.Checkpoint:
         position = self.position
         self.expect("checkpoint")
-        return commands.Checkpoint(position=position)
+        return ast.Checkpoint(position=position)
 
-    def call_statement(self) -> commands.Call:
+    def call_statement(self) -> ast.Call:
         position = self.position
         self.expect("call")
         start = self.position
@@ -637,7 +636,7 @@ class CommandParser(RoleParser):
             raise self.error()
         if self.type != "(":
             raise self.error()
-        call = syntax.FunctionCall(names, position=start)
+        call = ast.FunctionCall(names, position=start)
         self.expect("(")
         if self.type == "*":
             self.advance()
@@ -645,9 +644,9 @@ class CommandParser(RoleParser):
         elif self.type != ")":
             self.call_arguments(call)
         self.expect(")")
-        return commands.Call(call, position=position)
+        return ast.Call(call, position=position)
 
-    def do(self) -> commands.Do:
+    def do(self) -> ast.Do:
         position = self.position
         self.expect("do")
         language, body = None, None
@@ -659,11 +658,11 @@ class CommandParser(RoleParser):
                 language = self.word_or_string().value
         if body is None and language is None:
             raise self.error()
-        return commands.Do(language, body, position=position)
+        return ast.Do(language, body, position=position)
 
-    def unsupported_command(self) -> commands.UnsupportedStatement:
+    def unsupported_command(self) -> ast.UnsupportedStatement:
         """Skip a LOAD or IMPORT FOREIGN SCHEMA statement and return it as an unsupported statement."""
         position = self.position
         name = self.type.upper()
         self.skip_statement()
-        return commands.UnsupportedStatement(name, position=position)
+        return ast.UnsupportedStatement(name, position=position)

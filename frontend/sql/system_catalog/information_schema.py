@@ -16,7 +16,7 @@ from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.stored_text import parsed_expression, walk
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import (
     expression_text,
@@ -466,7 +466,7 @@ def _column_column_usage(context: Context) -> Iterator[Row]:
         for column in item.columns if isinstance(item, Table) else ():
             if column.generated and not column.dropped:
                 nodes = walk(parsed_expression(column.default or ""))
-                names = {node.names[-1] for node in nodes if isinstance(node, syntax.ColumnReference) and node.names}
+                names = {node.names[-1] for node in nodes if isinstance(node, ast.ColumnReference) and node.names}
                 for used in item.columns:
                     if used.name in names and not used.dropped:
                         yield (context.database_name, schema, item.name, used.name, column.name)

@@ -15,7 +15,7 @@ from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import extension_function
 from frontend.builtin.keywords import quote_identifier
-from frontend.sql.parser.syntax import FunctionCall
+from frontend.sql.parser.ast import FunctionCall
 from storage.catalog.objects import (
     AnyView,
     Catalog,
@@ -211,10 +211,10 @@ def _stands_alone(text: str) -> bool:
     """Check whether a stored condition is a single column or function call."""
     from frontend.sql.binder.stored_expressions import parse_stored
     from frontend.sql.deparse.statements import is_call
-    from frontend.sql.parser import syntax
+    from frontend.sql.parser import ast
 
     node = parse_stored(text)
-    return isinstance(node, syntax.ColumnReference) or is_call(node)
+    return isinstance(node, ast.ColumnReference) or is_call(node)
 
 
 def parenthesised(text: str) -> str:
@@ -345,7 +345,7 @@ def view_definition(context: Context, view: AnyView, *, readable: bool = False) 
     """Return a view's query as pg_get_viewdef does: schemas only where needed, and a final semicolon."""
     from frontend.sql.deparse.layout import deparse_view
     from frontend.sql.deparse.stored_text import parse_view, walk
-    from frontend.sql.parser.syntax import TableItem
+    from frontend.sql.parser.ast import TableItem
 
     query = parse_view(view.query)
     catalog = context.catalog

@@ -31,7 +31,7 @@ from deploy.node.server import COLLECT_SECONDS
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone, LocalReads
 from frontend.session.state import as_of
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from tests.frontend.fake_context import FakeContext
 from tests.frontend.session.test_protocol import SYNC, bind, describe, execute, parse
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
@@ -697,7 +697,7 @@ class FakeAsOfContext(FakeContext):
         self.gateway = SimpleNamespace(view=view, history=history, reads=LocalReads())
 
     def read(self, kind: Literal["time", "position"], value: int) -> list[object]:
-        clause = syntax.AsOf(kind, syntax.Parameter(1))
+        clause = ast.AsOf(kind, ast.Parameter(1))
         return list(as_of.begin(cast("SessionContext", self), clause, {1: value}, {1: INT8}))
 
 
@@ -735,7 +735,7 @@ class LaggingReads:
         self._done = done
 
     def read(self, position: int) -> None:
-        clause = syntax.AsOf("position", syntax.Parameter(1))
+        clause = ast.AsOf("position", ast.Parameter(1))
         for waited, _ in enumerate(
             as_of.begin(cast("SessionContext", self._old_rows), clause, {1: position}, {1: INT8}), 1
         ):

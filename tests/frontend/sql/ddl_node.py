@@ -39,7 +39,7 @@ from frontend.sql.ddl.environment import QueryRun
 from frontend.sql.ddl.sequence_allocator import SequenceAllocator
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.functions import load
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
 from frontend.sql.planner.optimizer import plan as plan_statement
 from frontend.sql.planner.statistics import Statistics
@@ -169,7 +169,7 @@ class TestSession:
     def waits_for_commit(self, table: int) -> bool:
         return False
 
-    def run_query(self, query: syntax.Statement, *, stored: bool = False) -> QueryRun:
+    def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         bound = bind(query, self.catalog, self.context.search_path, (), system_registry, self.context)
         compiled = compile_plan(
             plan_statement(bound, self.catalog, Statistics(self.node.view, TemporaryStore(self.node.view.store, 0)))
@@ -201,7 +201,7 @@ class TestSession:
         self.execute(sql)
         return self.last_tag
 
-    def _one(self, statement: syntax.Statement) -> list[list[str | None]]:
+    def _one(self, statement: ast.Statement) -> list[list[str | None]]:
         if isinstance(statement, DDL_STATEMENTS):
             steps = run_statement(self, statement)  # type: ignore[arg-type]
             try:
@@ -210,7 +210,7 @@ class TestSession:
             except StopIteration as end:
                 self.last_tag: str = end.value
             return []
-        assert isinstance(statement, syntax.Select | syntax.Insert | syntax.Update | syntax.Delete), statement
+        assert isinstance(statement, ast.Select | ast.Insert | ast.Update | ast.Delete), statement
         bound = bind(statement, self.catalog, self.context.search_path, (), system_registry, self.context)
         transaction = self.transaction
         transaction.depend(bound.relations)

@@ -20,13 +20,13 @@ from frontend.sql.deparse.statements import (
     deparse_row_statement,
     deparse_type,
 )
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import CreateIndex
 from frontend.sql.parser.statements import parse, parse_expression, parse_type
-from frontend.sql.parser.syntax_commands import CreateIndex
 from tests.frontend.sql.corpus import mutated, statements
 from tests.oracle import Oracle
 
-ROW_STATEMENTS = (syntax.Select, syntax.Insert, syntax.Update, syntax.Delete, syntax.Merge)
+ROW_STATEMENTS = (ast.Select, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 
 
 @pytest.mark.long
@@ -42,7 +42,7 @@ def test_round_trip_over_the_corpus(pretty: bool) -> None:
             continue
         printed = deparse_row_statement(parsed[0].statement, pretty=pretty)
         again = parse(printed)[0].statement
-        assert syntax.same(parsed[0].statement, again), (text, printed)
+        assert ast.same(parsed[0].statement, again), (text, printed)
         seen += 1
     assert seen > 300
 
@@ -165,7 +165,7 @@ def test_index_elements_look_like_postgresql(checks: psycopg.Connection) -> None
 def test_set_operations_keep_their_nesting() -> None:
     text = "(SELECT 1 UNION SELECT 2) INTERSECT SELECT 3"
     statement = parse(text)[0].statement
-    assert isinstance(statement, syntax.Select)
+    assert isinstance(statement, ast.Select)
     assert deparse_query(statement) == text
 
 
@@ -274,7 +274,7 @@ def test_system_views_print_as_postgresql_prints_them(checks: psycopg.Connection
     rows = checks.execute("select viewname, definition from pg_views").fetchall()
     for name, definition in rows:
         query = parse(definition)[0].statement
-        assert isinstance(query, syntax.Select)
+        assert isinstance(query, ast.Select)
         if spaced(deparse_query(query)) != spaced(definition):
             different.append(name)
     assert len(rows) > 100

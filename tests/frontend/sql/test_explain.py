@@ -14,8 +14,8 @@ import pytest
 
 from frontend.sql.explain.formats import Options, as_xml, as_yaml, render_node
 from frontend.sql.explain.plans import PlanDescriber
+from frontend.sql.parser.ast import Explain
 from frontend.sql.parser.statements import parse
-from frontend.sql.parser.syntax_commands import Explain
 from storage.catalog.objects import Table
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.executor_statements import DATA, SCHEMA

@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import fingerprint, literals_of
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import Parsed, parse
@@ -132,10 +132,10 @@ def check_lifting(text: str) -> Parsed | None:
     return only
 
 
-def parameters_in(node: object) -> list[syntax.Parameter]:
-    if isinstance(node, syntax.Parameter):
+def parameters_in(node: object) -> list[ast.Parameter]:
+    if isinstance(node, ast.Parameter):
         return [node] if node.lifted is not None else []
-    if isinstance(node, syntax.Node):
+    if isinstance(node, ast.Node):
         return [found for name in node.__struct_fields__ for found in parameters_in(getattr(node, name))]
     if isinstance(node, list):
         return [found for item in node for found in parameters_in(item)]
@@ -205,10 +205,8 @@ def test_fixed_literals(text: str, fixed: list[int]) -> None:
 def test_lifted_parameters_record_their_literal_kind() -> None:
     [parsed] = parse("select 1, 3000000000, 1.5, 'x'", lift=True)
     statement = parsed.statement
-    assert isinstance(statement, syntax.Select)
-    kinds = [
-        target.expression.lifted for target in statement.targets if isinstance(target.expression, syntax.Parameter)
-    ]
+    assert isinstance(statement, ast.Select)
+    kinds = [target.expression.lifted for target in statement.targets if isinstance(target.expression, ast.Parameter)]
     assert kinds == ["i4", "i8", "numeric", "string"] == parsed.lifted
 
 

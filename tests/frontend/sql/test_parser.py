@@ -1,4 +1,4 @@
-"""Goal: the parser produces the syntax trees that syntax.py describes.
+"""Goal: the parser produces the syntax trees that `frontend.sql.parser.ast` describes.
 
 Method: the tests use pairs of texts that must produce the same tree (one fully parenthesized according to PostgreSQL's
 precedence table), explicit trees for the forms that the binder relies on, and source positions.
@@ -10,11 +10,10 @@ from __future__ import annotations
 import pytest
 
 from frontend.errors import SqlError
-from frontend.sql.parser import syntax
-from frontend.sql.parser import syntax_commands as commands
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Cast, ColumnReference, Constant, FunctionCall, Operator, TypeName, same
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import parse, parse_expression, parse_type
-from frontend.sql.parser.syntax import Cast, ColumnReference, Constant, FunctionCall, Operator, TypeName, same
 
 SAME = [
     ("a + b * c", "a + (b * c)"),
@@ -91,7 +90,7 @@ TREES = [
     ("99999999999999999999", Constant("integer", "99999999999999999999")),
     ("b'101'", Constant("bit", "b101")),
     ("true", Constant("boolean", "true")),
-    ("$3", syntax.Parameter(3)),
+    ("$3", ast.Parameter(3)),
     ("count(*)", FunctionCall(["count"], star=True)),
     ("trim(a)", FunctionCall(["pg_catalog", "btrim"], [column("a")], syntax="trim")),
     (
@@ -106,7 +105,7 @@ TREES = [
         "a at time zone 'utc'",
         FunctionCall(["pg_catalog", "timezone"], [Constant("string", "utc"), column("a")], syntax="at time zone"),
     ),
-    ("current_timestamp(3)", syntax.SqlValue("current_timestamp", 3)),
+    ("current_timestamp(3)", ast.SqlValue("current_timestamp", 3)),
     ("now()", FunctionCall(["now"])),
     (
         "date '2020-01-01'",
@@ -121,19 +120,19 @@ TREES = [
         ),
     ),
     ("a::int", Cast(column("a"), integer_type())),
-    ("(a).b", syntax.FieldSelection(column("a"), "b")),
-    ("(a).*", syntax.FieldSelection(column("a"), None)),
-    ("a[1:2]", syntax.Subscript(column("a"), [syntax.Index(integer("2"), integer("1"), slice=True)])),
-    ("(1, 2)", syntax.Row([integer("1"), integer("2")])),
-    ("row(1)", syntax.Row([integer("1")], explicit=True)),
-    ("a not in (1)", syntax.In(column("a"), [integer("1")], negated=True)),
-    ("a like any (b)", syntax.Quantified("~~", "any", column("a"), column("b"))),
-    ("a is not distinct from b", syntax.IsTest("distinct", column("a"), True, column("b"))),
+    ("(a).b", ast.FieldSelection(column("a"), "b")),
+    ("(a).*", ast.FieldSelection(column("a"), None)),
+    ("a[1:2]", ast.Subscript(column("a"), [ast.Index(integer("2"), integer("1"), slice=True)])),
+    ("(1, 2)", ast.Row([integer("1"), integer("2")])),
+    ("row(1)", ast.Row([integer("1")], explicit=True)),
+    ("a not in (1)", ast.In(column("a"), [integer("1")], negated=True)),
+    ("a like any (b)", ast.Quantified("~~", "any", column("a"), column("b"))),
+    ("a is not distinct from b", ast.IsTest("distinct", column("a"), True, column("b"))),
 ]
 
 
 @pytest.mark.parametrize(("text", "tree"), TREES, ids=[text for text, _ in TREES])
-def test_tree(text: str, tree: syntax.Expression) -> None:
+def test_tree(text: str, tree: ast.Expression) -> None:
     assert same(parse_expression(text), tree)
 
 
@@ -142,13 +141,13 @@ def test_positions_count_characters_of_the_whole_text() -> None:
     assert (first.source, first.position) == ("select 'é'", 1)
     assert (second.source, second.position) == ("select a + b from t", 13)
     statement = second.statement
-    assert isinstance(statement, syntax.Select)
+    assert isinstance(statement, ast.Select)
     operator = statement.targets[0].expression
     assert isinstance(operator, Operator)
     assert isinstance(operator.right, ColumnReference)
     assert (operator.position, operator.right.position) == (22, 24)
     item = statement.from_[0]
-    assert isinstance(item, syntax.TableItem)
+    assert isinstance(item, ast.TableItem)
     assert item.relation.position == 31
 
 
@@ -169,7 +168,7 @@ def test_empty_text_has_no_statements() -> None:
 def test_set_operations_associate() -> None:
     [parsed] = parse("select 1 union select 2 except select 3 intersect select 4 order by 1")
     top = parsed.statement
-    assert isinstance(top, syntax.Select)
+    assert isinstance(top, ast.Select)
     assert top.operation == "except"
     assert top.left is not None
     assert top.left.operation == "union"
@@ -186,33 +185,33 @@ def test_identifiers_are_truncated_to_63_bytes() -> None:
 @pytest.mark.parametrize(
     ("text", "statement"),
     [
-        ("set x to 'a', b", commands.Set("x", [Constant("string", "a"), Constant("string", "b")])),
-        ("set local time zone default", commands.Set("timezone", None, True)),
-        ("show transaction isolation level", commands.Show("transaction_isolation")),
+        ("set x to 'a', b", ast.Set("x", [Constant("string", "a"), Constant("string", "b")])),
+        ("set local time zone default", ast.Set("timezone", None, True)),
+        ("show transaction isolation level", ast.Show("transaction_isolation")),
         (
             "begin isolation level repeatable read, read only",
-            commands.Transaction("begin", commands.TransactionModes("repeatable read", True)),
+            ast.Transaction("begin", ast.TransactionModes("repeatable read", True)),
         ),
-        ("rollback to savepoint a", commands.Transaction("rollback to", name="a")),
-        ("fetch backward all in c", commands.Fetch("c", "backward", None)),
-        ("drop table if exists a.b cascade", commands.Drop("table", [["a", "b"]], if_exists=True, cascade=True)),
+        ("rollback to savepoint a", ast.Transaction("rollback to", name="a")),
+        ("fetch backward all in c", ast.Fetch("c", "backward", None)),
+        ("drop table if exists a.b cascade", ast.Drop("table", [["a", "b"]], if_exists=True, cascade=True)),
         (
             "create index async i on t (a)",
-            commands.CreateIndex(syntax.RelationName("t"), [syntax.IndexElement("a")], "i", asynchronous=True),
+            ast.CreateIndex(ast.RelationName("t"), [ast.IndexElement("a")], "i", asynchronous=True),
         ),
         (
             "copy t (a) from stdin with (format csv, header)",
-            commands.Copy(
-                syntax.RelationName("t"),
+            ast.Copy(
+                ast.RelationName("t"),
                 ["a"],
                 from_=True,
-                options=[syntax.Option("format", "csv"), syntax.Option("header")],
+                options=[ast.Option("format", "csv"), ast.Option("header")],
             ),
         ),
-        ("create function f() returns int as 'x;y' language sql", commands.UnsupportedStatement("CREATE FUNCTION")),
+        ("create function f() returns int as 'x;y' language sql", ast.UnsupportedStatement("CREATE FUNCTION")),
     ],
 )
-def test_commands(text: str, statement: syntax.Statement) -> None:
+def test_commands(text: str, statement: ast.Statement) -> None:
     [parsed] = parse(text)
     assert same(parsed.statement, statement)
 
@@ -239,9 +238,9 @@ def test_types() -> None:
 # ── AS OF ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def as_of(text: str) -> syntax.AsOfQuery:
+def as_of(text: str) -> ast.AsOfQuery:
     (parsed,) = parse(text)
-    assert isinstance(parsed.statement, syntax.AsOfQuery)
+    assert isinstance(parsed.statement, ast.AsOfQuery)
     return parsed.statement
 
 
@@ -292,7 +291,7 @@ def test_as_of_in_other_statements() -> None:
         declare.statement.query,
         copy.statement.query,
     ):
-        assert isinstance(inner, syntax.AsOfQuery)
+        assert isinstance(inner, ast.AsOfQuery)
         assert inner.source.strip().endswith("select 1") or inner.source.startswith("(select 1")
     for text in (
         "begin isolation level serializable as of position 1",
@@ -317,7 +316,7 @@ def test_as_of_in_other_statements() -> None:
     ],
 )
 def test_of_is_still_a_name(text: str) -> None:
-    assert isinstance(parse(text)[0].statement, syntax.Select)
+    assert isinstance(parse(text)[0].statement, ast.Select)
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,8 @@ import pytest
 from psycopg.pq import DiagnosticField, ExecStatus
 
 from frontend.errors import SqlError
+from frontend.sql.parser.ast import UnsupportedStatement
 from frontend.sql.parser.statements import parse
-from frontend.sql.parser.syntax_commands import UnsupportedStatement
 from tests.frontend.sql.corpus import mutated, statements
 from tests.oracle import Oracle
 

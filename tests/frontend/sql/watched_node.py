@@ -20,17 +20,17 @@ import msgspec
 
 from deploy.cli import main as cli
 from frontend.gateway import node_state as gateway
-from frontend.sql.parser import syntax, syntax_commands, syntax_types, syntax_upkeep
+from frontend.sql.parser import ast
 from frontend.sql.parser.statements import Parsed
 
 _reads: set[tuple[type, str]] = set()
 _last: list[tuple[str, list[Parsed]]] = []
 
 
-def _watch(kind: type[syntax.Node]) -> None:
+def _watch(kind: type[ast.Node]) -> None:
     fields = frozenset(kind.__struct_fields__)
 
-    def read(self: syntax.Node, name: str) -> Any:
+    def read(self: ast.Node, name: str) -> Any:
         if name in fields:
             code = sys._getframe(1).f_code
             if "__struct_fields__" not in code.co_names and "/parser" not in code.co_filename:
@@ -44,7 +44,7 @@ def _unread(node: Any, found: dict[str, str]) -> None:
     if isinstance(node, list | tuple):
         for item in node:
             _unread(item, found)
-    elif isinstance(node, syntax.Node):
+    elif isinstance(node, ast.Node):
         for field in msgspec.structs.fields(type(node)):
             value = object.__getattribute__(node, field.name)
             default = field.default_factory() if callable(field.default_factory) else field.default
@@ -68,10 +68,9 @@ def _report() -> None:
 
 def main() -> None:
     """Instrument the syntax tree classes and the gateway's parse function, then run the CLI."""
-    for module in (syntax, syntax_commands, syntax_types, syntax_upkeep):
-        for kind in vars(module).values():
-            if isinstance(kind, type) and issubclass(kind, syntax.Node):
-                _watch(kind)
+    for kind in vars(ast).values():
+        if isinstance(kind, type) and issubclass(kind, ast.Node):
+            _watch(kind)
     parse = gateway.parse
 
     def watched(text: str, *, lift: bool = False) -> list[Parsed]:

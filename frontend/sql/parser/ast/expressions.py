@@ -1,0 +1,367 @@
+"""Syntax tree nodes for value expressions, sort keys and window definitions."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal
+
+from frontend.sql.parser.ast.base import Expression, Node, OperatorName, TypeName
+
+if TYPE_CHECKING:
+    from frontend.sql.parser.ast.queries import Select
+
+ConstantKind = Literal["integer", "decimal", "string", "bit", "boolean", "null"]
+
+
+LiftedKind = Literal["i4", "i8", "numeric", "string"]
+
+
+class ColumnReference(Expression):
+    """A possibly qualified column name or star: `a`, `t.a`, `s.t.a`, `t.*` or `*`.
+
+    A bare `*` has empty `names` and `star` set. `variable` is the value of the PL/pgSQL variable with this name, if
+    there is one.
+    """
+
+    names: list[str]
+    star: bool = False
+    variable: Expression | None = None
+
+
+class Constant(Expression):
+    """A literal. The format of `value` depends on `kind`:
+
+    - integer: decimal digits of any length, without a sign, however written (0x1F is "31", 1_000 is "1000");
+    - decimal: digits with a point or exponent, as written but without underscores;
+    - string: the text with escapes decoded;
+    - bit: `b` or `x` followed by the digits;
+    - boolean: "true" or "false";
+    - null: the empty string.
+
+    Strings and NULL have PostgreSQL's type "unknown" until their context determines a type.
+    """
+
+    kind: ConstantKind
+    value: str = ""
+
+
+class Parameter(Expression):
+    """A `$number` parameter, or a literal that `fingerprint()` lifted into a parameter.
+
+    `lifted` is None for the client's own `$n`. Otherwise `number` is the 1-based index among the statement's lifted
+    literals, and the binder must treat the parameter like that literal: "string" has type unknown and is resolved from
+    context, while "i4", "i8" and "numeric" have the types int4, int8 and numeric. A statement never has both client
+    parameters and lifted literals.
+    """
+
+    number: int
+    lifted: LiftedKind | None = None
+
+
+class FunctionCall(Expression):
+    """A function call, `name(arguments)`, or special syntax that PostgreSQL converts to a call.
+
+    `arguments` can have `NamedArgument` nodes after the positional ones. `variadic` applies to the last argument.
+    `star` is set for `count(*)`. `order_by` is the ORDER BY inside the parentheses, and `within_group` is WITHIN GROUP
+    (ORDER BY ...).
+
+    `syntax` is "" for an ordinary call. Otherwise `names` is ["pg_catalog", function] and `syntax` is the form that was
+    written: "extract", "substring" (FROM/FOR), "substring similar", "overlay", "position", "trim", "normalize", "is
+    normalized", "at time zone", "overlaps" or "collation for". The arguments are then in the order of the pg_catalog
+    function: extract(text, source), position(string, substring), timezone(zone, value), btrim/ltrim/rtrim(string[,
+    characters]).
+    """
+
+    names: list[str]
+    arguments: list[Expression] = []
+    variadic: bool = False
+    distinct: bool = False
+    star: bool = False
+    order_by: list[SortItem] = []
+    within_group: list[SortItem] = []
+    filter: Expression | None = None
+    over: WindowDefinition | None = None
+    syntax: str = ""
+
+
+class NamedArgument(Expression):
+    """`name => value` or `name := value` in a call."""
+
+    name: str
+    value: Expression
+
+
+SqlValueName = Literal[
+    "current_date",
+    "current_time",
+    "current_timestamp",
+    "localtime",
+    "localtimestamp",
+    "current_role",
+    "current_user",
+    "user",
+    "session_user",
+    "system_user",
+    "current_catalog",
+    "current_schema",
+]
+
+
+class SqlValue(Expression):
+    """An SQL value function, such as CURRENT_DATE, CURRENT_TIMESTAMP(3) or USER."""
+
+    name: SqlValueName
+    precision: int | None = None
+
+
+class Operator(Expression):
+    """A binary operator, `left name right`, or a prefix operator if `left` is None.
+
+    `schema` is set for OPERATOR(schema.name). The lexer has already replaced != with <>.
+    """
+
+    name: str
+    left: Expression | None
+    right: Expression
+    schema: str | None = None
+
+
+class Quantified(Expression):
+    """`left operator {ANY | ALL} (array or query)`.
+
+    Exactly one of `array` and `query` is set. SOME has the kind "any", and LIKE ANY has the operator ~~.
+    """
+
+    name: str
+    kind: Literal["any", "all"]
+    left: Expression
+    array: Expression | None = None
+    query: Select | None = None
+    schema: str | None = None
+
+
+class BooleanExpression(Expression):
+    """AND or OR with two or more arguments (chains are flattened), or NOT with one."""
+
+    kind: Literal["and", "or", "not"]
+    arguments: list[Expression]
+
+
+class IsTest(Expression):
+    """`operand IS [NOT] kind`. The kind "distinct" is `IS [NOT] DISTINCT FROM other`."""
+
+    kind: Literal["null", "true", "false", "unknown", "distinct"]
+    operand: Expression
+    negated: bool = False
+    other: Expression | None = None
+
+
+class JsonFormat(Expression):
+    """`operand FORMAT JSON` in a JSON constructor: the operand is already JSON text."""
+
+    operand: Expression
+
+
+class JsonConstructor(Expression):
+    """JSON_OBJECT(key: value, ...), JSON_ARRAY(value, ...), JSON_ARRAY(query), or their aggregate forms.
+
+    For objects, `arguments` alternates keys and values. Only aggregates have `order_by`, `filter` and `over`.
+    """
+
+    kind: str  # the constructor's name, in lower case
+    arguments: list[Expression] = []
+    query: Select | None = None
+    absent_on_null: bool = False
+    unique_keys: bool = False
+    returning: TypeName | None = None
+    order_by: list[SortItem] = []
+    filter: Expression | None = None
+    over: WindowDefinition | None = None
+
+
+class JsonTest(Expression):
+    """`operand IS [NOT] JSON [VALUE|ARRAY|OBJECT|SCALAR] [WITH UNIQUE KEYS]`."""
+
+    operand: Expression
+    kind: Literal["value", "array", "object", "scalar"] = "value"
+    unique_keys: bool = False
+    negated: bool = False
+
+
+class Between(Expression):
+    operand: Expression
+    low: Expression
+    high: Expression
+    symmetric: bool = False
+    negated: bool = False
+
+
+class In(Expression):
+    """`operand [NOT] IN (items or query)`. Exactly one of `items` and `query` is set."""
+
+    operand: Expression
+    items: list[Expression] = []
+    query: Select | None = None
+    negated: bool = False
+
+
+class Like(Expression):
+    """`operand [NOT] {LIKE | ILIKE | SIMILAR TO} pattern [ESCAPE escape]`.
+
+    The equivalent operators are ~~, ~~* and ~, or their negations.
+    """
+
+    kind: Literal["like", "ilike", "similar"]
+    operand: Expression
+    pattern: Expression
+    escape: Expression | None = None
+    negated: bool = False
+
+    @property
+    def operator(self) -> str:
+        """Return the name of the equivalent PostgreSQL operator."""
+        name = {"like": "~~", "ilike": "~~*", "similar": "~"}[self.kind]
+        return "!" + name if self.negated else name
+
+
+class When(Node):
+    condition: Expression
+    result: Expression
+
+
+class Case(Expression):
+    operand: Expression | None
+    whens: list[When]
+    default: Expression | None = None
+
+
+class Cast(Expression):
+    """CAST(operand AS type), operand::type, and `type 'string'` when `literal` is set (date '2020-01-01')."""
+
+    operand: Expression
+    type: TypeName
+    literal: bool = False
+
+
+class Collate(Expression):
+    operand: Expression
+    names: list[str]
+
+
+class ArrayConstructor(Expression):
+    """ARRAY[…]; nested brackets are nested ArrayConstructor elements."""
+
+    elements: list[Expression]
+
+
+class Row(Expression):
+    """A row constructor: ROW(...) if `explicit` is set, else a parenthesized list of two or more expressions."""
+
+    elements: list[Expression]
+    explicit: bool = False
+
+
+class Index(Node):
+    """One subscript: `[upper]`, or `[lower:upper]` with optional bounds if `slice` is set."""
+
+    upper: Expression | None
+    lower: Expression | None = None
+    slice: bool = False
+
+
+class Subscript(Expression):
+    """An expression with subscripts, `operand[...][...]`."""
+
+    operand: Expression
+    indexes: list[Index]
+
+
+class FieldSelection(Expression):
+    """(operand).name, or (operand).* when name is None."""
+
+    operand: Expression
+    name: str | None
+
+
+class SubqueryExpression(Expression):
+    kind: Literal["scalar", "exists", "array"]
+    query: Select
+
+
+class Coalesce(Expression):
+    arguments: list[Expression]
+
+
+class NullIf(Expression):
+    left: Expression
+    right: Expression
+
+
+class MinMax(Expression):
+    kind: Literal["greatest", "least"]
+    arguments: list[Expression]
+
+
+class Grouping(Expression):
+    """GROUPING(…)."""
+
+    arguments: list[Expression]
+
+
+class SetToDefault(Expression):
+    """DEFAULT as a value in INSERT, UPDATE and MERGE."""
+
+
+class CurrentOf(Expression):
+    """WHERE CURRENT OF cursor."""
+
+    cursor: str
+
+
+class SortItem(Node):
+    """One ORDER BY item.
+
+    `nulls_first` is None for PostgreSQL's default: NULLs last when ascending and first when descending.
+    """
+
+    expression: Expression
+    descending: bool = False
+    nulls_first: bool | None = None
+    using: OperatorName | None = None
+
+
+FrameBoundKind = Literal[
+    "unbounded preceding", "offset preceding", "current row", "offset following", "unbounded following"
+]
+
+
+class FrameBound(Node):
+    kind: FrameBoundKind
+    offset: Expression | None = None
+
+
+class Frame(Node):
+    mode: Literal["rows", "range", "groups"]
+    start: FrameBound
+    end: FrameBound | None = None  # None if only the start was written; the end is then CURRENT ROW
+    exclusion: Literal["current row", "group", "ties"] | None = None
+
+
+class WindowDefinition(Node):
+    """A window: an item of the WINDOW clause, `OVER name`, or `OVER ([reference] ...)`.
+
+    `name` is set in the first two cases. For `OVER name`, no other field is set.
+    """
+
+    name: str | None = None
+    reference: str | None = None
+    partition_by: list[Expression] = []
+    order_by: list[SortItem] = []
+    frame: Frame | None = None
+
+
+def has_star(row: Row) -> bool:
+    """Check whether a row constructor contains a `*`, which can expand to several columns."""
+    return any(
+        (isinstance(item, ColumnReference) and item.star) or (isinstance(item, FieldSelection) and item.name is None)
+        for item in row.elements
+    )

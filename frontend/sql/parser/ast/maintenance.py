@@ -1,0 +1,52 @@
+"""Syntax tree nodes for VACUUM, ANALYZE, REINDEX, CLUSTER and CHECKPOINT."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from frontend.sql.parser.ast.base import Node, Option, RelationName, Statement
+
+
+class VacuumTarget(Node):
+    relation: RelationName
+    columns: list[str] = []
+
+
+class Vacuum(Statement):
+    """VACUUM, or ANALYZE if `analyze_only` is set.
+
+    Keywords in the syntax without parentheses become options without a value.
+    """
+
+    targets: list[VacuumTarget] = []
+    options: list[Option] = []
+    analyze_only: bool = False
+
+
+ReindexKind = Literal["index", "table", "schema", "database", "system"]
+
+
+class Reindex(Statement):
+    """REINDEX.
+
+    `relation` identifies an index or table. `name` identifies a schema or database, and is None for the current
+    database.
+    """
+
+    kind: ReindexKind
+    relation: RelationName | None = None
+    name: str | None = None
+    concurrently: bool = False
+    options: list[Option] = []
+
+
+class Cluster(Statement):
+    """CLUSTER. Without a relation, it applies to all previously clustered tables."""
+
+    relation: RelationName | None = None
+    index: str | None = None
+    options: list[Option] = []
+
+
+class Checkpoint(Statement):
+    pass
