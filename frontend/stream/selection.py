@@ -15,7 +15,7 @@ from frontend.access.memberships import LoggedIn
 from frontend.access.privileges import Principal, denied, history_denied, is_secured
 from frontend.errors import SqlError
 from frontend.sql.parser.lexer import tokenize
-from frontend.sql.parser.token_stream import Cursor
+from frontend.sql.parser.token_stream import TokenStream
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.privileges import could_follow, could_read_messages, has_history, reads_messages
 from frontend.stream.relations import StreamedRelation
@@ -33,7 +33,7 @@ def parse_tables(text: str) -> frozenset[TableName]:
         SqlError: The list is malformed (22023).
     """
     try:
-        parser = Cursor(tokenize(text))
+        parser = TokenStream(tokenize(text))
         names = parser.qualified_names()
         if parser.type != "EOF":
             raise parser.error()

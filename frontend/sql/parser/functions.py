@@ -6,6 +6,7 @@ pg_catalog function as in PostgreSQL's grammar, with the arguments in that funct
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from typing import Literal
 
 from frontend.errors import SqlError, unsupported
@@ -34,6 +35,30 @@ class FunctionParser(TypeParser):
     """Productions for function calls and window specifications."""
 
     __slots__ = ()
+
+    @abstractmethod
+    def expression(self) -> ast.Expression:
+        """Parse an expression."""
+
+    @abstractmethod
+    def restricted_expression(self) -> ast.Expression:
+        """Parse an expression without keyword operators such as AND and IN."""
+
+    @abstractmethod
+    def named(self, position: int) -> ast.Expression:
+        """Parse an expression that starts with a name."""
+
+    @abstractmethod
+    def string_of_type(self, name: ast.TypeName, position: int) -> ast.Expression:
+        """Parse the string of a typed literal."""
+
+    @abstractmethod
+    def operator_name(self) -> ast.OperatorName:
+        """Parse `[schema.]operator`."""
+
+    @abstractmethod
+    def query_in_parentheses(self) -> ast.Select:
+        """Parse a parenthesized query."""
 
     def call(self, names: list[str], position: int) -> Expression:
         """Parse the argument list and trailing clauses of a call (`func_application` in gram.y).
@@ -480,9 +505,6 @@ class FunctionParser(TypeParser):
         operand = self.expression()
         self.expect(")")
         return self.special_call("pg_collation_for", [operand], position, "collation for")
-
-    def merge_action(self, position: int) -> Expression:
-        raise unsupported("MERGE_ACTION", position=position)
 
     def xml_function(self, position: int) -> Expression:
         raise unsupported(f"{self.type.upper()}", position=position)

@@ -5,6 +5,8 @@ They have special clauses inside their parentheses, so they cannot be parsed as 
 
 from __future__ import annotations
 
+from abc import abstractmethod
+
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Expression, FunctionCall
@@ -17,6 +19,10 @@ class JsonParser(FunctionParser):
     """Productions for SQL/JSON constructors."""
 
     __slots__ = ()
+
+    @abstractmethod
+    def query(self) -> ast.Select:
+        """Parse a query."""
 
     def json_constructor(self, position: int) -> Expression:
         """Parse a call of one of `JSON_CONSTRUCTORS`.

@@ -18,7 +18,7 @@ import msgspec
 from frontend.errors import SqlError, syntax_error, unsupported
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import Parsed, parse
-from frontend.sql.parser.token_stream import Cursor
+from frontend.sql.parser.token_stream import TokenStream
 
 LEVELS = {
     "debug": "DEBUG",
@@ -96,7 +96,7 @@ def _conditions() -> dict[str, list[str]]:
     return data
 
 
-class _Body(Cursor):
+class _Body(TokenStream):
     """Parser for a PL/pgSQL body. PL/pgSQL keywords that are not SQL keywords arrive as IDENT tokens."""
 
     __slots__ = ()

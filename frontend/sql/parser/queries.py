@@ -7,6 +7,7 @@ PostgreSQL's grammar: in `a JOIN b JOIN c ON ... ON ...`, the first ON joins b a
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from typing import Literal, TypeVar
 
 from frontend.errors import SqlError, unsupported
@@ -25,10 +26,18 @@ AFTER_TARGET = frozenset(
 ) | {"order", "limit", "offset", "fetch", "for", "with", "on", "returning"}
 
 
-class QueryParser(ExpressionParser):
+class Parser(ExpressionParser):
     """Productions for SELECT, VALUES, TABLE, WITH and FROM."""
 
     __slots__ = ()
+
+    @abstractmethod
+    def statement(self) -> ast.Statement:
+        """Parse any statement."""
+
+    @abstractmethod
+    def data_modification(self) -> ast.Statement:
+        """Parse INSERT, UPDATE, DELETE or MERGE, without a WITH clause."""
 
     # ------------------------------------------------------------------------------------------------------- queries
 
@@ -471,14 +480,8 @@ class QueryParser(ExpressionParser):
                 statement.with_ = with_
                 return statement
             return self.query_body(with_)
-        if kind == "insert":
-            return self.insert()
-        if kind == "update":
-            return self.update()
-        if kind == "delete":
-            return self.delete()
-        if kind == "merge":
-            return self.merge()
+        if kind in ("insert", "update", "delete", "merge"):
+            return self.data_modification()
         if kind in QUERY_START or kind == "(":
             return self.query()
         raise self.error()
@@ -490,6 +493,30 @@ class QueryParser(ExpressionParser):
         while self.type == ",":
             self.advance()
             result.append(self.from_item())
+        return result
+
+    def relation(self) -> ast.RelationName:
+        """Parse a relation name, `[[catalog.]schema.]name` (`qualified_name` in gram.y)."""
+        position = self.starts[self.index] + 1
+        first = self.name()
+        if self.type != "." and self.type != "[":
+            return ast.RelationName(first, position=position)
+        parts = [first]
+        while self.type == ".":
+            self.advance()
+            if self.type == "*":  # PostgreSQL's grammar reads an indirection here before rejecting it
+                self.advance()
+                raise self.error()
+            parts.append(self.label())
+        if self.type == "[":
+            self.subscripts()
+            raise self.error()
+        return self.relation_of(parts, position)
+
+    def relations(self) -> list[ast.RelationName]:
+        result = [self.relation()]
+        while self.accept(","):
+            result.append(self.relation())
         return result
 
     def from_item(self) -> FromItem:
@@ -716,15 +743,3 @@ class QueryParser(ExpressionParser):
         if self.accept("collate"):
             result.collation = self.qualified_name()
         return result
-
-    def insert(self) -> ast.Insert:
-        raise NotImplementedError
-
-    def update(self) -> ast.Update:
-        raise NotImplementedError
-
-    def delete(self) -> ast.Delete:
-        raise NotImplementedError
-
-    def merge(self) -> ast.Merge:
-        raise NotImplementedError

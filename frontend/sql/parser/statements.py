@@ -21,9 +21,27 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import CreateTable, Expression, LiftedKind, Select, Statement, TypeName
+from frontend.sql.parser.commands import (
+    alter_table,
+    copy,
+    databases,
+    dml,
+    extensions,
+    maintenance,
+    objects,
+    policies,
+    publications,
+    roles,
+    session,
+    settings,
+    tables,
+    transactions,
+    user_types,
+    views,
+)
 from frontend.sql.parser.fingerprint import literals_of
 from frontend.sql.parser.lexer import tokenize
-from frontend.sql.parser.utility import CommandParser
+from frontend.sql.parser.queries import Parser
 
 
 class Parsed(msgspec.Struct):
@@ -45,56 +63,92 @@ class Parsed(msgspec.Struct):
     fixed: list[int] = []
 
 
-class Parser(CommandParser):
-    """The complete grammar. It dispatches on the first token of a statement."""
+STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
+    # Queries and DML
+    "select, values, with, table, (, insert, update, delete, merge": Parser.reading_statement,
+    "truncate": dml.parse_truncate,
+    "copy": copy.parse_copy,
+    # DDL
+    "create, create user mapping": objects.parse_create,
+    "alter, alter user mapping": objects.parse_unsupported_alter,
+    "drop, drop user mapping": objects.parse_drop,
+    "comment": objects.parse_comment,
+    "create schema": objects.parse_create_schema,
+    "alter schema": objects.parse_alter_schema,
+    "create index, create unique": tables.parse_create_index,
+    "alter table, alter index, alter view, alter sequence, alter materialized, alter foreign table": alter_table.parse_alter_relation,
+    "create materialized": views.parse_create_materialized_view,
+    "refresh": views.parse_refresh,
+    "create type": user_types.parse_create_type,
+    "alter type": user_types.parse_alter_type,
+    "create domain": user_types.parse_create_domain,
+    "alter domain": user_types.parse_alter_domain,
+    "create extension": extensions.parse_create_extension,
+    "alter extension": extensions.parse_alter_extension,
+    "create publication": publications.parse_create_publication,
+    "alter publication": publications.parse_alter_publication,
+    "create policy": policies.parse_create_policy,
+    "alter policy": policies.parse_alter_policy,
+    "create database": databases.parse_create_database,
+    "alter database": databases.parse_alter_database,
+    "drop database": databases.parse_drop_database,
+    # Roles and privileges
+    "create role, create user, create group": roles.parse_create_role,
+    "alter role, alter user, alter group": roles.parse_alter_role,
+    "drop role, drop user, drop group": roles.parse_drop_role,
+    "alter default": roles.parse_alter_default_privileges,
+    "drop owned": roles.parse_drop_owned,
+    "reassign": roles.parse_reassign,
+    "grant": roles.parse_grant,
+    "revoke": roles.parse_revoke,
+    # Transactions and sessions
+    "begin, start, commit, end, rollback, abort, savepoint, release, prepare transaction STRING": transactions.parse_transaction,
+    "lock": transactions.parse_lock,
+    "set": settings.parse_set,
+    "reset": settings.parse_reset,
+    "show": settings.parse_show,
+    "prepare": session.parse_prepare,
+    "execute": session.parse_execute,
+    "deallocate": session.parse_deallocate,
+    "declare": session.parse_declare,
+    "close": session.parse_close,
+    "explain": session.parse_explain,
+    "discard": session.parse_discard,
+    "do": session.parse_do,
+    "fetch, move": session.parse_fetch,
+    "listen, notify, unlisten": session.parse_listen,
+    "call": session.parse_call,
+    # Maintenance
+    "vacuum, analyze, analyse": maintenance.parse_vacuum,
+    "reindex": maintenance.parse_reindex,
+    "cluster": maintenance.parse_cluster,
+    "checkpoint": maintenance.parse_checkpoint,
+    # Recognized but not supported
+    "security": objects.parse_security_label,
+    "load, import": objects.parse_unsupported_command,
+}
+"""The production for each statement, by its first one to three token types. Commas separate alternatives.
+
+The longest match wins. A production starts at the statement's first token.
+"""
+
+_PRODUCTIONS = {tuple(start.split()): parse for starts, parse in STATEMENTS.items() for start in starts.split(",")}
+
+
+class _StatementParser(Parser):
+    """The complete grammar: a `Parser` that is connected to the statement families."""
 
     __slots__ = ()
 
     def statement(self) -> Statement:
-        production = STATEMENTS.get(self.type)
+        start = tuple(self.types[self.index : self.index + 3])
+        production = _PRODUCTIONS.get(start) or _PRODUCTIONS.get(start[:2]) or _PRODUCTIONS.get(start[:1])
         if production is None:
             raise self.error()
         return production(self)
 
-
-STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
-    **dict.fromkeys(("select", "values", "with", "table", "(", "insert", "update", "delete"), Parser.reading_statement),
-    "merge": Parser.reading_statement,
-    "truncate": Parser.truncate,
-    "create": Parser.create,
-    "alter": Parser.alter,
-    "drop": Parser.drop,
-    "comment": Parser.comment,
-    "security": Parser.security_label,
-    "refresh": Parser.refresh,
-    "grant": Parser.grant,
-    "revoke": Parser.revoke,
-    "reassign": Parser.reassign,
-    "set": Parser.set,
-    "reset": Parser.reset,
-    "show": Parser.show,
-    **dict.fromkeys(
-        ("begin", "start", "commit", "end", "rollback", "abort", "savepoint", "release"), Parser.transaction
-    ),
-    "prepare": Parser.prepare,
-    "execute": Parser.execute,
-    "deallocate": Parser.deallocate,
-    "declare": Parser.declare,
-    **dict.fromkeys(("fetch", "move"), Parser.fetch),
-    "close": Parser.close,
-    "explain": Parser.explain,
-    "copy": Parser.copy,
-    **dict.fromkeys(("vacuum", "analyze", "analyse"), Parser.vacuum),
-    "lock": Parser.lock,
-    "discard": Parser.discard,
-    **dict.fromkeys(("listen", "notify", "unlisten"), Parser.listen),
-    "checkpoint": Parser.checkpoint,
-    "call": Parser.call_statement,
-    "do": Parser.do,
-    "reindex": Parser.reindex,
-    "cluster": Parser.cluster,
-    **dict.fromkeys(("load", "import"), Parser.unsupported_command),
-}
+    def data_modification(self) -> Statement:
+        return dml.PRODUCTIONS[self.type](self)
 
 
 def parse(text: str, *, lift: bool = False) -> list[Parsed]:
@@ -117,7 +171,7 @@ def parse(text: str, *, lift: bool = False) -> list[Parsed]:
 
 
 def _parse_all(text: str) -> list[Parsed]:
-    parser = Parser(tokenize(text))
+    parser = _StatementParser(tokenize(text))
     result: list[Parsed] = []
     while True:
         while parser.type == ";":
@@ -170,7 +224,7 @@ def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Par
     everything = list(range(len(literals)))
     exact = all(ends.get(start) == end for start, end, _ in literals)
     ordinals = {start: number for number, (start, _, _) in enumerate(literals, 1)} if exact else {}
-    parser = Parser(tokens, ordinals, kinds)
+    parser = _StatementParser(tokens, ordinals, kinds)
     if parser.type not in LIFTED_STATEMENTS:
         parser.lifting = False
     parsed = _parse_statement(parser)
@@ -179,7 +233,7 @@ def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Par
     if parser.type != "EOF":
         return None
     if parser.lifting and not _can_parameterize(parsed.statement):
-        parsed = _parse_statement(Parser(tokens))
+        parsed = _parse_statement(_StatementParser(tokens))
         parsed.fixed = everything
     else:
         parsed.fixed = [index for index in everything if index + 1 not in parser.used_ordinals]
@@ -241,7 +295,7 @@ def parse_expression(text: str) -> Expression:
     Raises:
         SqlError: 42601 for a syntax error.
     """
-    parser = Parser(tokenize(text))
+    parser = _StatementParser(tokenize(text))
     result = parser.expression()
     if parser.type != "EOF":
         raise parser.error()
@@ -254,7 +308,7 @@ def parse_type(text: str) -> TypeName:
     Raises:
         SqlError: 42601 for a syntax error.
     """
-    parser = Parser(tokenize(text))
+    parser = _StatementParser(tokenize(text))
     result = parser.type_name()
     if parser.type != "EOF":
         raise parser.error()

@@ -1,34 +1,28 @@
 """Base class of the parser: the token stream, productions for names, and syntax errors.
 
-The parser is one class assembled from a chain of subclasses. Each module adds a family of productions to the previous
-one (the main links are shown):
+Types, expressions and queries contain each other, so their productions are methods of one class. Each module adds one
+group of them, and declares as abstract the few that it needs from a later module:
 
-    Cursor (here) ← TypeParser ← FunctionParser ← ExpressionParser ← QueryParser ← ChangeParser ← TableParser
-        ← AlterParser ← ObjectParser ← PolicyParser ← PublicationParser ← RoleParser ← CommandParser ← Parser
+    TokenStream (here) ← TypeParser ← FunctionParser ← JsonParser ← ExpressionParser ← Parser (queries.py)
 
-It is a recursive-descent parser that almost always uses one token of lookahead, like PostgreSQL's LALR grammar
+All other statements are plain functions over a `Parser`, in the package `commands`. The table `STATEMENTS` in
+statements.py selects the function from a statement's first keywords.
+
+This is a recursive-descent parser that almost always uses one token of lookahead, like PostgreSQL's LALR grammar
 (gram.y). It therefore stops at the same token as PostgreSQL, and `syntax error at or near` messages match.
 
-Each production is a method named after its result. It starts at its first token and consumes all of its tokens.
+Each production is named after its result. It starts at its first token and consumes all of its tokens.
 """
 
 from __future__ import annotations
-
-from typing import NoReturn
 
 from frontend.builtin.keywords import BARE_LABELS, KEYWORDS
 from frontend.errors import SqlError, syntax_error
 from frontend.sql.parser.ast import (
     AsOf,
-    Expression,
-    Index,
     LiftedKind,
-    OperatorName,
     RelationName,
     Select,
-    SortItem,
-    Statement,
-    TypeName,
 )
 from frontend.sql.parser.lexer import Tokens
 from frontend.types.integers import parse_integer, saturating_int
@@ -42,7 +36,7 @@ SYMBOLS = frozenset(("+", "-", "*", "/", "%", "^", "<", ">", "=", "<=", ">=", "<
 NEGATABLE = frozenset(("between", "in", "like", "ilike", "similar"))
 
 
-class Cursor:
+class TokenStream:
     """The parser's current place in the token list of an SQL text. `type` is always the type of the current token."""
 
     __slots__ = (
@@ -158,9 +152,6 @@ class Cursor:
             position=self.starts[index] + 1,
         )
 
-    def fail(self) -> NoReturn:
-        raise self.error()
-
     def failure(self, message: str, position: int | None = None) -> SqlError:
         """Build a syntax error (42601) with a specific message from PostgreSQL's grammar."""
         return SqlError("42601", message, position=position)
@@ -207,6 +198,37 @@ class Cursor:
         taken = self.type
         self.advance()
         return taken
+
+    def words(self, table: dict[tuple[str, ...], str], *, strict: bool = True) -> str | None:
+        """Consume the keyword sequence that matches a key of `table` and return its value, or None.
+
+        With `strict`, a partial match raises a syntax error at the first token that does not match.
+        """
+        furthest = 0
+        for words, kind in table.items():
+            if self.accept(*words):
+                return kind
+            furthest = max(furthest, self.words_matching(words))
+        if strict and furthest:
+            raise self.error(self.index + furthest)
+        return None
+
+    def words_matching(self, words: tuple[str, ...]) -> int:
+        """Return how many of the leading `words` match the next tokens, without consuming any."""
+        count = 0
+        while count < len(words) and self.ahead(count) == words[count]:
+            count += 1
+        return count
+
+    def skip_statement(self) -> None:
+        """Skip tokens up to the semicolon or end of input, ignoring semicolons in BEGIN ATOMIC ... END."""
+        depth = 0
+        while self.type != "EOF" and (self.type != ";" or depth):
+            if self.type == "begin" and self.ahead() == "atomic" or depth and self.type == "case":
+                depth += 1
+            elif depth and self.type == "end":
+                depth -= 1
+            self.advance()
 
     # -------------------------------------------------------------------------------------------------------- names
 
@@ -271,24 +293,6 @@ class Cursor:
             result.append(self.qualified_name())
         return result
 
-    def relation(self) -> RelationName:
-        """Parse a relation name, `[[catalog.]schema.]name` (`qualified_name` in gram.y)."""
-        position = self.starts[self.index] + 1
-        first = self.name()
-        if self.type != "." and self.type != "[":
-            return RelationName(first, position=position)
-        parts = [first]
-        while self.type == ".":
-            self.advance()
-            if self.type == "*":  # PostgreSQL's grammar reads an indirection here before rejecting it
-                self.advance()
-                raise self.error()
-            parts.append(self.label())
-        if self.type == "[":
-            self.subscripts()
-            raise self.error()
-        return self.relation_of(parts, position)
-
     def relation_of(self, parts: list[str], position: int) -> RelationName:
         """Build a relation name from the parts of a dotted name. Raise 42601 if there are more than three."""
         if len(parts) == 1:
@@ -298,12 +302,6 @@ class Cursor:
         if len(parts) == 3:
             return RelationName(parts[2], parts[1], parts[0], position=position)
         raise self.failure(f"improper qualified name (too many dotted names): {'.'.join(parts)}", position)
-
-    def relations(self) -> list[RelationName]:
-        result = [self.relation()]
-        while self.accept(","):
-            result.append(self.relation())
-        return result
 
     def string(self) -> str:
         return self.expect_value("STRING")
@@ -383,41 +381,3 @@ class Cursor:
             self.advance()
             return taken
         return False
-
-    # ------------------------------------------------------------------------- productions implemented by subclasses
-
-    def expression(self) -> Expression:
-        raise NotImplementedError
-
-    def restricted_expression(self) -> Expression:
-        raise NotImplementedError
-
-    def expressions(self) -> list[Expression]:
-        raise NotImplementedError
-
-    def named(self, position: int) -> Expression:
-        raise NotImplementedError
-
-    def string_of_type(self, name: TypeName, position: int) -> Expression:
-        raise NotImplementedError
-
-    def operator_name(self) -> OperatorName:
-        raise NotImplementedError
-
-    def subscripts(self) -> list[Index]:
-        raise NotImplementedError
-
-    def type_name(self) -> TypeName:
-        raise NotImplementedError
-
-    def query(self) -> Select:
-        raise NotImplementedError
-
-    def query_in_parentheses(self) -> Select:
-        raise NotImplementedError
-
-    def sort_items(self) -> list[SortItem]:
-        raise NotImplementedError
-
-    def statement(self) -> Statement:
-        raise NotImplementedError

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
+
 from frontend.errors import SqlError
+from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Constant, Expression, TypeName
-from frontend.sql.parser.token_stream import TYPE_FUNCTION_NAMES, Cursor
+from frontend.sql.parser.token_stream import TYPE_FUNCTION_NAMES, TokenStream
 
 # Type keywords of the grammar → type name in the catalog.
 SIMPLE_TYPES = {
@@ -38,10 +41,14 @@ INTERVAL_FIELDS: dict[str, tuple[str, ...]] = {
 }
 
 
-class TypeParser(Cursor):
+class TypeParser(TokenStream, ABC):
     """Productions for type names."""
 
     __slots__ = ()
+
+    @abstractmethod
+    def expressions(self) -> list[ast.Expression]:
+        """Parse a comma-separated list of expressions."""
 
     def type_name(self) -> TypeName:
         """Parse a type name with optional SETOF and array bounds (`Typename` in gram.y)."""

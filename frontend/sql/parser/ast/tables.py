@@ -226,7 +226,6 @@ AlterTableKind = Literal[
     "drop default",  # name
     "set not null",  # name
     "drop not null",  # name
-    "set expression",  # name, expression (PostgreSQL 17)
     "drop expression",  # name, if_exists
     "add identity",  # name, constraint
     "set identity",  # name, sequence (plus an item "generated" with value True for ALWAYS)

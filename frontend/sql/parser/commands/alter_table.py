@@ -1,0 +1,355 @@
+"""Parser for ALTER TABLE, INDEX, VIEW, SEQUENCE and MATERIALIZED VIEW, including RENAME and SET SCHEMA."""
+
+from __future__ import annotations
+
+from frontend.errors import SqlError, unsupported
+from frontend.sql.parser import ast
+from frontend.sql.parser.commands.clauses import parse_relation_options, parse_role
+from frontend.sql.parser.commands.tables import (
+    at_table_constraint,
+    parse_column_definition,
+    parse_generated,
+    parse_partition_bound,
+    parse_sequence_option,
+    parse_sequence_options,
+    parse_table_constraint,
+    parse_table_constraint_attributes,
+)
+from frontend.sql.parser.queries import Parser
+
+RELATION_KINDS: dict[str, ast.RelationKind] = {
+    "table": "table",
+    "index": "index",
+    "view": "view",
+    "sequence": "sequence",
+    "materialized": "materialized view",
+    "foreign": "foreign table",
+}
+
+SEQUENCE_OPTIONS = frozenset(("as", "cache", "cycle", "no", "increment", "maxvalue", "minvalue", "owned", "sequence"))
+SEQUENCE_OPTIONS |= {"start", "restart", "logged", "unlogged"}
+
+
+def parse_alter_relation(parser: Parser) -> ast.Statement:
+    """Parse ALTER TABLE, INDEX, VIEW, SEQUENCE, MATERIALIZED VIEW or FOREIGN TABLE, after ALTER."""
+    position = parser.position
+    parser.expect("alter")
+    kind = RELATION_KINDS[parser.type]
+    parser.advance()
+    if kind == "materialized view":
+        parser.expect("view")
+    elif kind == "foreign table":
+        parser.expect("table")
+    asynchronous = False
+    if kind == "table" and parser.type == "IDENT" and parser.values[parser.index] == "async":
+        asynchronous = parser.ahead() in ("IDENT", "if", "only")
+        if asynchronous:
+            parser.advance()
+    if parser.type == "all" and kind in ("table", "index", "materialized view"):
+        parser.expect("all", "in")
+        raise unsupported("ALTER … ALL IN TABLESPACE", position=position)
+    if_exists = parser.type == "if" and parser.ahead() == "exists"
+    if if_exists:
+        parser.expect("if", "exists")
+    table = parser.table_item_bare() if kind in ("table", "foreign table") else ast.TableItem(parser.relation())
+    relation = table.relation
+    if parser.type == "rename":
+        return _parse_rename_in(parser, position, kind, relation, if_exists)
+    if parser.type == "set" and parser.ahead() == "schema":
+        parser.expect("set", "schema")
+        return ast.SetSchema(kind, parser.name(), relation, if_exists=if_exists, position=position)
+    if kind == "sequence" and parser.type in SEQUENCE_OPTIONS and parser.ahead() not in ("inherit", "force"):
+        options = parse_sequence_options(parser)
+        if not options:
+            raise parser.error()
+        return ast.AlterSequence(relation, options, if_exists, position=position)
+    if parser.type in ("no", "depends") and (parser.type == "depends" or parser.ahead() == "depends"):
+        raise unsupported("DEPENDS ON EXTENSION", position=position)
+    actions = [_parse_action(parser, kind)]
+    while parser.accept(","):
+        actions.append(_parse_action(parser, kind))
+    return ast.AlterTable(kind, relation, actions, if_exists, table.only, asynchronous, position=position)
+
+
+def _parse_rename_in(
+    parser: Parser, position: int, kind: ast.RelationKind, relation: ast.RelationName, if_exists: bool
+) -> ast.Rename:
+    """Parse `RENAME TO name`, `RENAME [COLUMN] a TO b` or `RENAME CONSTRAINT a TO b`."""
+    parser.expect("rename")
+    result = ast.Rename(kind, "", relation, kind, if_exists=if_exists, position=position)
+    if parser.accept("to"):
+        result.new_name = parser.name()
+        return result
+    if kind in ("index", "sequence"):
+        raise parser.error()
+    if parser.type == "constraint" and kind == "table":
+        parser.advance()
+        result.kind = "constraint"
+    else:
+        parser.accept("column")
+        result.kind = "column"
+    result.object = parser.name()
+    parser.expect("to")
+    result.new_name = parser.name()
+    return result
+
+
+def _parse_action(parser: Parser, kind: ast.RelationKind) -> ast.AlterTableAction:
+    """Parse one ALTER TABLE subcommand (`alter_table_cmd` in PostgreSQL's gram.y)."""
+    position = parser.position
+    word = parser.type
+    make = ast.AlterTableAction
+    if word == "add":
+        return _parse_add_action(parser, position)
+    if word == "drop":
+        return _parse_drop_action(parser, position)
+    if word == "alter":
+        return _parse_alter_action(parser, position)
+    if word == "set":
+        return _parse_set_action(parser, position)
+    if word == "reset":
+        parser.advance()
+        options = parse_relation_options(parser)
+        if any(option.value is not None for option in options):
+            raise SqlError("42601", "RESET must not include values for parameters")
+        return make("reset options", options=options, position=position)
+    if word == "owner":
+        parser.expect("owner", "to")
+        return make("owner", role=parse_role(parser), position=position)
+    if word == "validate":
+        parser.expect("validate", "constraint")
+        return make("validate constraint", parser.name(), position=position)
+    if word == "cluster":
+        parser.expect("cluster", "on")
+        return make("cluster on", parser.name(), position=position)
+    if word in ("enable", "disable"):
+        return _parse_trigger_action(parser, position)
+    if word == "force":
+        parser.expect("force", "row", "level", "security")
+        return make("force row security", position=position)
+    if word == "no":
+        parser.advance()
+        if parser.accept("force"):
+            parser.expect("row", "level", "security")
+            return make("no force row security", position=position)
+        parser.expect("inherit")
+        return make("no inherit", relation=parser.relation(), position=position)
+    if word == "inherit":
+        parser.advance()
+        return make("inherit", relation=parser.relation(), position=position)
+    if word == "replica":
+        parser.expect("replica", "identity")
+        if parser.accept("using"):
+            parser.expect("index")
+            return make("replica identity", parser.name(), value="index", position=position)
+        value = parser.one_of("nothing", "full", "default")
+        return make("replica identity", value=value, position=position)
+    if word == "of":
+        parser.advance()
+        start = parser.position
+        return make("of", type=ast.TypeName(parser.qualified_name(), position=start), position=position)
+    if word == "not":
+        parser.expect("not", "of")
+        return make("not of", position=position)
+    if word == "attach":
+        parser.expect("attach", "partition")
+        result = make("attach partition", relation=parser.relation(), position=position)
+        if kind != "index":
+            result.bound = parse_partition_bound(parser)
+        return result
+    if word == "detach":
+        parser.expect("detach", "partition")
+        result = make("detach partition", relation=parser.relation(), position=position)
+        if parser.type in ("concurrently", "finalize"):
+            result.value = parser.type
+            parser.advance()
+        return result
+    if word == "options":
+        raise unsupported("OPTIONS of a foreign table", position=position)
+    raise parser.error()
+
+
+def _parse_add_action(parser: Parser, position: int) -> ast.AlterTableAction:
+    """Parse `ADD [COLUMN] ...` or `ADD table_constraint`."""
+    parser.expect("add")
+    make = ast.AlterTableAction
+    if at_table_constraint(parser):
+        return make("add constraint", constraint=parse_table_constraint(parser), position=position)
+    parser.accept("column")
+    if_not_exists = parser.if_not_exists()
+    column = parse_column_definition(parser)
+    return make("add column", column.name, column, if_not_exists=if_not_exists, position=position)
+
+
+def _parse_drop_action(parser: Parser, position: int) -> ast.AlterTableAction:
+    """Parse `DROP [COLUMN] ...` or `DROP CONSTRAINT ...`."""
+    parser.expect("drop")
+    make = ast.AlterTableAction
+    if parser.type == "constraint":
+        parser.advance()
+        result = make("drop constraint", position=position)
+    else:
+        parser.accept("column")
+        result = make("drop column", position=position)
+    if parser.type == "if" and parser.ahead() == "exists":
+        parser.expect("if", "exists")
+        result.if_exists = True
+    result.name = parser.name()
+    result.cascade = parser.cascade()
+    return result
+
+
+def _parse_alter_action(parser: Parser, position: int) -> ast.AlterTableAction:
+    """Parse `ALTER [COLUMN] ...` or `ALTER CONSTRAINT ...`."""
+    parser.expect("alter")
+    make = ast.AlterTableAction
+    if parser.accept("constraint"):
+        constraint = ast.Constraint("foreign key", parser.name(), position=position)
+        start = parser.position
+        parse_table_constraint_attributes(parser, constraint)
+        if constraint.not_valid:
+            raise SqlError("0A000", "FOREIGN KEY constraints cannot be marked NOT VALID", position=start)
+        return make("alter constraint", constraint.name, constraint=constraint, position=position)
+    parser.accept("column")
+    if parser.type == "INTEGER":
+        number = parser.integer()
+        parser.expect("set", "statistics")
+        return make("set statistics", None, value=str(parser.signed_integer()), number=number, position=position)
+    name = parser.name()
+    if parser.type == "set":
+        return _parse_alter_column_set(parser, name, position)
+    if parser.accept("drop"):
+        if parser.accept("default"):
+            return make("drop default", name, position=position)
+        if parser.accept("not"):
+            parser.expect("null")
+            return make("drop not null", name, position=position)
+        word = parser.one_of("expression", "identity")
+        result = make("drop expression" if word == "expression" else "drop identity", name, position=position)
+        if parser.type == "if":
+            parser.expect("if", "exists")
+            result.if_exists = True
+        return result
+    if parser.accept("add"):
+        generated = parser.position
+        constraint = parse_generated(parser, generated)
+        if constraint.kind != "identity":
+            raise parser.error()
+        return make("add identity", name, constraint=constraint, position=position)
+    if parser.type == "type":
+        return _parse_alter_column_type(parser, name, position)
+    if parser.accept("reset"):
+        return make("reset column options", name, options=parse_relation_options(parser), position=position)
+    if parser.accept("restart"):
+        option = ast.SequenceOption("restart", position=position)
+        if parser.accept("with") or parser.type in ("INTEGER", "DECIMAL", "+", "-"):
+            option.value = parser.whole_number()
+        return make("set identity", name, sequence=[option, *_parse_identity_options(parser)], position=position)
+    raise parser.error()
+
+
+def _parse_alter_column_type(parser: Parser, name: str, position: int) -> ast.AlterTableAction:
+    parser.expect("type")
+    result = ast.AlterTableAction("alter column type", name, type=parser.type_name(), position=position)
+    if parser.accept("collate"):
+        result.collation = parser.qualified_name()
+    if parser.accept("using"):
+        result.expression = parser.expression()
+    return result
+
+
+def _parse_alter_column_set(parser: Parser, name: str, position: int) -> ast.AlterTableAction:
+    make = ast.AlterTableAction
+    following = parser.ahead()
+    if following in ("generated", "sequence", "increment", "start", "minvalue", "maxvalue", "cache", "cycle") or (
+        following in ("no", "restart", "as", "owned", "logged", "unlogged")
+    ):
+        return make("set identity", name, sequence=_parse_identity_options(parser), position=position)
+    parser.expect("set")
+    if parser.accept("default"):
+        return make("set default", name, expression=parser.expression(), position=position)
+    if parser.accept("not"):
+        parser.expect("null")
+        return make("set not null", name, position=position)
+    if parser.accept("data"):
+        return _parse_alter_column_type(parser, name, position)
+    if parser.accept("statistics"):
+        return make("set statistics", name, number=parser.signed_integer(), position=position)
+    if parser.accept("storage"):
+        value = "default" if parser.accept("default") else parser.name()
+        return make("set storage", name, value=value, position=position)
+    if parser.accept("compression"):
+        value = "default" if parser.accept("default") else parser.name()
+        return make("set compression", name, value=value, position=position)
+    if parser.type == "(":
+        return make("set column options", name, options=parse_relation_options(parser), position=position)
+    raise parser.error()
+
+
+def _parse_identity_options(parser: Parser) -> list[ast.SequenceOption]:
+    """Parse any number of SET GENERATED, SET sequence_option and RESTART clauses of an identity column."""
+    result = []
+    while parser.type in ("set", "restart"):
+        position = parser.position
+        if parser.type == "restart":
+            option = parse_sequence_option(parser)
+            assert option is not None
+            result.append(option)
+            continue
+        parser.advance()
+        if parser.accept("generated"):
+            always = parser.accept("always")
+            if not always:
+                parser.expect("by", "default")
+            result.append(ast.SequenceOption("generated", always, position=position))
+            continue
+        option = parse_sequence_option(parser)
+        if option is None:
+            raise parser.error()
+        result.append(option)
+    return result
+
+
+def _parse_set_action(parser: Parser, position: int) -> ast.AlterTableAction:
+    """Parse a table-level SET subcommand, such as SET LOGGED, SET TABLESPACE or `SET (options)`."""
+    parser.expect("set")
+    make = ast.AlterTableAction
+    if parser.type == "(":
+        return make("set options", options=parse_relation_options(parser), position=position)
+    if parser.accept("logged"):
+        return make("set logged", position=position)
+    if parser.accept("unlogged"):
+        return make("set unlogged", position=position)
+    if parser.accept("tablespace"):
+        return make("set tablespace", value=parser.name(), position=position)
+    if parser.accept("access"):
+        parser.expect("method")
+        return make("set access method", value=parser.name(), position=position)
+    parser.expect("without")
+    if parser.accept("oids"):
+        return make("set without oids", position=position)
+    parser.expect("cluster")
+    return make("set without cluster", position=position)
+
+
+def _parse_trigger_action(parser: Parser, position: int) -> ast.AlterTableAction:
+    """Parse ENABLE or DISABLE followed by TRIGGER, RULE or ROW LEVEL SECURITY."""
+    enable = parser.one_of("enable", "disable") == "enable"
+    make = ast.AlterTableAction
+    if parser.accept("row"):
+        parser.expect("level", "security")
+        return make("enable row security" if enable else "disable row security", position=position)
+    value = ""
+    if enable and parser.type in ("always", "replica"):
+        value = parser.type
+        parser.advance()
+    if parser.accept("trigger"):
+        result = make("enable trigger" if enable else "disable trigger", value=value, position=position)
+        if not value and parser.type in ("all", "user"):
+            result.value = parser.type
+            parser.advance()
+        else:
+            result.name = parser.name()
+        return result
+    parser.expect("rule")
+    return make("enable rule" if enable else "disable rule", parser.name(), value=value, position=position)

@@ -1,0 +1,113 @@
+"""Parser for COPY."""
+
+from __future__ import annotations
+
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Option
+from frontend.sql.parser.queries import Parser
+
+
+def parse_copy(parser: Parser) -> ast.Copy:
+    """Parse COPY."""
+    position = parser.position
+    parser.expect("copy")
+    result = ast.Copy(None, position=position)
+    binary = parser.type == "binary"
+    binary_position = parser.position
+    if parser.type == "(":
+        parser.advance()
+        result.query = parser.reading_statement()
+        parser.expect(")", "to")
+    else:
+        if binary:
+            parser.advance()
+            result.options.append(Option("format", "binary", position=binary_position))
+        result.relation = parser.relation()
+        if parser.type == "(":
+            result.columns = parser.names_in_parentheses()
+        result.from_ = parser.one_of("from", "to") == "from"
+    result.program = parser.accept("program")
+    if parser.type == "STRING":
+        result.filename = parser.string()
+    elif result.program:
+        raise parser.error()
+    else:
+        parser.one_of("stdin", "stdout")
+    if parser.type in ("using", "delimiters"):
+        start = parser.position
+        parser.accept("using")
+        parser.expect("delimiters")
+        result.options.append(Option("delimiter", parser.string(), position=start))
+    if parser.type == "with" and parser.ahead() != "(":
+        parser.advance()
+    if parser.accept("with") or parser.type == "(":
+        result.options += _parse_copy_options(parser)
+    else:
+        while (option := _parse_old_copy_option(parser)) is not None:
+            result.options.append(option)
+    if parser.type == "where":
+        where = parser.position
+        parser.advance()
+        result.where = parser.expression()
+        if not result.from_:
+            raise parser.failure("WHERE clause not allowed with COPY TO", where)
+    return result
+
+
+def _parse_copy_options(parser: Parser) -> list[Option]:
+    """Parse COPY's option list, `(name [value | * | (list)], ...)`."""
+    parser.expect("(")
+    result = []
+    while True:
+        position = parser.position
+        option = Option(parser.label(), position=position)
+        if parser.type == "*":
+            parser.advance()
+            option.value = "*"
+        elif parser.accept("("):
+            values = [parser.option_value()]
+            while parser.accept(","):
+                values.append(parser.option_value())
+            parser.expect(")")
+            option.value = values
+        elif parser.type not in (",", ")"):
+            if parser.type == "default":
+                parser.advance()
+                option.value = "default"
+            else:
+                option.value = parser.option_value()
+        result.append(option)
+        if not parser.accept(","):
+            break
+    parser.expect(")")
+    return result
+
+
+def _parse_old_copy_option(parser: Parser) -> Option | None:
+    """Parse one COPY option in the pre-9.0 syntax (`copy_opt_item`). Return None if none follows."""
+    position = parser.position
+    word = parser.type
+    if word in ("binary", "csv"):
+        parser.advance()
+        return Option("format", word, position=position)
+    if word in ("freeze", "header"):
+        parser.advance()
+        return Option(word, "true", position=position)
+    if word in ("delimiter", "null", "quote", "escape", "encoding"):
+        parser.advance()
+        if word != "encoding":
+            parser.accept("as")
+        return Option(word, parser.string(), position=position)
+    if word == "force":
+        parser.advance()
+        if parser.accept("not"):
+            parser.expect("null")
+            return Option("force_not_null", parser.names(), position=position)
+        if parser.accept("null"):
+            return Option("force_null", parser.names(), position=position)
+        parser.expect("quote")
+        if parser.type == "*":
+            parser.advance()
+            return Option("force_quote", "*", position=position)
+        return Option("force_quote", parser.names(), position=position)
+    return None

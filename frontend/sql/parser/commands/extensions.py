@@ -1,0 +1,54 @@
+"""Parser for CREATE EXTENSION and ALTER EXTENSION."""
+
+from __future__ import annotations
+
+from frontend.errors import SqlError, unsupported
+from frontend.sql.parser import ast
+from frontend.sql.parser.queries import Parser
+
+
+def parse_create_extension(parser: Parser) -> ast.Statement:
+    """Parse CREATE EXTENSION."""
+    position = parser.position
+    parser.expect("create", "extension")
+    if_not_exists = parser.accept("if")
+    if if_not_exists:
+        parser.expect("not", "exists")
+    result = ast.CreateExtension(parser.name(), if_not_exists=if_not_exists, position=position)
+    parser.accept("with")
+    given: set[str] = set()
+    while parser.type in ("schema", "version", "cascade"):
+        option, place = parser.type, parser.position
+        parser.advance()
+        if option in given:
+            raise SqlError("42601", "conflicting or redundant options", position=place)
+        given.add(option)
+        if option == "schema":
+            result.schema = parser.name()
+        elif option == "version":
+            result.release = _parse_release(parser)
+        else:
+            result.cascade = True
+    return result
+
+
+def parse_alter_extension(parser: Parser) -> ast.Statement:
+    """Parse ALTER EXTENSION."""
+    position = parser.position
+    parser.expect("alter", "extension")
+    result = ast.AlterExtension(parser.name(), position=position)
+    if parser.type in ("add", "drop"):
+        raise unsupported("ALTER EXTENSION … ADD and DROP", position=position)
+    if parser.accept("set"):
+        parser.expect("schema")
+        result.schema = parser.name()
+        return result
+    parser.expect("update")
+    if parser.accept("to"):
+        result.release = _parse_release(parser)
+    return result
+
+
+def _parse_release(parser: Parser) -> str:
+    """Parse an extension version: a word or a string (`NonReservedWord_or_Sconst` in gram.y)."""
+    return parser.string() if parser.type == "STRING" else parser.non_reserved_word()

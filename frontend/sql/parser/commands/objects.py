@@ -1,0 +1,302 @@
+"""Parser for schemas, DROP, COMMENT, and the forms of CREATE and ALTER that their first keywords do not identify.
+
+Statements that Boreal recognizes but does not support, such as CREATE FUNCTION and ALTER OPERATOR, become an
+`UnsupportedStatement`. Their text is skipped up to the semicolon, so syntax errors inside them are not reported.
+"""
+
+from __future__ import annotations
+
+from frontend.errors import SqlError, unsupported
+from frontend.sql.parser import ast
+from frontend.sql.parser.commands.clauses import parse_alter_named, parse_function_signature, parse_role
+from frontend.sql.parser.commands.tables import parse_create_sequence, parse_create_table
+from frontend.sql.parser.commands.views import parse_create_view
+from frontend.sql.parser.queries import Parser
+from frontend.sql.parser.token_stream import COLUMN_NAMES
+
+# The keywords after CREATE, ALTER or DROP that identify an unsupported statement.
+UNSUPPORTED_KINDS = (
+    ("access", "method"),
+    ("aggregate",),
+    ("cast",),
+    ("collation",),
+    ("conversion",),
+    ("default", "conversion"),
+    ("event", "trigger"),
+    ("foreign", "data", "wrapper"),
+    ("foreign", "table"),
+    ("function",),
+    ("large", "object"),
+    ("language",),
+    ("trusted", "procedural", "language"),
+    ("trusted", "language"),
+    ("procedural", "language"),
+    ("operator", "class"),
+    ("operator", "family"),
+    ("operator",),
+    ("procedure",),
+    ("routine",),
+    ("rule",),
+    ("server",),
+    ("statistics",),
+    ("subscription",),
+    ("system",),
+    ("tablespace",),
+    ("text", "search", "configuration"),
+    ("text", "search", "dictionary"),
+    ("text", "search", "parser"),
+    ("text", "search", "template"),
+    ("transform",),
+    ("constraint", "trigger"),
+    ("trigger",),
+    ("user", "mapping"),
+)
+REPLACEABLE = frozenset(
+    ("aggregate", "function", "procedure", "language", "trusted", "procedural", "rule", "transform")
+)
+REPLACEABLE |= {"trigger", "constraint"}
+
+# Keywords → object kind for DROP and COMMENT, in separate tables for simple and schema-qualified names.
+SIMPLE_DROPS = {
+    ("schema",): "schema",
+    ("extension",): "extension",
+    ("language",): "language",
+    ("procedural", "language"): "language",
+    ("publication",): "publication",
+    ("event", "trigger"): "event trigger",
+    ("access", "method"): "access method",
+    ("foreign", "data", "wrapper"): "foreign data wrapper",
+    ("server",): "server",
+}
+QUALIFIED_DROPS = {
+    ("table",): "table",
+    ("sequence",): "sequence",
+    ("view",): "view",
+    ("materialized", "view"): "materialized view",
+    ("index",): "index",
+    ("foreign", "table"): "foreign table",
+    ("collation",): "collation",
+    ("conversion",): "conversion",
+    ("statistics",): "statistics",
+    ("text", "search", "parser"): "text search parser",
+    ("text", "search", "dictionary"): "text search dictionary",
+    ("text", "search", "template"): "text search template",
+    ("text", "search", "configuration"): "text search configuration",
+}
+ON_RELATION = ("trigger", "rule", "policy")
+FUNCTION_KINDS = ("function", "procedure", "routine", "aggregate")
+SCHEMA_ELEMENTS = ("table", "index", "unique", "sequence", "view", "temp", "temporary", "or")
+"""The keywords that can follow CREATE inside CREATE SCHEMA."""
+
+
+def parse_create(parser: Parser) -> ast.Statement:
+    """Parse CREATE TABLE, VIEW or SEQUENCE with their modifiers, or skip an unsupported kind of CREATE."""
+    position = parser.position
+    parser.expect("create")
+    replace = False
+    if parser.type == "or":
+        parser.expect("or", "replace")
+        replace = True
+    kind = parser.type
+    persistence, written = parser.persistence()
+    if parser.type in ("view", "recursive"):
+        return parse_create_view(parser, position, replace, persistence)
+    if written or kind in ("table", "sequence"):
+        if replace:
+            raise parser.error()
+        if parser.type == "table":
+            return parse_create_table(parser, position, persistence)
+        if parser.type == "sequence":
+            return parse_create_sequence(parser, position, persistence)
+        raise parser.error()
+    if replace:
+        if kind in REPLACEABLE and (refused := _parse_unsupported_statement(parser, "CREATE", position)) is not None:
+            return refused
+        raise parser.error()
+    refused = _parse_unsupported_statement(parser, "CREATE", position)
+    if refused is None:
+        raise parser.error()
+    return refused
+
+
+def _parse_unsupported_statement(parser: Parser, verb: str, position: int) -> ast.UnsupportedStatement | None:
+    """Skip the statement and return an `UnsupportedStatement` if it is one of `UNSUPPORTED_KINDS`.
+
+    Return None if the current token starts none of them. Raise a syntax error if only the first keywords of one
+    match.
+    """
+    furthest = 0
+    for words in UNSUPPORTED_KINDS:
+        if verb != "CREATE" and words[0] in ("default", "constraint"):
+            continue
+        furthest = max(furthest, parser.words_matching(words))
+        if all(parser.ahead(offset) == word for offset, word in enumerate(words)):
+            parser.skip_statement()
+            return ast.UnsupportedStatement(f"{verb} {' '.join(words).upper()}", position=position)
+    if furthest:
+        raise parser.error(parser.index + furthest)
+    return None
+
+
+def parse_create_schema(parser: Parser) -> ast.CreateSchema:
+    """Parse CREATE SCHEMA."""
+    position = parser.position
+    parser.expect("create", "schema")
+    if_not_exists = parser.if_not_exists()
+    result = ast.CreateSchema(None, if_not_exists=if_not_exists, position=position)
+    if parser.accept("authorization"):
+        result.authorization = parse_role(parser)
+    else:
+        result.name = parser.name()
+        if parser.accept("authorization"):
+            result.authorization = parse_role(parser)
+    while parser.type in ("create", "grant"):
+        start = parser.position
+        if if_not_exists:
+            raise SqlError("0A000", "CREATE SCHEMA IF NOT EXISTS cannot include schema elements", position=start)
+        if parser.type == "create" and parser.ahead() not in SCHEMA_ELEMENTS:
+            if parser.ahead() in ("trigger", "constraint"):
+                raise unsupported("CREATE TRIGGER", position=start)
+            raise parser.error(parser.index + 1)
+        result.elements.append(parser.statement())
+    return result
+
+
+def parse_unsupported_alter(parser: Parser) -> ast.Statement:
+    """Skip an unsupported kind of ALTER, or raise a syntax error."""
+    position = parser.position
+    parser.expect("alter")
+    refused = _parse_unsupported_statement(parser, "ALTER", position)
+    if refused is None:
+        raise parser.error()
+    return refused
+
+
+def parse_drop(parser: Parser) -> ast.Statement:
+    """Parse DROP of any object except a database or role."""
+    position = parser.position
+    parser.expect("drop")
+    if parser.type in FUNCTION_KINDS:
+        kind = parser.type
+        parser.advance()
+        result = ast.Drop(kind, position=position)
+        result.if_exists = parser.if_exists()
+        result.functions = [parse_function_signature(parser, aggregate=kind == "aggregate")]
+        while parser.accept(","):
+            result.functions.append(parse_function_signature(parser, aggregate=kind == "aggregate"))
+        result.cascade = parser.cascade()
+        return result
+    if parser.type in ("type", "domain"):
+        result = ast.Drop(parser.type, position=position)
+        parser.advance()
+        result.if_exists = parser.if_exists()
+        result.objects = [parser.type_name().names]
+        while parser.accept(","):
+            result.objects.append(parser.type_name().names)
+        result.cascade = parser.cascade()
+        return result
+    if parser.type in ON_RELATION:
+        result = ast.Drop(parser.type, position=position)
+        parser.advance()
+        result.if_exists = parser.if_exists()
+        name = parser.name()
+        parser.expect("on")
+        result.objects = [[*parser.qualified_name(), name]]
+        result.cascade = parser.cascade()
+        return result
+    simple = parser.words(SIMPLE_DROPS, strict=False)
+    if simple is not None:
+        result = ast.Drop(simple, position=position)
+        result.if_exists = parser.if_exists()
+        result.objects = [[name] for name in parser.names()]
+        result.cascade = parser.cascade()
+        return result
+    qualified = parser.words(QUALIFIED_DROPS, strict=False)
+    if qualified is not None:
+        result = ast.Drop(qualified, position=position)
+        if qualified == "index":
+            result.concurrently = parser.accept("concurrently")
+        result.if_exists = parser.if_exists()
+        result.objects = parser.qualified_names()
+        result.cascade = parser.cascade()
+        return result
+    refused = _parse_unsupported_statement(parser, "DROP", position)
+    if refused is None:
+        parser.words({**SIMPLE_DROPS, **QUALIFIED_DROPS})
+        raise parser.error()
+    return refused
+
+
+def parse_comment(parser: Parser) -> ast.Comment:
+    """Parse COMMENT ON."""
+    position = parser.position
+    parser.expect("comment", "on")
+    result = ast.Comment("", [], None, position=position)
+    kind = parser.type
+    if kind in FUNCTION_KINDS:
+        parser.advance()
+        result.kind = kind
+        result.function = parse_function_signature(parser, aggregate=kind == "aggregate")
+        result.names = result.function.names
+    elif kind in ("type", "domain"):
+        parser.advance()
+        result.kind = kind
+        result.type = parser.type_name()
+        result.names = result.type.names
+    elif kind == "column":
+        parser.advance()
+        result.kind = kind
+        result.names = parser.qualified_name()
+    elif kind in ("constraint", *ON_RELATION):
+        parser.advance()
+        result.kind = kind
+        name = parser.name()
+        parser.expect("on")
+        if kind == "constraint" and parser.type == "domain" and parser.ahead() in COLUMN_NAMES:
+            parser.advance()
+            result.kind = "domain constraint"
+        result.names = [*parser.qualified_name(), name]
+    elif kind in ("database", "role", "tablespace", "subscription"):
+        parser.advance()
+        result.kind = kind
+        result.names = [parser.name()]
+    elif kind in ("cast", "operator", "large", "transform"):
+        raise unsupported(f"COMMENT ON {kind.upper()}", position=position)
+    elif (simple := parser.words(SIMPLE_DROPS, strict=False)) is not None:
+        result.kind = simple
+        result.names = [parser.name()]
+    elif (qualified := parser.words(QUALIFIED_DROPS)) is not None:
+        result.kind = qualified
+        result.names = parser.qualified_name()
+    else:
+        parser.words(SIMPLE_DROPS)
+        raise parser.error()
+    parser.expect("is")
+    if parser.type == "null":
+        parser.advance()
+    else:
+        result.text = parser.string()
+    return result
+
+
+def parse_security_label(parser: Parser) -> ast.UnsupportedStatement:
+    """Skip SECURITY LABEL and return it as an unsupported statement."""
+    position = parser.position
+    parser.expect("security", "label")
+    parser.skip_statement()
+    return ast.UnsupportedStatement("SECURITY LABEL", position=position)
+
+
+def parse_alter_schema(parser: Parser) -> ast.Statement:
+    """Parse ALTER SCHEMA."""
+    position = parser.position
+    parser.expect("alter", "schema")
+    return parse_alter_named(parser, "schema", [parser.name()], position)
+
+
+def parse_unsupported_command(parser: Parser) -> ast.UnsupportedStatement:
+    """Skip a LOAD or IMPORT FOREIGN SCHEMA statement and return it as an unsupported statement."""
+    position = parser.position
+    name = parser.type.upper()
+    parser.skip_statement()
+    return ast.UnsupportedStatement(name, position=position)

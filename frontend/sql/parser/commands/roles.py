@@ -1,0 +1,396 @@
+"""Parser for roles and privileges: CREATE ROLE, ALTER ROLE, GRANT, REVOKE, default privileges and REASSIGN OWNED."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from frontend.errors import SqlError
+from frontend.sql.parser import ast
+from frontend.sql.parser.commands.clauses import parse_function_signature, parse_role, parse_roles
+from frontend.sql.parser.commands.settings import parse_set_or_reset, parse_variable_name
+from frontend.sql.parser.queries import Parser
+from frontend.sql.parser.token_stream import COLUMN_NAMES, LABELS
+
+ROLE_FLAGS = {
+    "superuser": ("superuser", "true"),
+    "nosuperuser": ("superuser", "false"),
+    "createrole": ("createrole", "true"),
+    "nocreaterole": ("createrole", "false"),
+    "replication": ("replication", "true"),
+    "noreplication": ("replication", "false"),
+    "createdb": ("createdb", "true"),
+    "nocreatedb": ("createdb", "false"),
+    "login": ("login", "true"),
+    "nologin": ("login", "false"),
+    "bypassrls": ("bypassrls", "true"),
+    "nobypassrls": ("bypassrls", "false"),
+    "noinherit": ("inherit", "false"),
+}
+# Keywords after GRANT ... ON → object kind.
+GRANT_KINDS = {
+    ("table",): "table",
+    ("sequence",): "sequence",
+    ("foreign", "data", "wrapper"): "foreign data wrapper",
+    ("foreign", "server"): "foreign server",
+    ("function",): "function",
+    ("procedure",): "procedure",
+    ("routine",): "routine",
+    ("database",): "database",
+    ("domain",): "domain",
+    ("language",): "language",
+    ("large", "object"): "large object",
+    ("parameter",): "parameter",
+    ("schema",): "schema",
+    ("tablespace",): "tablespace",
+    ("type",): "type",
+}
+RESERVED_AFTER_OBJECTS = {"to", "from"}  # in GRANT ... ON sequence TO ..., "sequence" is a table name
+ALL_IN_SCHEMA = {
+    "tables": "table",
+    "sequences": "sequence",
+    "functions": "function",
+    "procedures": "procedure",
+    "routines": "routine",
+}
+
+
+def parse_create_role(parser: Parser) -> ast.CreateRole:
+    """Parse CREATE ROLE."""
+    position = parser.position
+    parser.expect("create")
+    kind: Literal["role", "user", "group"] = (
+        "role" if parser.type == "role" else "user" if parser.type == "user" else "group"
+    )
+    parser.advance()
+    role = parse_role(parser)
+    if role.kind != "name":
+        word = role.kind if role.kind != "public" else "public"
+        if role.kind == "public":
+            raise SqlError("42939", f'role name "{word}" is reserved', position=role.position)
+        raise SqlError("42939", f"{word.upper()} cannot be used as a role name here", position=role.position)
+    parser.accept("with")
+    result = ast.CreateRole(kind, role.name, position=position)
+    while (option := _parse_role_option(parser, creating=True)) is not None:
+        result.options.append(option)
+    return result
+
+
+def _parse_role_option(parser: Parser, *, creating: bool) -> ast.Option | None:
+    """Parse one option of CREATE ROLE or ALTER ROLE. Return None if no option follows."""
+    position = parser.position
+    word = parser.type
+    if word == "password":
+        parser.advance()
+        if parser.accept("null"):
+            return ast.Option("password", None, position=position)
+        return ast.Option("password", parser.string(), position=position)
+    if word in ("encrypted", "unencrypted"):
+        parser.advance()
+        parser.expect("password")
+        if word == "unencrypted":
+            raise SqlError(
+                "0A000",
+                "UNENCRYPTED PASSWORD is no longer supported",
+                hint="Remove UNENCRYPTED to store the password in encrypted form instead.",
+                position=position,
+            )
+        return ast.Option("password", parser.string(), position=position)
+    if word == "inherit":
+        parser.advance()
+        return ast.Option("inherit", "true", position=position)
+    if word == "connection":
+        parser.expect("connection", "limit")
+        return ast.Option("connection limit", str(parser.signed_integer()), position=position)
+    if word == "valid":
+        parser.expect("valid", "until")
+        return ast.Option("valid until", parser.string(), position=position)
+    if word == "user":
+        parser.advance()
+        return ast.Option("role", _parse_role_names(parser), position=position)
+    if word == "IDENT":
+        name = parser.values[parser.index]
+        if name in ROLE_FLAGS:
+            parser.advance()
+            flag, value = ROLE_FLAGS[name]
+            return ast.Option(flag, value, position=position)
+        raise SqlError("42601", f'unrecognized role option "{name}"', position=position)
+    if creating:
+        if word == "sysid":
+            parser.advance()
+            return ast.Option("sysid", str(parser.integer()), position=position)
+        if word in ("admin", "role"):
+            parser.advance()
+            return ast.Option(word, _parse_role_names(parser), position=position)
+        if word == "in":
+            parser.advance()
+            parser.one_of("role", "group")
+            return ast.Option("in role", _parse_role_names(parser), position=position)
+    return None
+
+
+def _parse_role_names(parser: Parser) -> list[str]:
+    return [role.name if role.kind == "name" else role.kind for role in parse_roles(parser)]
+
+
+def parse_alter_role(parser: Parser) -> ast.Statement:
+    """Parse ALTER ROLE."""
+    position = parser.position
+    parser.expect("alter")
+    group = parser.type == "group"
+    parser.advance()
+    if parser.type == "all" and not group:
+        parser.advance()
+        return _parse_role_setting(parser, None, position)
+    role = parse_role(parser)
+    if parser.type == "rename":
+        parser.expect("rename", "to")
+        return ast.Rename("role", parser.non_reserved_word(), names=[role.name], position=position)
+    if group:
+        add = parser.one_of("add", "drop") == "add"
+        parser.expect("user")
+        start = parser.position
+        members = ast.Option("role", _parse_role_names(parser), position=start)
+        return ast.AlterRole(role, [members], add, position=position)
+    if parser.type in ("in", "set", "reset"):
+        return _parse_role_setting(parser, role, position)
+    parser.accept("with")
+    result = ast.AlterRole(role, [], position=position)
+    while (option := _parse_role_option(parser, creating=False)) is not None:
+        result.options.append(option)
+    return result
+
+
+def _parse_role_setting(parser: Parser, role: ast.RoleName | None, position: int) -> ast.AlterRoleSetting:
+    """Parse `[IN DATABASE name] {SET | RESET} ...` of ALTER ROLE. `role` is None for ALL."""
+    database = None
+    if parser.accept("in"):
+        parser.expect("database")
+        database = parser.name()
+    return ast.AlterRoleSetting(role, database, parse_set_or_reset(parser), position=position)
+
+
+def parse_reassign(parser: Parser) -> ast.ReassignOwned:
+    """Parse REASSIGN OWNED."""
+    position = parser.position
+    parser.expect("reassign", "owned", "by")
+    roles = parse_roles(parser)
+    parser.expect("to")
+    return ast.ReassignOwned(roles, parse_role(parser), position=position)
+
+
+def parse_grant(parser: Parser) -> ast.Statement:
+    """Parse GRANT."""
+    position = parser.position
+    parser.expect("grant")
+    privileges = _parse_privileges(parser)
+    if parser.type == "on":
+        result = _parse_grant_on(parser, True, privileges, position)
+        parser.expect("to")
+        result.grantees = _parse_grantees(parser)
+        if parser.type == "with":
+            parser.expect("with", "grant", "option")
+            result.grant_option = True
+        result.granted_by = _parse_granted_by(parser)
+        return result
+    if not privileges or privileges[0].name is None:
+        raise parser.error()
+    parser.expect("to")
+    role_grant = ast.GrantRole(True, _parse_role_privileges(parser, privileges), parse_roles(parser), position=position)
+    if parser.accept("with"):
+        role_grant.options.append(_parse_role_grant_option(parser))
+        while parser.accept(","):
+            role_grant.options.append(_parse_role_grant_option(parser))
+    role_grant.granted_by = _parse_granted_by(parser)
+    return role_grant
+
+
+def _parse_role_grant_option(parser: Parser) -> ast.Option:
+    position = parser.position
+    name = parser.label()
+    if parser.accept("option"):
+        value = "true"
+    else:
+        value = parser.one_of("true", "false")
+    return ast.Option(name, value, position=position)
+
+
+def parse_revoke(parser: Parser) -> ast.Statement:
+    """Parse REVOKE."""
+    position = parser.position
+    parser.expect("revoke")
+    option_for = None
+    if parser.type in COLUMN_NAMES and parser.ahead() == "option":
+        option_for = parser.label()
+        parser.expect("option", "for")
+    elif parser.type == "grant":
+        parser.expect("grant", "option", "for")
+        option_for = "grant"
+    privileges = _parse_privileges(parser)
+    if parser.type == "on":
+        result = _parse_grant_on(parser, False, privileges, position)
+        parser.expect("from")
+        result.grantees = _parse_grantees(parser)
+        result.grant_option = option_for is not None
+        result.granted_by = _parse_granted_by(parser)
+        result.cascade = parser.cascade()
+        return result
+    if not privileges or privileges[0].name is None:
+        raise parser.error()
+    parser.expect("from")
+    role_grant = ast.GrantRole(
+        False, _parse_role_privileges(parser, privileges), parse_roles(parser), position=position
+    )
+    if option_for is not None:
+        role_grant.options.append(ast.Option(option_for, "false", position=position))
+    role_grant.granted_by = _parse_granted_by(parser)
+    role_grant.cascade = parser.cascade()
+    return role_grant
+
+
+def _parse_privileges(parser: Parser) -> list[ast.Privilege]:
+    """Parse `ALL [PRIVILEGES] [(columns)]` or a privilege list. Return [] for ALL without columns."""
+    position = parser.position
+    if parser.accept("all"):
+        parser.accept("privileges")
+        if parser.type == "(":
+            return [ast.Privilege(None, parser.names_in_parentheses(), position=position)]
+        return []
+    result = [_parse_privilege(parser)]
+    while parser.accept(","):
+        result.append(_parse_privilege(parser))
+    return result
+
+
+def _parse_privilege(parser: Parser) -> ast.Privilege:
+    position = parser.position
+    if parser.type == "alter":
+        parser.expect("alter", "system")
+        return ast.Privilege("alter system", position=position)
+    if parser.type in ("select", "references", "create"):
+        name = parser.type
+        parser.advance()
+    else:
+        name = parser.name()
+    columns = parser.names_in_parentheses() if parser.type == "(" else []
+    return ast.Privilege(name, columns, position=position)
+
+
+def _parse_role_privileges(parser: Parser, privileges: list[ast.Privilege]) -> list[str]:
+    """Return the role names of `GRANT role TO ...`, which were parsed as a privilege list.
+
+    Raise 0LP01 if one of them has a column list.
+    """
+    names = []
+    for privilege in privileges:
+        if privilege.columns or privilege.name is None:
+            raise SqlError("0LP01", "column names cannot be included in GRANT/REVOKE ROLE", position=privilege.position)
+        names.append(privilege.name)
+    return names
+
+
+def _parse_grant_on(parser: Parser, grant: bool, privileges: list[ast.Privilege], position: int) -> ast.Grant:
+    """Parse the ON clause of GRANT (if `grant` is true) or REVOKE."""
+    parser.expect("on")
+    result = ast.Grant(grant, privileges, "table", [], position=position)
+    if parser.accept("all"):
+        result.object_kind = ALL_IN_SCHEMA[parser.one_of(*ALL_IN_SCHEMA)]
+        parser.expect("in", "schema")
+        result.all_in_schema = True
+        result.objects = [[name] for name in parser.names()]
+        return result
+    kind = None
+    if parser.type in ("table", "foreign") or parser.ahead() in LABELS - RESERVED_AFTER_OBJECTS:
+        kind = parser.words(GRANT_KINDS, strict=parser.type == "foreign")
+    if kind in ("function", "procedure", "routine"):
+        result.object_kind = kind
+        result.functions = [parse_function_signature(parser)]
+        while parser.accept(","):
+            result.functions.append(parse_function_signature(parser))
+    elif kind == "parameter":
+        result.object_kind = kind
+        result.objects = [[parse_variable_name(parser)]]
+        while parser.accept(","):
+            result.objects.append([parse_variable_name(parser)])
+    elif kind == "large object":
+        result.object_kind = kind
+        result.objects = [[parser.number_text()]]
+        while parser.accept(","):
+            result.objects.append([parser.number_text()])
+    elif kind in (None, "table", "sequence"):
+        result.object_kind = kind or "table"
+        for relation in parser.relations():
+            parts = (relation.catalog, relation.schema, relation.name)
+            result.objects.append([part for part in parts if part is not None])
+    else:
+        result.object_kind = kind
+        result.objects = parser.qualified_names()
+    return result
+
+
+def _parse_grantees(parser: Parser) -> list[ast.RoleName]:
+    parser.accept("group")
+    result = [parse_role(parser)]
+    while parser.accept(","):
+        parser.accept("group")
+        result.append(parse_role(parser))
+    return result
+
+
+def _parse_granted_by(parser: Parser) -> ast.RoleName | None:
+    if parser.type == "granted":
+        parser.expect("granted", "by")
+        return parse_role(parser)
+    return None
+
+
+def parse_alter_default_privileges(parser: Parser) -> ast.AlterDefaultPrivileges:
+    """Parse ALTER DEFAULT PRIVILEGES."""
+    position = parser.position
+    parser.expect("alter", "default", "privileges")
+    roles: list[ast.RoleName] = []
+    schemas: list[str] = []
+    while parser.type in ("in", "for"):
+        if parser.accept("in"):
+            parser.expect("schema")
+            schemas += parser.names()
+        else:
+            parser.expect("for")
+            parser.one_of("role", "user")
+            roles += parse_roles(parser)
+    start = parser.position
+    grant = parser.one_of("grant", "revoke") == "grant"
+    grant_option = False
+    if not grant and parser.type == "grant":
+        parser.expect("grant", "option", "for")
+        grant_option = True
+    privileges = _parse_privileges(parser)
+    parser.expect("on")
+    kinds = {**ALL_IN_SCHEMA, "types": "type", "schemas": "schema"}
+    del kinds["procedures"]
+    action = ast.Grant(grant, privileges, kinds[parser.one_of(*kinds)], [], position=start)
+    parser.expect("to" if grant else "from")
+    action.grantees = _parse_grantees(parser)
+    if grant:
+        if parser.type == "with":
+            parser.expect("with", "grant", "option")
+            grant_option = True
+    else:
+        action.cascade = parser.cascade()
+    action.grant_option = grant_option
+    return ast.AlterDefaultPrivileges(roles, schemas, action, position=position)
+
+
+def parse_drop_owned(parser: Parser) -> ast.DropOwned:
+    """Parse DROP OWNED."""
+    position = parser.position
+    parser.expect("drop", "owned", "by")
+    return ast.DropOwned(parse_roles(parser), parser.cascade(), position=position)
+
+
+def parse_drop_role(parser: Parser) -> ast.DropRole:
+    """Parse DROP ROLE, DROP USER or DROP GROUP."""
+    position = parser.position
+    parser.expect("drop")
+    parser.one_of("role", "user", "group")
+    if_exists = parser.if_exists()
+    return ast.DropRole(parse_roles(parser), if_exists, position=position)

@@ -1,0 +1,234 @@
+"""Parser for prepared statements, cursors, notifications, EXPLAIN, DISCARD, CALL and DO."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import Option
+from frontend.sql.parser.commands.clauses import parse_utility_options
+from frontend.sql.parser.commands.settings import parse_word_or_string
+from frontend.sql.parser.queries import Parser
+from frontend.sql.parser.token_stream import COLUMN_NAMES, TYPE_FUNCTION_NAMES
+
+
+def parse_prepare(parser: Parser) -> ast.Statement:
+    """Parse PREPARE."""
+    position = parser.position
+    parser.expect("prepare")
+    name = parser.name()
+    types = []
+    if parser.accept("("):
+        types = [parser.type_name()]
+        while parser.accept(","):
+            types.append(parser.type_name())
+        parser.expect(")")
+    parser.expect("as")
+    return ast.Prepare(name, types, parser.reading_statement(), position=position)
+
+
+def parse_execute(parser: Parser) -> ast.Execute:
+    """Parse EXECUTE."""
+    position = parser.position
+    parser.expect("execute")
+    result = ast.Execute(parser.name(), position=position)
+    if parser.accept("("):
+        result.arguments = parser.expressions()
+        parser.expect(")")
+    return result
+
+
+def parse_deallocate(parser: Parser) -> ast.Deallocate:
+    """Parse DEALLOCATE."""
+    position = parser.position
+    parser.expect("deallocate")
+    if parser.type == "prepare" and (parser.ahead() in COLUMN_NAMES or parser.ahead() == "all"):
+        parser.advance()
+    if parser.accept("all"):
+        return ast.Deallocate(None, position=position)
+    return ast.Deallocate(parser.name(), position=position)
+
+
+def parse_declare(parser: Parser) -> ast.DeclareCursor:
+    """Parse DECLARE."""
+    position = parser.position
+    parser.expect("declare")
+    result = ast.DeclareCursor(parser.name(), ast.Select(), position=position)
+    while True:
+        if parser.accept("binary"):
+            result.binary = True
+        elif parser.accept("scroll"):
+            result.scroll = True
+        elif parser.type == "no":
+            parser.expect("no", "scroll")
+            result.scroll = False
+        elif parser.accept("insensitive"):
+            result.insensitive = True
+        elif parser.accept("asensitive"):
+            result.insensitive = False
+        else:
+            break
+    parser.expect("cursor")
+    if parser.type in ("with", "without"):
+        result.hold = parser.type == "with"
+        parser.advance()
+        parser.expect("hold")
+    parser.expect("for")
+    start = parser.index
+    result.query = parser.whole_query(parser.query(), start)
+    return result
+
+
+def parse_fetch(parser: Parser) -> ast.Fetch:
+    """Parse FETCH or MOVE."""
+    position = parser.position
+    move = parser.one_of("fetch", "move") == "move"
+    result = ast.Fetch("", "forward", move=move, position=position)
+    word = parser.type
+    if word in ("INTEGER", "+", "-"):
+        result.count = parser.signed_integer()
+    elif word == "all":
+        parser.advance()
+        result.count = None
+    elif word in COLUMN_NAMES and parser.ahead() in (";", "EOF"):
+        result.cursor = parser.name()  # the cursor's name may also be a direction keyword
+        return result
+    elif word in ("next", "prior", "first", "last"):
+        parser.advance()
+        if word == "prior":
+            result.direction = "backward"
+        elif word != "next":
+            result.direction, result.count = "absolute", 1 if word == "first" else -1
+    elif word in ("absolute", "relative"):
+        parser.advance()
+        result.direction = "absolute" if word == "absolute" else "relative"
+        result.count = parser.signed_integer()
+    elif word in ("forward", "backward"):
+        parser.advance()
+        result.direction = "forward" if word == "forward" else "backward"
+        if parser.accept("all"):
+            result.count = None
+        elif parser.type in ("INTEGER", "+", "-"):
+            result.count = parser.signed_integer()
+    if parser.type in ("from", "in"):
+        parser.advance()
+    result.cursor = parser.name()
+    return result
+
+
+def parse_close(parser: Parser) -> ast.CloseCursor:
+    """Parse CLOSE."""
+    position = parser.position
+    parser.expect("close")
+    if parser.accept("all"):
+        return ast.CloseCursor(None, position=position)
+    return ast.CloseCursor(parser.name(), position=position)
+
+
+def parse_explain(parser: Parser) -> ast.Explain:
+    """Parse EXPLAIN."""
+    position = parser.position
+    parser.expect("explain")
+    options = []
+    if parser.type == "(" and _is_option_list(parser):
+        options = parse_utility_options(parser)
+    else:
+        for word in ("analyze", "verbose"):
+            start = parser.position
+            if parser.type == word or (word == "analyze" and parser.type == "analyse"):
+                parser.advance()
+                options.append(Option(word, position=start))
+    return ast.Explain(_parse_explainable(parser), options, position=position)
+
+
+def _is_option_list(parser: Parser) -> bool:
+    """Check whether the parenthesis after EXPLAIN begins an option list, not a query."""
+    return parser.ahead() not in ("select", "values", "with", "table", "(")
+
+
+def _parse_explainable(parser: Parser) -> ast.Statement:
+    """Parse a statement that can follow EXPLAIN."""
+    kind = parser.type
+    if kind == "create":
+        if parser.ahead() not in ("table", "temp", "temporary", "local", "global", "unlogged", "materialized"):
+            raise parser.error(parser.index + 1)
+        created = parser.statement()
+        if isinstance(created, ast.CreateTable) and created.query is None:
+            raise parser.error()
+        return created
+    if kind in ("declare", "refresh", "execute"):
+        return parser.statement()
+    return parser.reading_statement()
+
+
+def parse_discard(parser: Parser) -> ast.Discard:
+    """Parse DISCARD."""
+    position = parser.position
+    parser.expect("discard")
+    word = parser.one_of("all", "temp", "temporary", "plans", "sequences")
+    target: Literal["all", "plans", "sequences", "temporary"] = "temporary"
+    if word == "all":
+        target = "all"
+    elif word == "plans":
+        target = "plans"
+    elif word == "sequences":
+        target = "sequences"
+    return ast.Discard(target, position=position)
+
+
+def parse_listen(parser: Parser) -> ast.Statement:
+    """Parse LISTEN, UNLISTEN or NOTIFY."""
+    position = parser.position
+    word = parser.one_of("listen", "notify", "unlisten")
+    if word == "unlisten" and parser.type == "*":
+        parser.advance()
+        return ast.Unlisten(None, position=position)
+    channel = parser.name()
+    if word == "listen":
+        return ast.Listen(channel, position=position)
+    if word == "unlisten":
+        return ast.Unlisten(channel, position=position)
+    payload = parser.string() if parser.accept(",") else None
+    return ast.Notify(channel, payload, position=position)
+
+
+def parse_call(parser: Parser) -> ast.Call:
+    """Parse CALL."""
+    position = parser.position
+    parser.expect("call")
+    start = parser.position
+    if parser.type in COLUMN_NAMES and (parser.type in TYPE_FUNCTION_NAMES or parser.ahead() == "."):
+        names = parser.qualified_name()
+    elif parser.type in COLUMN_NAMES:
+        raise parser.error(parser.index + 1)
+    elif parser.type in TYPE_FUNCTION_NAMES:
+        names = [parser.type_function_name()]
+    else:
+        raise parser.error()
+    if parser.type != "(":
+        raise parser.error()
+    call = ast.FunctionCall(names, position=start)
+    parser.expect("(")
+    if parser.type == "*":
+        parser.advance()
+        call.star = True
+    elif parser.type != ")":
+        parser.call_arguments(call)
+    parser.expect(")")
+    return ast.Call(call, position=position)
+
+
+def parse_do(parser: Parser) -> ast.Do:
+    """Parse DO."""
+    position = parser.position
+    parser.expect("do")
+    language, body = None, None
+    while parser.type in ("STRING", "language"):
+        if parser.type == "STRING":
+            body = parser.string()
+        else:
+            parser.advance()
+            language = parse_word_or_string(parser).value
+    if body is None and language is None:
+        raise parser.error()
+    return ast.Do(language, body, position=position)

@@ -1,0 +1,638 @@
+"""Parser for CREATE TABLE, CREATE INDEX and CREATE SEQUENCE.
+
+ALTER TABLE also uses the productions for columns, constraints and storage options.
+"""
+
+from __future__ import annotations
+
+from frontend.errors import SqlError, unsupported
+from frontend.sql.parser import ast
+from frontend.sql.parser.commands.clauses import (
+    parse_definition,
+    parse_index_element,
+    parse_index_elements,
+    parse_relation_options,
+    parse_with_data,
+)
+from frontend.sql.parser.commands.session import parse_execute
+from frontend.sql.parser.queries import Parser
+from frontend.sql.parser.token_stream import COLUMN_NAMES, NEGATABLE
+
+LIKE_PARTS = (
+    "comments",
+    "compression",
+    "constraints",
+    "defaults",
+    "generated",
+    "identity",
+    "indexes",
+    "statistics",
+    "storage",
+)
+CONSTRAINT_START = frozenset(("constraint", "check", "unique", "primary", "foreign"))
+
+
+def parse_create_table(parser: Parser, position: int, persistence: ast.Persistence) -> ast.CreateTable:
+    """Parse CREATE TABLE, starting at the keyword TABLE."""
+    parser.expect("table")
+    if_not_exists = parser.if_not_exists()
+    result = ast.CreateTable(parser.relation(), position=position)
+    result.persistence = persistence
+    result.if_not_exists = if_not_exists
+    if parser.accept("of"):
+        start = parser.position
+        result.of_type = ast.TypeName(parser.qualified_name(), position=start)
+        if parser.type == "(":
+            result.elements = _parse_typed_elements(parser)
+    elif parser.type == "partition":
+        parser.expect("partition", "of")
+        result.partition_of = parser.relation()
+        if parser.type == "(":
+            result.elements = _parse_typed_elements(parser)
+        result.partition_bound = parse_partition_bound(parser)
+    elif parser.type == "(":
+        if _is_name_list(parser):
+            result.columns = parser.names_in_parentheses()
+        else:
+            parser.advance()
+            if parser.type != ")":
+                result.elements.append(_parse_table_element(parser))
+                while parser.accept(","):
+                    result.elements.append(_parse_table_element(parser))
+            parser.expect(")")
+            if parser.type == "inherits":
+                parser.expect("inherits", "(")
+                result.inherits = parser.relations()
+                parser.expect(")")
+    elif parser.type not in ("using", "with", "without", "on", "tablespace", "as"):
+        raise parser.error()
+    else:
+        _parse_table_storage(parser, result)
+        return _parse_create_table_as(parser, result)
+    if parser.type == "partition" and not result.columns:
+        result.partition_by = _parse_partition_by(parser)
+    _parse_table_storage(parser, result)
+    if parser.type == "as" and not result.elements and result.of_type is None and result.partition_of is None:
+        return _parse_create_table_as(parser, result)
+    if result.columns:
+        raise parser.error()
+    return result
+
+
+def _is_name_list(parser: Parser) -> bool:
+    """Check whether the current `(` begins a list of bare names, as in `CREATE TABLE t (a, b) AS`."""
+    return parser.ahead() in COLUMN_NAMES and parser.ahead(2) in (",", ")")
+
+
+def _parse_create_table_as(parser: Parser, result: ast.CreateTable) -> ast.CreateTable:
+    parser.expect("as")
+    if parser.type == "execute":
+        result.query = parse_execute(parser)
+    else:
+        result.query = parser.query()
+    result.with_data = parse_with_data(parser)
+    return result
+
+
+def _parse_table_storage(parser: Parser, result: ast.CreateTable) -> None:
+    """Parse `[USING method] [WITH (...) | WITHOUT OIDS] [ON COMMIT ...] [TABLESPACE name]`."""
+    if parser.accept("using"):
+        result.method = parser.name()
+    if parser.accept("with"):
+        result.options = parse_relation_options(parser)
+    elif parser.type == "without":
+        parser.expect("without", "oids")
+    if parser.accept("on"):
+        parser.expect("commit")
+        if parser.accept("drop"):
+            result.on_commit = "drop"
+        else:
+            word = parser.one_of("delete", "preserve")
+            parser.expect("rows")
+            result.on_commit = "delete rows" if word == "delete" else "preserve rows"
+    if parser.accept("tablespace"):
+        result.tablespace = parser.name()
+
+
+def _parse_typed_elements(parser: Parser) -> list[ast.ColumnDefinition | ast.Constraint | ast.TableLike]:
+    """Parse the element list of CREATE TABLE ... OF or PARTITION OF, whose columns have no type."""
+    parser.expect("(")
+    result = [_parse_typed_element(parser)]
+    while parser.accept(","):
+        result.append(_parse_typed_element(parser))
+    parser.expect(")")
+    return result
+
+
+def at_table_constraint(parser: Parser) -> bool:
+    """Check whether a table constraint starts here. EXCLUDE is not reserved and may also name a column."""
+    return parser.type in CONSTRAINT_START or (parser.type == "exclude" and parser.ahead() in ("(", "using"))
+
+
+def _parse_typed_element(parser: Parser) -> ast.ColumnDefinition | ast.Constraint | ast.TableLike:
+    if at_table_constraint(parser):
+        return parse_table_constraint(parser)
+    position = parser.position
+    column = ast.ColumnDefinition(parser.name(), None, position=position)
+    if parser.accept("with"):
+        parser.expect("options")
+    parse_column_constraints(parser, column)
+    return column
+
+
+def _parse_table_element(parser: Parser) -> ast.ColumnDefinition | ast.Constraint | ast.TableLike:
+    if at_table_constraint(parser):
+        return parse_table_constraint(parser)
+    if parser.type == "like":
+        return _parse_table_like(parser)
+    return parse_column_definition(parser)
+
+
+def _parse_table_like(parser: Parser) -> ast.TableLike:
+    position = parser.position
+    parser.expect("like")
+    result = ast.TableLike(parser.relation(), position=position)
+    included: set[str] = set()
+    while parser.type in ("including", "excluding"):
+        including = parser.type == "including"
+        parser.advance()
+        parts = {parser.one_of("all", *LIKE_PARTS)}
+        if "all" in parts:
+            parts = set(LIKE_PARTS)
+        included = included | parts if including else included - parts
+    result.including = sorted(included)
+    return result
+
+
+def parse_column_definition(parser: Parser) -> ast.ColumnDefinition:
+    position = parser.position
+    column = ast.ColumnDefinition(parser.name(), parser.type_name(), position=position)
+    if parser.type == "storage":
+        parser.advance()
+        column.storage = "default" if parser.accept("default") else parser.name()
+    if parser.type == "compression":
+        parser.advance()
+        column.compression = "default" if parser.accept("default") else parser.name()
+    if parser.type == "options":
+        raise unsupported("OPTIONS of a foreign table's column", position=parser.position)
+    parse_column_constraints(parser, column)
+    return column
+
+
+def parse_column_constraints(parser: Parser, column: ast.ColumnDefinition) -> None:
+    attributes: set[str] = set()  # attributes already given for the last constraint
+    while True:
+        position = parser.position
+        if parser.type == "collate":
+            parser.advance()
+            if column.collation:
+                raise SqlError("42601", "multiple COLLATE clauses not allowed", position=position)
+            column.collation = parser.qualified_name()
+            continue
+        if _parse_constraint_attribute(parser, column.constraints, attributes):
+            continue
+        name = None
+        if parser.accept("constraint"):
+            name = parser.name()
+        constraint = _parse_column_constraint(parser, position)
+        if constraint is None:
+            if name is not None:
+                raise parser.error()
+            return
+        constraint.name = name
+        column.constraints.append(constraint)
+        attributes.clear()
+
+
+def _parse_constraint_attribute(parser: Parser, constraints: list[ast.Constraint], seen: set[str]) -> bool:
+    """Parse an optional `[NOT] DEFERRABLE` or `INITIALLY ...` and apply it to the last constraint.
+
+    Return whether a clause was present. `seen` holds the clauses already given for that constraint, and is updated.
+    """
+    position = parser.position
+    if parser.type == "deferrable":
+        word = "DEFERRABLE"
+        parser.advance()
+    elif parser.type == "not" and parser.ahead() == "deferrable":
+        word = "NOT DEFERRABLE"
+        parser.expect("not", "deferrable")
+    elif parser.type == "initially":
+        parser.advance()
+        word = "INITIALLY " + parser.one_of("deferred", "immediate").upper()
+    else:
+        return False
+    last = constraints[-1] if constraints else None
+    if last is None or last.kind not in ("primary key", "unique", "exclusion", "foreign key"):
+        raise parser.failure(f"misplaced {word} clause", position)
+    for pair, label in (
+        ({"DEFERRABLE", "NOT DEFERRABLE"}, "DEFERRABLE/NOT DEFERRABLE"),
+        ({"INITIALLY IMMEDIATE", "INITIALLY DEFERRED"}, "INITIALLY IMMEDIATE/DEFERRED"),
+    ):
+        if word in pair and seen & pair:
+            raise parser.failure(f"multiple {label} clauses not allowed", position)
+    seen.add(word)
+    if {"NOT DEFERRABLE", "INITIALLY DEFERRED"} <= seen:
+        raise parser.failure("constraint declared INITIALLY DEFERRED must be DEFERRABLE", position)
+    if word == "DEFERRABLE":
+        last.deferrable = True
+    elif word == "INITIALLY DEFERRED":
+        last.deferrable = last.initially_deferred = True
+    return True
+
+
+def _parse_column_constraint(parser: Parser, position: int) -> ast.Constraint | None:
+    """Parse one column constraint (`ColConstraintElem` in gram.y). Return None if none follows."""
+    kind = parser.type
+    if kind == "not":
+        parser.expect("not", "null")
+        return ast.Constraint("not null", position=position)
+    if kind == "null":
+        parser.advance()
+        return ast.Constraint("null", position=position)
+    if kind in ("unique", "primary"):
+        return _parse_key_constraint(parser, position, with_columns=False)
+    if kind == "check":
+        parser.expect("check", "(")
+        result = ast.Constraint("check", expression=parser.expression(), position=position)
+        parser.expect(")")
+        if parser.accept("no"):
+            parser.expect("inherit")
+            result.no_inherit = True
+        return result
+    if kind == "default":
+        parser.advance()
+        return ast.Constraint("default", expression=parser.restricted_expression(), position=position)
+    if kind == "generated":
+        return parse_generated(parser, position)
+    if kind == "references":
+        return ast.Constraint("foreign key", references=_parse_references(parser), position=position)
+    return None
+
+
+def parse_generated(parser: Parser, position: int) -> ast.Constraint:
+    """Parse the GENERATED clause of an identity column or a stored generated column."""
+    parser.expect("generated")
+    always = parser.accept("always")
+    if not always:
+        parser.expect("by", "default")
+    parser.expect("as")
+    if parser.accept("identity"):
+        result = ast.Constraint("identity", identity_always=always, position=position)
+        if parser.accept("("):
+            result.sequence = parse_sequence_options(parser)
+            if not result.sequence:
+                raise parser.error()
+            parser.expect(")")
+        return result
+    parser.expect("(")
+    result = ast.Constraint("generated", expression=parser.expression(), position=position)
+    parser.expect(")", "stored")
+    if not always:
+        raise SqlError("42601", "for a generated column, GENERATED ALWAYS must be specified", position=position)
+    return result
+
+
+def _parse_references(parser: Parser) -> ast.ForeignKey:
+    position = parser.position
+    parser.expect("references")
+    result = ast.ForeignKey(parser.relation(), position=position)
+    if parser.type == "(":
+        result.columns = parser.names_in_parentheses()
+    if parser.accept("match"):
+        if parser.type == "partial":
+            raise SqlError("0A000", "MATCH PARTIAL not yet implemented", position=parser.position - 6)
+        result.match = "full" if parser.one_of("full", "simple") == "full" else "simple"
+    seen: set[str] = set()
+    while parser.type == "on":
+        parser.advance()
+        event = parser.one_of("update", "delete")
+        if event in seen:
+            raise parser.error(parser.index - 1)
+        seen.add(event)
+        action, columns = _parse_referential_action(parser)
+        if event == "update":
+            result.on_update = action
+            if columns:
+                raise SqlError("0A000", f"a column list with {action.upper()} is only supported for ON DELETE actions")
+        else:
+            result.on_delete, result.on_delete_columns = action, columns
+    return result
+
+
+def _parse_referential_action(parser: Parser) -> tuple[ast.ReferentialAction, list[str]]:
+    """Parse the action of ON UPDATE or ON DELETE. Return (action, columns of SET NULL or SET DEFAULT)."""
+    if parser.accept("no"):
+        parser.expect("action")
+        return "no action", []
+    if parser.accept("restrict"):
+        return "restrict", []
+    if parser.accept("cascade"):
+        return "cascade", []
+    parser.expect("set")
+    to_null = parser.one_of("null", "default") == "null"
+    columns = parser.names_in_parentheses() if parser.type == "(" else []
+    return ("set null" if to_null else "set default"), columns
+
+
+def _parse_key_constraint(parser: Parser, position: int, *, with_columns: bool) -> ast.Constraint:
+    """Parse PRIMARY KEY or UNIQUE, as a table constraint if `with_columns` is set, else for a column."""
+    if parser.accept("unique"):
+        result = ast.Constraint("unique", position=position)
+        if parser.type == "nulls":
+            parser.advance()
+            result.nulls_distinct = not parser.accept("not")
+            parser.expect("distinct")
+    else:
+        parser.expect("primary", "key")
+        result = ast.Constraint("primary key", position=position)
+    if with_columns:
+        if parser.type == "using":
+            parser.expect("using", "index")
+            result.index = parser.name()
+            return result
+        result.columns = parser.names_in_parentheses()
+        if parser.accept("include"):
+            result.including = parser.names_in_parentheses()
+    if parser.accept("with"):
+        result.options = parse_definition(parser)
+    if parser.accept("using"):
+        parser.expect("index", "tablespace")
+        result.tablespace = parser.name()
+    return result
+
+
+def parse_table_constraint(parser: Parser) -> ast.Constraint:
+    position = parser.position
+    name = parser.name() if parser.accept("constraint") else None
+    kind = parser.type
+    if kind == "check":
+        parser.expect("check", "(")
+        result = ast.Constraint("check", expression=parser.expression(), position=position)
+        parser.expect(")")
+    elif kind in ("unique", "primary"):
+        result = _parse_key_constraint(parser, position, with_columns=True)
+    elif kind == "exclude":
+        result = _parse_exclusion(parser, position)
+    elif kind == "foreign":
+        parser.expect("foreign", "key")
+        result = ast.Constraint("foreign key", columns=parser.names_in_parentheses(), position=position)
+        result.references = _parse_references(parser)
+    else:
+        raise parser.error()
+    result.name = name
+    parse_table_constraint_attributes(parser, result)
+    return result
+
+
+def _parse_exclusion(parser: Parser, position: int) -> ast.Constraint:
+    parser.expect("exclude")
+    result = ast.Constraint("exclusion", position=position)
+    if parser.accept("using"):
+        result.exclusion_method = parser.name()
+    parser.expect("(")
+    while True:
+        result.exclusion_elements.append(parse_index_element(parser))
+        parser.expect("with")
+        if parser.type == "operator":
+            parser.expect("operator", "(")
+            result.exclusion_operators.append(parser.operator_name())
+            parser.expect(")")
+        else:
+            result.exclusion_operators.append(parser.operator_name())
+        if not parser.accept(","):
+            break
+    parser.expect(")")
+    if parser.accept("include"):
+        result.including = parser.names_in_parentheses()
+    if parser.accept("with"):
+        result.options = parse_definition(parser)
+    if parser.accept("using"):
+        parser.expect("index", "tablespace")
+        result.tablespace = parser.name()
+    if parser.accept("where"):
+        parser.expect("(")
+        result.where = parser.expression()
+        parser.expect(")")
+    return result
+
+
+def parse_table_constraint_attributes(parser: Parser, result: ast.Constraint) -> None:
+    """Parse DEFERRABLE, INITIALLY, NOT VALID and NO INHERIT (`ConstraintAttributeSpec` in gram.y).
+
+    As in PostgreSQL, raise 42601 if they conflict and 0A000 if one does not apply to this kind of constraint.
+    """
+    label = {"check": "CHECK", "unique": "UNIQUE", "primary key": "PRIMARY KEY", "exclusion": "EXCLUDE"}.get(
+        result.kind, "FOREIGN KEY"
+    )
+    start = parser.position
+    seen: set[str] = set()
+    while True:
+        position = parser.position
+        if parser.accept("deferrable"):
+            word = "DEFERRABLE"
+        elif parser.type == "not":
+            if parser.ahead() in NEGATABLE:
+                raise parser.error()
+            parser.advance()
+            word = "NOT " + parser.one_of("deferrable", "valid").upper()
+        elif parser.accept("initially"):
+            word = "INITIALLY " + parser.one_of("deferred", "immediate").upper()
+        elif parser.type == "no":
+            parser.expect("no", "inherit")
+            word = "NO INHERIT"
+        else:
+            break
+        seen.add(word)
+        if {"DEFERRABLE", "NOT DEFERRABLE"} <= seen or {"INITIALLY DEFERRED", "INITIALLY IMMEDIATE"} <= seen:
+            raise parser.failure("conflicting constraint properties", position)
+        if {"NOT DEFERRABLE", "INITIALLY DEFERRED"} <= seen:
+            raise parser.failure("constraint declared INITIALLY DEFERRED must be DEFERRABLE", position)
+    if seen & {"DEFERRABLE", "INITIALLY DEFERRED"}:
+        if result.kind == "check":
+            raise SqlError("0A000", f"{label} constraints cannot be marked DEFERRABLE", position=start)
+        result.deferrable = True
+    result.initially_deferred = "INITIALLY DEFERRED" in seen
+    if "NOT VALID" in seen:
+        if result.kind not in ("check", "foreign key"):
+            raise SqlError("0A000", f"{label} constraints cannot be marked NOT VALID", position=start)
+        result.not_valid = True
+    if "NO INHERIT" in seen:
+        if result.kind != "check":
+            raise SqlError("0A000", f"{label} constraints cannot be marked NO INHERIT", position=start)
+        result.no_inherit = True
+
+
+def _parse_partition_by(parser: Parser) -> ast.PartitionBy:
+    position = parser.position
+    parser.expect("partition", "by")
+    strategy = parser.name()
+    parser.expect("(")
+    elements = []
+    while True:
+        elements.append(_parse_partition_element(parser))
+        if not parser.accept(","):
+            break
+    parser.expect(")")
+    return ast.PartitionBy(strategy, elements, position=position)
+
+
+def _parse_partition_element(parser: Parser) -> ast.PartitionElement:
+    position = parser.position
+    if parser.accept("("):
+        result = ast.PartitionElement(parser.expression(), position=position)
+        parser.expect(")")
+    elif parser.type in COLUMN_NAMES and parser.ahead() not in ("(", "."):
+        column = ast.ColumnReference([parser.name()], position=position)
+        result = ast.PartitionElement(column, position=position)
+    else:
+        result = ast.PartitionElement(parser.function_without_window(), position=position)
+    if parser.accept("collate"):
+        result.collation = parser.qualified_name()
+    if parser.accept("using") or parser.type in COLUMN_NAMES:
+        result.opclass = parser.qualified_name()
+    return result
+
+
+def parse_partition_bound(parser: Parser) -> ast.PartitionBound:
+    position = parser.position
+    if parser.accept("default"):
+        return ast.PartitionBound("default", position=position)
+    parser.expect("for", "values")
+    if parser.accept("in"):
+        parser.expect("(")
+        result = ast.PartitionBound("in", parser.expressions(), position=position)
+        parser.expect(")")
+    elif parser.accept("from"):
+        parser.expect("(")
+        result = ast.PartitionBound("range", parser.expressions(), position=position)
+        parser.expect(")", "to", "(")
+        result.to_values = parser.expressions()
+        parser.expect(")")
+    else:
+        parser.expect("with", "(")
+        result = ast.PartitionBound("hash", position=position)
+        while True:
+            start = parser.position
+            word = parser.non_reserved_word()
+            result.options.append(ast.Option(word, str(parser.integer()), position=start))
+            if not parser.accept(","):
+                break
+        parser.expect(")")
+    return result
+
+
+def parse_create_sequence(parser: Parser, position: int, persistence: ast.Persistence) -> ast.CreateSequence:
+    """Parse CREATE SEQUENCE, starting at the keyword SEQUENCE."""
+    parser.expect("sequence")
+    if_not_exists = parser.if_not_exists()
+    result = ast.CreateSequence(parser.relation(), position=position)
+    result.options = parse_sequence_options(parser)
+    result.if_not_exists = if_not_exists
+    result.persistence = persistence
+    return result
+
+
+def parse_sequence_options(parser: Parser) -> list[ast.SequenceOption]:
+    result = []
+    while (option := parse_sequence_option(parser)) is not None:
+        result.append(option)
+    return result
+
+
+def parse_sequence_option(parser: Parser) -> ast.SequenceOption | None:
+    position = parser.position
+    option = ast.SequenceOption(parser.type, position=position)
+    if parser.accept("as"):
+        option.value = parser.simple_type()
+    elif parser.accept("cache"):
+        option.value = parser.whole_number()
+    elif parser.accept("cycle"):
+        option.value = True
+    elif parser.accept("no"):
+        if parser.type not in ("cycle", "minvalue", "maxvalue"):
+            raise parser.error()
+        option.name = parser.type
+        option.value = False if parser.type == "cycle" else None
+        parser.advance()
+    elif parser.accept("increment"):
+        parser.accept("by")
+        option.value = parser.whole_number()
+    elif parser.type in ("maxvalue", "minvalue"):
+        parser.advance()
+        option.value = parser.whole_number()
+    elif parser.accept("owned"):
+        parser.expect("by")
+        option.name = "owned by"
+        option.value = parser.qualified_name()
+    elif parser.type == "sequence" and parser.ahead() == "name":
+        parser.expect("sequence", "name")
+        option.name = "sequence name"
+        option.value = parser.relation()
+    elif parser.accept("start"):
+        parser.accept("with")
+        option.value = parser.whole_number()
+    elif parser.accept("restart"):
+        if parser.accept("with") or parser.type in ("INTEGER", "DECIMAL", "+", "-"):
+            option.value = parser.whole_number()
+    elif parser.type in ("logged", "unlogged"):
+        parser.advance()
+    else:
+        return None
+    return option
+
+
+def parse_create_index(parser: Parser) -> ast.CreateIndex:
+    """Parse CREATE INDEX."""
+    position = parser.position
+    parser.expect("create")
+    unique = parser.accept("unique")
+    parser.expect("index")
+    concurrently = parser.accept("concurrently")
+    asynchronous = _is_async(parser)
+    if_not_exists = parser.if_not_exists()
+    name = None
+    if if_not_exists or parser.type != "on":
+        name = parser.name()
+    parser.expect("on")
+    table = parser.table_item_bare()
+    result = ast.CreateIndex(table.relation, [], name, unique, concurrently, asynchronous, position=position)
+    result.only = table.only
+    result.if_not_exists = if_not_exists
+    if parser.accept("using"):
+        result.method = parser.name()
+    parser.expect("(")
+    result.elements = parse_index_elements(parser)
+    parser.expect(")")
+    if parser.accept("include"):
+        parser.expect("(")
+        result.including = parse_index_elements(parser)
+        parser.expect(")")
+    if parser.type == "nulls":
+        parser.advance()
+        result.nulls_distinct = not parser.accept("not")
+        parser.expect("distinct")
+    if parser.accept("with"):
+        result.options = parse_relation_options(parser)
+    if parser.accept("tablespace"):
+        result.tablespace = parser.name()
+    if parser.accept("where"):
+        result.where = parser.expression()
+    return result
+
+
+def _is_async(parser: Parser) -> bool:
+    """Consume Aurora DSQL's optional ASYNC and return whether it was present.
+
+    ASYNC is not a keyword, so `CREATE INDEX async ON t` creates an index named "async".
+    """
+    if parser.type == "IDENT" and parser.values[parser.index] == "async" and parser.ahead() != "on":
+        parser.advance()
+        return True
+    if (
+        parser.type == "IDENT"
+        and parser.values[parser.index] == "async"
+        and parser.ahead() == "on"
+        and parser.ahead(2) not in COLUMN_NAMES | {"only"}
+    ):
+        raise parser.error(parser.index + 2)
+    return False

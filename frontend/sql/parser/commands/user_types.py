@@ -1,0 +1,194 @@
+"""Parser for user-defined types: CREATE TYPE, ALTER TYPE, CREATE DOMAIN and ALTER DOMAIN."""
+
+from __future__ import annotations
+
+from frontend.sql.parser import ast
+from frontend.sql.parser.commands.clauses import parse_alter_named
+from frontend.sql.parser.commands.tables import parse_column_constraints
+from frontend.sql.parser.queries import Parser
+
+
+def parse_create_type(parser: Parser) -> ast.Statement:
+    """Parse CREATE TYPE."""
+    position = parser.position
+    parser.expect("create", "type")
+    names = parser.qualified_name()
+    is_composite = parser.type == "as" and parser.ahead() == "("
+    if parser.accept("as") and is_composite:
+        parser.expect("(")
+        attributes = []
+        if parser.type != ")":
+            attributes.append(_parse_attribute(parser))
+            while parser.accept(","):
+                attributes.append(_parse_attribute(parser))
+        parser.expect(")")
+        return ast.CreateComposite(names, attributes, position=position)
+    if parser.accept("enum"):
+        parser.expect("(")
+        labels = []
+        if parser.type != ")":
+            labels.append(parser.string())
+            while parser.accept(","):
+                labels.append(parser.string())
+        parser.expect(")")
+        return ast.CreateEnum(names, labels, position=position)
+    if parser.accept("range"):
+        parser.expect("(")
+        options = [_parse_range_option(parser)]
+        while parser.accept(","):
+            options.append(_parse_range_option(parser))
+        parser.expect(")")
+        return ast.CreateRange(names, options, position=position)
+    parser.skip_statement()
+    return ast.UnsupportedStatement("CREATE TYPE of this kind", position=position)
+
+
+def _parse_range_option(parser: Parser) -> ast.RangeOption:
+    """Parse one `name = value` option of a range type."""
+    position = parser.position
+    name = parser.label()
+    parser.expect("=")
+    if parser.type in ("STRING", "INTEGER", "DECIMAL"):
+        value = ast.TypeName([parser.values[parser.index]], position=position)
+        parser.advance()
+    else:
+        value = parser.type_name()
+    return ast.RangeOption(name, value, position=position)
+
+
+def _parse_attribute(parser: Parser) -> ast.ColumnDefinition:
+    """Parse an attribute of a composite type, `name type [COLLATE collation]`."""
+    position = parser.position
+    result = ast.ColumnDefinition(parser.name(), parser.type_name(), position=position)
+    if parser.accept("collate"):
+        result.collation = parser.qualified_name()
+    return result
+
+
+def _parse_attribute_action(parser: Parser) -> ast.AttributeAction:
+    """Parse ADD, DROP or ALTER ATTRIBUTE."""
+    position = parser.position
+    verb = parser.one_of("add", "drop", "alter")
+    parser.expect("attribute")
+    if verb == "add":
+        definition = _parse_attribute(parser)
+        result = ast.AttributeAction("add", definition.name, definition, position=position)
+    elif verb == "drop":
+        if_exists = parser.if_exists()
+        result = ast.AttributeAction("drop", parser.name(), if_exists=if_exists, position=position)
+    else:
+        name = parser.name()
+        if parser.accept("set"):
+            parser.expect("data")
+        parser.expect("type")
+        definition = ast.ColumnDefinition(name, parser.type_name(), position=position)
+        if parser.accept("collate"):
+            definition.collation = parser.qualified_name()
+        result = ast.AttributeAction("alter", name, definition, position=position)
+    parser.cascade()
+    return result
+
+
+def parse_create_domain(parser: Parser) -> ast.Statement:
+    """Parse CREATE DOMAIN."""
+    position = parser.position
+    parser.expect("create", "domain")
+    names = parser.qualified_name()
+    parser.accept("as")
+    type_name = parser.type_name()
+    column = ast.ColumnDefinition("", type_name, position=position)
+    parse_column_constraints(parser, column)
+    return ast.CreateDomain(names, type_name, column.constraints, column.collation, position=position)
+
+
+def parse_alter_domain(parser: Parser) -> ast.Statement:
+    """Parse ALTER DOMAIN."""
+    position = parser.position
+    parser.expect("alter", "domain")
+    names = parser.qualified_name()
+    result = ast.AlterDomain(names, "drop default", position=position)
+    if parser.type == "set" and parser.ahead() == "schema":
+        parser.expect("set", "schema")
+        return ast.SetSchema("domain", parser.name(), names=names, position=position)
+    if parser.accept("set"):
+        if parser.accept("not"):
+            parser.expect("null")
+            result.action = "set not null"
+        else:
+            parser.expect("default")
+            result.action, result.expression = "set default", parser.expression()
+    elif parser.accept("drop"):
+        if parser.accept("not"):
+            parser.expect("null")
+            result.action = "drop not null"
+        elif not parser.accept("default"):
+            parser.expect("constraint")
+            result.action, result.if_exists = "drop constraint", parser.if_exists()
+            result.constraint_name = parser.name()
+            result.cascade = parser.cascade()
+    elif parser.accept("add"):
+        result.action, result.constraint = "add constraint", _parse_domain_constraint(parser)
+    elif parser.accept("validate"):
+        parser.expect("constraint")
+        result.action, result.constraint_name = "validate constraint", parser.name()
+    elif parser.type == "rename" and parser.ahead() == "constraint":
+        parser.expect("rename", "constraint")
+        result.action, result.constraint_name = "rename constraint", parser.name()
+        parser.expect("to")
+        result.new_name = parser.name()
+    else:
+        return parse_alter_named(parser, "domain", names, position)
+    return result
+
+
+def _parse_domain_constraint(parser: Parser) -> ast.Constraint:
+    """Parse `[CONSTRAINT name] CHECK (...) [NOT VALID]`."""
+    position = parser.position
+    name = parser.name() if parser.accept("constraint") else None
+    parser.expect("check", "(")
+    result = ast.Constraint("check", name, expression=parser.expression(), position=position)
+    parser.expect(")")
+    if parser.accept("not"):
+        parser.expect("valid")
+        result.not_valid = True
+    return result
+
+
+def parse_alter_type(parser: Parser) -> ast.Statement:
+    """Parse ALTER TYPE."""
+    position = parser.position
+    parser.expect("alter", "type")
+    names = parser.qualified_name()
+    if parser.type == "add" and parser.ahead() == "value":
+        parser.expect("add", "value")
+        result = ast.AlterEnum(names, position=position)
+        result.if_not_exists = parser.if_not_exists()
+        result.label = parser.string()
+        if parser.type in ("before", "after"):
+            result.place = "before" if parser.one_of("before", "after") == "before" else "after"
+            result.neighbor = parser.string()
+        return result
+    if parser.type in ("add", "drop", "alter"):
+        actions = [_parse_attribute_action(parser)]
+        while parser.accept(","):
+            actions.append(_parse_attribute_action(parser))
+        return ast.AlterComposite(names, actions, position=position)
+    if parser.type == "rename" and parser.ahead() == "attribute":
+        parser.expect("rename", "attribute")
+        action = ast.AttributeAction("rename", parser.name(), position=parser.position)
+        parser.expect("to")
+        action.new_name = parser.name()
+        parser.cascade()
+        return ast.AlterComposite(names, [action], position=position)
+    if parser.type == "rename" and parser.ahead() == "value":
+        parser.expect("rename", "value")
+        old = parser.string()
+        parser.expect("to")
+        return ast.AlterEnum(names, parser.string(), renamed=old, position=position)
+    if parser.type == "set" and parser.ahead() == "schema":
+        parser.expect("set", "schema")
+        return ast.SetSchema("type", parser.name(), names=names, position=position)
+    if parser.type == "owner" or (parser.type == "rename" and parser.ahead() == "to"):
+        return parse_alter_named(parser, "type", names, position)
+    parser.skip_statement()
+    return ast.UnsupportedStatement("ALTER TYPE of this kind", position=position)
