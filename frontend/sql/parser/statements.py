@@ -217,7 +217,7 @@ def _into_table(statement: Statement) -> Statement:
 
 
 def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Parsed | None:
-    """Parse a single statement with its literals as parameters. Return None if more statements follow."""
+    """Parse a single statement with its literals as parameters. Return None if the text is anything else."""
     tokens = tokenize(text)
     ends = dict(zip(tokens.starts, tokens.ends, strict=True))
     kinds = [kind for _, _, kind in literals]
@@ -225,6 +225,8 @@ def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Par
     exact = all(ends.get(start) == end for start, end, _ in literals)
     ordinals = {start: number for number, (start, _, _) in enumerate(literals, 1)} if exact else {}
     parser = _StatementParser(tokens, ordinals, kinds)
+    if parser.type in (";", "EOF"):
+        return None
     if parser.type not in LIFTED_STATEMENTS:
         parser.lifting = False
     parsed = _parse_statement(parser)

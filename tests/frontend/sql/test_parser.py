@@ -361,3 +361,14 @@ def test_as_of_syntax_errors(text: str) -> None:
     with pytest.raises(SqlError) as caught:
         parse(text)
     assert caught.value.sqlstate in ("42601", "0A000")
+
+
+@pytest.mark.parametrize(("text", "count"), [("", 0), (" ; ", 0), (";;SELECT 1", 1)])
+def test_lifting_accepts_empty_statements(text: str, count: int) -> None:
+    assert len(parse(text, lift=True)) == count
+
+
+@pytest.mark.parametrize(("rest", "near"), [("ENUM ('a')", "ENUM"), ("RANGE (subtype = int)", "RANGE"), ("AS x", "x")])
+def test_create_type_needs_as_and_a_kind(rest: str, near: str) -> None:
+    with pytest.raises(SqlError, match=f'syntax error at or near "{near}"'):
+        parse(f"CREATE TYPE t {rest}")

@@ -13,9 +13,11 @@ def parse_create_type(parser: Parser) -> ast.Statement:
     position = parser.position
     parser.expect("create", "type")
     names = parser.qualified_name()
-    is_composite = parser.type == "as" and parser.ahead() == "("
-    if parser.accept("as") and is_composite:
-        parser.expect("(")
+    if parser.type in ("(", ";", "EOF"):  # a base type or a shell type
+        parser.skip_statement()
+        return ast.UnsupportedStatement("CREATE TYPE of this kind", position=position)
+    parser.expect("as")
+    if parser.accept("("):
         attributes = []
         if parser.type != ")":
             attributes.append(_parse_attribute(parser))
@@ -32,15 +34,12 @@ def parse_create_type(parser: Parser) -> ast.Statement:
                 labels.append(parser.string())
         parser.expect(")")
         return ast.CreateEnum(names, labels, position=position)
-    if parser.accept("range"):
-        parser.expect("(")
-        options = [_parse_range_option(parser)]
-        while parser.accept(","):
-            options.append(_parse_range_option(parser))
-        parser.expect(")")
-        return ast.CreateRange(names, options, position=position)
-    parser.skip_statement()
-    return ast.UnsupportedStatement("CREATE TYPE of this kind", position=position)
+    parser.expect("range", "(")
+    options = [_parse_range_option(parser)]
+    while parser.accept(","):
+        options.append(_parse_range_option(parser))
+    parser.expect(")")
+    return ast.CreateRange(names, options, position=position)
 
 
 def _parse_range_option(parser: Parser) -> ast.RangeOption:
