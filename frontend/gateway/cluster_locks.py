@@ -27,12 +27,13 @@ import logging
 import struct
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
 from frontend.gateway.advisory_locks import COMMITTED, AdvisoryLocks, Done, LockKey, Queues, Ticket
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.proposer import Proposer
 from journal.event import Lock, LockStrength, Proposal, Verdict, Write, WriteKind
 from storage.encoding import keys
 from storage.encoding.messages import LOCKS_STORAGE_ID
@@ -73,13 +74,6 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Entry).decode
 
 
-class Journal(Protocol):
-    """The interface for submitting proposals to the journal."""
-
-    def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Submit the proposal. If it commits, `callback` runs after this node's storage view has applied it."""
-
-
 class _Heartbeat(NamedTuple):
     """The latest activity seen from another node: its commit timestamp, and the local monotonic time it was seen."""
 
@@ -112,7 +106,7 @@ class JournalledLocks(AdvisoryLocks):
         node_id: int,
         next_number: Callable[[], int],
         view: StorageView,
-        journal: Journal,
+        journal: Proposer,
         monotonic: Callable[[], float],
     ) -> None:
         super().__init__(node_id, next_number)

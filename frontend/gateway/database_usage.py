@@ -11,10 +11,11 @@ The `postgres` database cannot be dropped, so sessions in it are not recorded.
 from __future__ import annotations
 
 from collections.abc import Callable, Set
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 import msgspec
 
+from frontend.transaction.proposer import Proposer
 from journal.event import Proposal, Verdict, WriteKind
 from storage.catalog.objects import DATABASE_OID
 from storage.encoding import keys
@@ -34,18 +35,11 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[int]).decode
 
 
-class Journal(Protocol):
-    """The interface for submitting proposals to the journal."""
-
-    def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Submit the proposal. If it commits, `callback` runs after this node's storage view has applied it."""
-
-
 class Presence:
     """One node's record of the databases in use. A single node knows all sessions and publishes nothing."""
 
     def __init__(
-        self, node_id: int, next_number: Callable[[], int], view: StorageView, journal: Journal, *, is_alone: bool
+        self, node_id: int, next_number: Callable[[], int], view: StorageView, journal: Proposer, *, is_alone: bool
     ) -> None:
         self._key = _PREFIX + node_id.to_bytes(4, "big")
         self._next_number = next_number

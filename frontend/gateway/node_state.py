@@ -50,6 +50,7 @@ from frontend.stream.slots import Slots
 from frontend.stream.tail import Tail
 from frontend.transaction.conflict_log import Conflicts
 from frontend.transaction.locks import LockTable
+from frontend.transaction.proposer import Proposer
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.write_only_buffer import merge_if_small
 from frontend.types import oids
@@ -107,11 +108,8 @@ Foresee = Callable[
 ]
 
 
-class Journal(Protocol):
+class Journal(Proposer, Protocol):
     """The part of `journal.runtime.replica.Replica` that the gateway uses."""
-
-    def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Submit the proposal. If it commits, `callback` runs after the subscribers have applied its event."""
 
     def propose_large(self, proposal: Proposal, chunks: Iterator[Chunk], callback: Callable[[Verdict], None]) -> None:
         """Submit a transaction that is too large for one journal batch; otherwise like `propose`."""

@@ -30,6 +30,7 @@ from frontend.stream.cursors import format_lsn
 from frontend.stream.replication_commands import NAME_BYTES_MAX
 from frontend.stream.tail import Tail
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.proposer import Proposer
 from journal.event import NO_PROVENANCE, Outcome, Proposal, Provenance, Verdict, Write, WriteKind
 from journal.log.lookup import lsn_of
 from journal.log.timelines import Timelines
@@ -116,13 +117,6 @@ def guard_key(name: str) -> bytes:
     return _GUARD_PREFIX + name.encode()
 
 
-class Journal(Protocol):
-    """The journal interface that slots use."""
-
-    def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Submit the proposal. `callback` gets the verdict once this node's storage view has applied the event."""
-
-
 class Node(Protocol):
     """The parts of the gateway that slots use."""
 
@@ -130,7 +124,7 @@ class Node(Protocol):
     def view(self) -> StorageView: ...
 
     @property
-    def journal(self) -> Journal: ...
+    def journal(self) -> Proposer: ...
 
     @property
     def next_transaction_id(self) -> Callable[[], int]: ...

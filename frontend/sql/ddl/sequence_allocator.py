@@ -39,6 +39,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.proposer import Proposer
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from storage.catalog.objects import FIRST_TEMPORARY_OID, SEQUENCE_STORAGE_ID, Catalog, Sequence, is_temporary
 from storage.encoding import keys
@@ -143,13 +144,6 @@ class View(Protocol):
     def snapshot(self) -> int: ...
 
 
-class Journal(Protocol):
-    """The interface for submitting proposals to the journal."""
-
-    def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Submit the proposal. `callback` gets the verdict after this node's storage view has applied the event."""
-
-
 class Node(Protocol):
     """The parts of the gateway that the allocator uses."""
 
@@ -157,7 +151,7 @@ class Node(Protocol):
     def view(self) -> View: ...
 
     @property
-    def journal(self) -> Journal: ...
+    def journal(self) -> Proposer: ...
 
     @property
     def next_transaction_id(self) -> Callable[[], int]: ...
