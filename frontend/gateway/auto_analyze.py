@@ -15,7 +15,8 @@ import logging
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from frontend.sql.planner.sampling import Analysis, Sampler
+from frontend.sql.ddl.sampler import Sampler
+from frontend.sql.planner.sampling import Analysis
 from storage.catalog.objects import Table
 from storage.encoding import keys
 

@@ -21,11 +21,12 @@ from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.expressions import instantiate, is_atom
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
-from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.executor import grouping, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.physical import OrderedAggregate
+from frontend.sql.plan.walk import produced_columns, references
 from frontend.types.registry import hash_key
 
 GROUPS_GIVEN = 32
@@ -203,7 +204,7 @@ def produce_ordered_aggregate(
     Finished groups are emitted in two places: when the ordered keys change, and at the end of the input. The
     aggregation therefore becomes a separate generator function.
     """
-    ids = sorted(needed & produced(node))
+    ids = sorted(needed & produced_columns(node))
     row = pipe.module.fresh("r")
 
     def write(inner_pipe: Pipeline, inner_scope: Scope) -> None:

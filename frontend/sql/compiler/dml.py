@@ -18,10 +18,11 @@ from typing import Any
 
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.codegen import Binding, Scope
-from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.executor import dml_errors, spilling
 from frontend.sql.plan import logical
+from frontend.sql.plan.walk import produced_columns, references
 from frontend.transaction import locks
 from storage.optimizations import ENABLED
 
@@ -387,7 +388,7 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
     function.need("transaction")
     function.need("context")
     row_ids = frozenset([identity for identity in node.target.row_ids if identity])
-    used = (references(node.actions) - row_ids) & produced(node.source)
+    used = (references(node.actions) - row_ids) & produced_columns(node.source)
 
     def each(inner: Scope) -> None:
         actions = _MergeActions(pipe, node, inner)

@@ -15,10 +15,11 @@ from __future__ import annotations
 from typing import Any
 
 from frontend.sql.compiler.codegen import Scope
-from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop
+from frontend.sql.plan.walk import produced_columns, references
 from frontend.types.registry import hash_key
 
 Places = dict[int, tuple[int, bool]]
@@ -53,7 +54,7 @@ def _produce_side(pipe: Pipeline, node: logical.Plan, scope: Scope, needed: Need
     if blocks(node) <= BLOCKS_MAX:
         pipe.produce(node, scope, needed, consume)
         return
-    ids = sorted(needed & produced(node))
+    ids = sorted(needed & produced_columns(node))
 
     def write(inner_pipe: Pipeline, inner: Scope) -> None:
         inner_pipe.produce(node, inner, ids, lambda row: inner_pipe.function.push(_row_code(row, ids)))
@@ -154,7 +155,7 @@ def produce_hash_join(pipe: Pipeline, node: HashJoin, scope: Scope, needed: Need
     goal, pipe.row_goal = pipe.row_goal, None
     function, module = pipe.function, pipe.module
     residual = node.residual
-    wanted = (needed | (references(residual) if residual is not None else frozenset())) & produced(node.right)
+    wanted = (needed | (references(residual) if residual is not None else frozenset())) & produced_columns(node.right)
     table, places, width = _build(pipe, node, scope, wanted, keep_null=False)
     left_needed = needed | references(node.left_keys) | (references(residual) if residual is not None else frozenset())
 
@@ -253,7 +254,7 @@ def _probe_existence(
 def _as_rows(pipe: Pipeline, node: Any, scope: Scope, needed: Needed, consume: Consume, write: Any) -> None:
     """Emit a join as a separate generator function, and a loop over its rows."""
     pipe.row_goal = None
-    ids = sorted(needed & produced(node))
+    ids = sorted(needed & produced_columns(node))
     row = pipe.module.fresh("r")
     call = pipe.rows_function("join", node, scope, lambda inner_pipe, inner: write(inner_pipe, node, inner, ids))
     places = {identity: (place, True) for place, identity in enumerate(ids)}
@@ -272,7 +273,7 @@ def _hash_join_rows(pipe: Pipeline, node: HashJoin, scope: Scope, ids: list[int]
     function, module = pipe.function, pipe.module
     residual = node.residual
     used = frozenset(ids) | (references(residual) if residual is not None else frozenset())
-    wanted = used & produced(node.right)
+    wanted = used & produced_columns(node.right)
     table, entry = module.fresh("hash"), module.fresh("e")
     places: Places = {}
     rows, number, marks = module.fresh("rows"), module.fresh("i"), module.fresh("marks")
@@ -297,7 +298,7 @@ def _hash_join_rows(pipe: Pipeline, node: HashJoin, scope: Scope, ids: list[int]
         pipe.produce(node.right, scope, wanted | references(node.right_keys), insert)
     _finish_table(pipe, table)
     function.line(f"{marks} = bytearray({number})")
-    left_ids, right_ids = produced(node.left), produced(node.right)
+    left_ids, right_ids = produced_columns(node.left), produced_columns(node.right)
 
     def probe(row: Scope) -> None:
         tests, key = _key(pipe, node.left_keys, node.key_types, row)
@@ -340,7 +341,7 @@ def produce_hash_lookup(pipe: Pipeline, node: HashLookup, scope: Scope, needed: 
     """
     pipe.row_goal = None
     function, module = pipe.function, pipe.module
-    wanted = needed & produced(node.input)
+    wanted = needed & produced_columns(node.input)
     slot, table = pipe.plans.frame_slot(pipe)
     places: Places = {}
 
@@ -394,7 +395,7 @@ def produce_nested_loop(pipe: Pipeline, node: NestedLoop, scope: Scope, needed: 
     goal, pipe.row_goal = pipe.row_goal, None
     condition = node.condition
     used = needed | (references(condition) if condition is not None else frozenset())
-    right_needed = used & produced(node.right)
+    right_needed = used & produced_columns(node.right)
     left_needed = used | (references(node.right) if node.lateral else frozenset())
     function, module = pipe.function, pipe.module
     memory: tuple[str, Places] | None = None
@@ -502,7 +503,7 @@ def _nested_loop_rows(pipe: Pipeline, node: NestedLoop, scope: Scope, ids: list[
     function, module = pipe.function, pipe.module
     condition = node.condition
     used = frozenset(ids) | (references(condition) if condition is not None else frozenset())
-    left_ids, right_ids = produced(node.left), produced(node.right)
+    left_ids, right_ids = produced_columns(node.left), produced_columns(node.right)
     rows, places = pipe.materialize(node.right, scope, used & right_ids)
     marks = module.fresh("marks")
     function.line(f"{marks} = bytearray({module.bind(spilling.count_of, 'count_of')}({rows}))")

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.ordering import produce_sort, row_key_code
-from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.windows import produce_window
 from frontend.sql.executor import spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import PresortedSort, PresortedWindow
+from frontend.sql.plan.walk import produced_columns, references
 
 if TYPE_CHECKING:
     from dataclasses import dataclass
@@ -65,7 +66,7 @@ def _runs(
     needed: Needed,
 ) -> tuple[str, _Run]:
     """Emit a function that yields the runs of the input; return (its call, a node that reads one run)."""
-    wanted = (needed | references(tuple(walk.expressions_of(node)))) & produced(node.input)
+    wanted = (needed | references(tuple(walk.expressions_of(node)))) & produced_columns(node.input)
     layout: dict[int, tuple[int, bool]] = {}
 
     def write(inner_pipe: Pipeline, inner_scope: Scope) -> None:

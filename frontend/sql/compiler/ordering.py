@@ -14,10 +14,11 @@ from typing import Any
 
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.expressions import is_atom, is_none
-from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, sorting, spilling
 from frontend.sql.plan import logical
 from frontend.sql.plan.physical import PresortedSort
+from frontend.sql.plan.walk import produced_columns, references
 from frontend.types import oids
 from frontend.types.registry import hash_key, sort_key
 from storage.optimizations import ENABLED
@@ -74,7 +75,7 @@ def _sorted(
     """Emit a sort. `bound` is the source of the number of rows needed (top-N), or None for all rows."""
     function, module = pipe.function, pipe.module
     rows, row = module.fresh("rows"), module.fresh("r")
-    wanted = needed & produced(node.input)
+    wanted = needed & produced_columns(node.input)
     layout: dict[int, tuple[int, bool]] = {}
     order = sorting.SortOrder(_FIRST)
     bare = False
@@ -199,7 +200,7 @@ def produce_distinct(pipe: Pipeline, node: logical.Distinct, scope: Scope, neede
             function.line(f"{seen}.add({name})")
             consume(inner)
 
-    used = references(node.on) if node.on is not None else produced(node)
+    used = references(node.on) if node.on is not None else produced_columns(node)
     with function.grows(seen, name, pipe.spilled(spilling.spill_set, seen), hashed=True):
         pipe.produce(node.input, scope, needed | used, first)
 

@@ -25,27 +25,13 @@ from frontend.sql.compiler.codegen import Binding, Function, FunctionKind, Modul
 from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.executor import operators, spilling
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.walk import produced_columns, references
 
 if TYPE_CHECKING:
     from frontend.sql.compiler.plan import PlanCompiler
 
 Consume = Callable[[Scope], None]
 Needed = frozenset[int]
-
-
-def references(node: object) -> frozenset[int]:
-    """Return the ids of all columns that a tree references, including those in access paths."""
-    return frozenset(reference_types(node))
-
-
-def reference_types(node: object) -> dict[int, int]:
-    """Return the type OID of each column that a tree references, by column id."""
-    return {item.id: item.type for item in walk.walk(node) if isinstance(item, logical.ColumnRef)}
-
-
-def produced(node: logical.Plan) -> frozenset[int]:
-    """Return the ids of the node's output columns."""
-    return frozenset([column.id for column in node.columns])
 
 
 SOME = "some"
@@ -141,7 +127,7 @@ class Pipeline:
         """Emit code that collects all rows of `node` in a list; return (the list's name, its row layout)."""
         function = self.function
         rows = self.module.fresh("rows")
-        wanted = frozenset(needed) & produced(node)
+        wanted = frozenset(needed) & produced_columns(node)
         places: dict[int, tuple[int, bool]] = {}
         function.line(f"{rows} = []")
 

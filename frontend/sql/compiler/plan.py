@@ -28,15 +28,16 @@ from frontend.sql.compiler import (
     windows,
 )
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
-from frontend.sql.compiler.expressions import Expressions, hashable, is_none, is_plain_equality
-from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, reference_types
+from frontend.sql.compiler.expressions import Expressions, is_none
+from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.executor import operators, values
 from frontend.sql.executor.instrumentation import Instrument
 from frontend.sql.executor.state import Batch, ExecutionState
 from frontend.sql.functions.aggregates import accumulated_arrays
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.hashing import hashable, is_plain_equality
 from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop, OneTimeFilter
-from frontend.sql.plan.walk import conjuncts
+from frontend.sql.plan.walk import conjuncts, reference_types
 from frontend.types.registry import hash_key, type_by_oid
 from storage.optimizations import ENABLED
 

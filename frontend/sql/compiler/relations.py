@@ -12,12 +12,13 @@ from typing import Any
 from frontend.builtin import registry
 from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Scope
-from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling, values
 from frontend.sql.executor.cte_rows import CommonRows
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, Reading
+from frontend.sql.plan.walk import produced_columns, references
 from frontend.transaction import locks
 from frontend.types.registry import hash_key
 from storage.encoding.records import record_class
@@ -79,7 +80,7 @@ def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed:
             found[column.id] = pipe.stored(expression, inner)
         consume(found)
 
-    mine = produced(node.input)
+    mine = produced_columns(node.input)
     pipe.produce(node.input, scope, references(tuple([expression for _, expression in wanted])), computed)
 
 
@@ -292,7 +293,7 @@ def produce_project_set(
     They advance in lockstep until the longest one ends; exhausted ones give NULL.
     """
     function, module = pipe.function, pipe.module
-    mine = produced(node.input)
+    mine = produced_columns(node.input)
 
     def expand(inner: Scope) -> None:
         found = {identity: binding for identity, binding in inner.items() if identity not in mine}
@@ -380,7 +381,7 @@ def _row_of(plan: logical.Plan, scope: Scope) -> str:
 
 
 def _common_rows(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
-    pipe.produce(cte.plan, scope, produced(cte.plan), lambda row: pipe.function.push(_row_of(cte.plan, row)))
+    pipe.produce(cte.plan, scope, produced_columns(cte.plan), lambda row: pipe.function.push(_row_of(cte.plan, row)))
 
 
 def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None:
@@ -404,7 +405,7 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
             if cte.distinct
             else nullcontext(),
         ):
-            pipe.produce(plan, inner, produced(plan), consume)
+            pipe.produce(plan, inner, produced_columns(plan), consume)
 
     gather(cte.plan, scope)
     slot, work_table = pipe.plans.frame_slot(pipe)

@@ -34,10 +34,10 @@ from frontend.errors import SqlError
 from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.expressions import Expressions, is_atom
-from frontend.sql.compiler.pipeline import references
 from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
 from frontend.sql.plan import logical
+from frontend.sql.plan.walk import references
 from frontend.transaction.transaction import (
     DELETE,
     ENTRY_DELETE,

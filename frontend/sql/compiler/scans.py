@@ -10,13 +10,14 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any
 
-from frontend.sql.compiler import key_conversions
 from frontend.sql.compiler.codegen import Binding, Scope
-from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, references
+from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import gin, key_ranges, operators, row_hints, spilling
 from frontend.sql.executor.numeric_cache import stored_numbers
+from frontend.sql.functions import key_conversions
 from frontend.sql.plan import logical
 from frontend.sql.plan.physical import AccessPath, Bound, Conversion
+from frontend.sql.plan.walk import references
 from frontend.types import oids
 from frontend.types.registry import hash_key
 from storage.catalog.type_oids import form_of

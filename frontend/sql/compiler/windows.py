@@ -15,13 +15,14 @@ from frontend.builtin import registry
 from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Function, Scope
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
-from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
 from frontend.sql.executor import windows
 from frontend.sql.executor.sorting import SortOrder, spill_sorted
 from frontend.sql.executor.spilling import spill_rows
 from frontend.sql.executor.window_plans import FrameSpecification, WindowCallPlan, WindowPlan
 from frontend.sql.functions.window_ranges import backward, forward
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.walk import produced_columns, references
 from frontend.types import oids
 from frontend.types.registry import sort_key
 
@@ -29,7 +30,7 @@ from frontend.types.registry import sort_key
 def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit code that produces the input rows in window order, each with its window function results."""
     function, module = pipe.function, pipe.module
-    input_ids = produced(node.input)
+    input_ids = produced_columns(node.input)
     wanted = needed & input_ids
     calls = list(zip(node.columns[len(node.columns) - len(node.calls) :], node.calls, strict=True))
     calls = [(column, call) for column, call in calls if column.id in needed or walk.is_volatile(call)]

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.settings.settings import kilobytes
 from frontend.sql.ddl import names
+from frontend.sql.ddl.sampler import Sampler
 from frontend.sql.ddl.utility_options import boolean_option
-from frontend.sql.planner.sampling import Sampler
 from frontend.sql.planner.statistics import record
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Index, Sequence, Table, View

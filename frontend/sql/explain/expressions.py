@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.sql.binder.types import Types
-from frontend.sql.compiler.pipeline import references
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.walk import references
 from frontend.types import oids
 from frontend.types.pg_type import type_facts
 from frontend.types.registry import format_type, type_by_oid

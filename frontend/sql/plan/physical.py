@@ -24,7 +24,7 @@ else:
     from frontend.sql.plan.dataclass import dataclass
 
 Conversion = Callable[["Context", Any], Sequence[Any]]
-"""A function that converts a comparison value to values of a key column's type (`compiler.key_conversions`)."""
+"""A function that converts a comparison value to values of a key column's type (`functions.key_conversions`)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -152,6 +152,16 @@ def produced_columns(plan: logical.Plan) -> frozenset[int]:
     return frozenset([column.id for column in plan.columns])
 
 
+def references(node: object) -> frozenset[int]:
+    """Return the ids of all columns that a tree references, including those in access paths."""
+    return frozenset(reference_types(node))
+
+
+def reference_types(node: object) -> dict[int, int]:
+    """Return the type OID of each column that a tree references, by column id."""
+    return {item.id: item.type for item in walk(node) if isinstance(item, logical.ColumnRef)}
+
+
 def free_columns(node: object) -> frozenset[int]:
     """Return the tree's outer references: the column ids that it uses but does not produce."""
     used: set[int] = set()

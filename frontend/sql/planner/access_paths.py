@@ -18,11 +18,11 @@ from typing import Any, Protocol
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
-from frontend.sql.compiler.expressions import hashable
-from frontend.sql.compiler.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.executor.gin import operator_class
 from frontend.sql.executor.key_types import is_alike
+from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.hashing import hashable
 from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, Conversion, InvertedCondition, VirtualPath
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.negations import inward

@@ -15,10 +15,9 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from frontend.sql.compiler.key_conversions import BETWEEN_TYPES, OF_PATTERNS
-from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.executor.key_types import is_alike
 from frontend.sql.executor.values import flattened
+from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
@@ -31,7 +30,7 @@ from frontend.sql.plan.physical import (
     PresortedWindow,
     VirtualPath,
 )
-from frontend.sql.plan.walk import conjuncts
+from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import (
     BOTH_SHARE,
     DISTINCT_DEFAULT,
@@ -398,7 +397,7 @@ class Estimates(SelectivityEstimator):
     def _matched(self, right: logical.Plan, conditions: Sequence[logical.Expression]) -> float:
         """Estimate the fraction of left rows that have a match in `right`."""
         share = 1.0
-        inner = produced(right)
+        inner = produced_columns(right)
         for part in conditions:
             if isinstance(part, logical.Call) and part.operator == "=" and len(part.arguments) == 2:
                 mine, other = part.arguments

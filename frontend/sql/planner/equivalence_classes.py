@@ -10,8 +10,8 @@ from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 from itertools import combinations
 
-from frontend.sql.compiler.expressions import is_plain_equality
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.hashing import is_plain_equality
 from frontend.sql.planner.leakproof import COMPARISONS
 from frontend.types.registry import hash_key
 from storage.optimizations import ENABLED

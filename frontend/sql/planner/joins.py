@@ -20,11 +20,10 @@ from math import inf
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
-from frontend.sql.compiler.expressions import hashable, is_plain_equality
-from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.hashing import hashable, is_plain_equality
 from frontend.sql.plan.physical import AccessPath, HashJoin, NestedLoop
-from frontend.sql.plan.walk import conjuncts
+from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import SEEK_COST, candidates, conjunction, filtered, shapes, stripped
 from frontend.sql.planner.cost import Estimates, fixed_columns, reference_to
 from frontend.sql.planner.equivalence_classes import implied, independent, separates_equal_values
@@ -91,12 +90,13 @@ class _Joined(NamedTuple):
 
     def next_ones(self, waiting: Sequence[logical.Plan], everything: frozenset[int]) -> list[logical.Plan]:
         """Return the relations that can be joined next, preferring those linked by a join condition."""
-        ready = [(item, references(item) & everything - produced(item)) for item in waiting]
+        ready = [(item, references(item) & everything - produced_columns(item)) for item in waiting]
         ready = [(item, needs) for item, needs in ready if needs <= self.have]
         linked = [
             item
             for item, needs in ready
-            if needs or any(references(part) & self.have and references(part) & produced(item) for part in self.parts)
+            if needs
+            or any(references(part) & self.have and references(part) & produced_columns(item) for part in self.parts)
         ]
         return linked or [item for item, _ in ready]
 
@@ -186,8 +186,8 @@ class JoinPlanner(Estimates):
 
     def depends(self, relation: logical.Plan, relations: Sequence[logical.Plan]) -> bool:
         """Check whether a relation is LATERAL, that is, refers to columns of the other relations."""
-        everything = frozenset().union(*[produced(item) for item in relations])
-        return bool(references(relation) & everything - produced(relation))
+        everything = frozenset().union(*[produced_columns(item) for item in relations])
+        return bool(references(relation) & everything - produced_columns(relation))
 
     def _joined_from(
         self,
@@ -199,7 +199,9 @@ class JoinPlanner(Estimates):
         cost_max: float = inf,
     ) -> logical.Plan | None:
         """Join the relations greedily, starting with `first`. Return None once the cost exceeds `cost_max`."""
-        everything = frozenset().union(*[produced(relation) for relation in relations], produced(start or first))
+        everything = frozenset().union(
+            *[produced_columns(relation) for relation in relations], produced_columns(start or first)
+        )
         joined = self._begin(first, start, parts, everything)
         waiting = [relation for relation in relations if relation is not first]
         while waiting:
@@ -223,7 +225,7 @@ class JoinPlanner(Estimates):
         parts: Sequence[logical.Expression],
         everything: frozenset[int],
     ) -> _Joined:
-        have = produced(first if start is None else start)
+        have = produced_columns(first if start is None else start)
         now, rest = usable([*parts, *implied(parts)], have, everything)
         plan = self.physical(first) if start is None else start
         return _Joined(filtered(plan, self.expressions(tuple(now))), have, now, rest, 0.0)
@@ -232,11 +234,11 @@ class JoinPlanner(Estimates):
         self, joined: _Joined, relation: logical.Plan, everything: frozenset[int], goal: JoinGoal
     ) -> _Joined:
         """Extend a partial join by one relation."""
-        have = joined.have | produced(relation)
+        have = joined.have | produced_columns(relation)
         now, rest = usable(joined.parts, have, everything)
         now = independent(now, joined.applied)
         columns = (*joined.plan.columns, *relation.columns)
-        lateral = bool(references(relation) & everything - produced(relation))
+        lateral = bool(references(relation) & everything - produced_columns(relation))
         plan = self.join("inner", joined.plan, relation, now, columns, lateral, goal)
         cost = self.cost(plan).partial(goal.part) + self.rows(plan) * goal.part
         return _Joined(plan, have, [*joined.applied, *now], rest, cost)
@@ -249,7 +251,7 @@ class JoinPlanner(Estimates):
         The search keeps the best plan for each set of relations (Selinger et al., "Access path selection in a
         relational database management system", 1979).
         """
-        everything = frozenset().union(*[produced(relation) for relation in relations])
+        everything = frozenset().union(*[produced_columns(relation) for relation in relations])
         best = {
             1 << place: self._begin(relation, None, parts, everything)
             for place, relation in enumerate(relations)
@@ -273,7 +275,7 @@ class JoinPlanner(Estimates):
 
     def _outer_join(self, node: logical.Join, wanted: float | None) -> logical.Plan:
         kind, left, right = node.kind, node.left, node.right
-        lateral = bool(references(right) & produced(left))
+        lateral = bool(references(right) & produced_columns(left))
         if kind == "right" and not lateral:
             kind, left, right = "left", right, left
         planned = self.physical(left)
@@ -298,7 +300,7 @@ class JoinPlanner(Estimates):
             self.rows(self.physical(right)), self.physical(left)
         ):
             return None
-        _, keys, _, residual = equalities(conditions, produced(left), produced(right))
+        _, keys, _, residual = equalities(conditions, produced_columns(left), produced_columns(right))
         if not keys or residual or walk.has_effects((left, right, tuple(conditions))):
             return None
         return logical.Distinct(columns=right.columns, input=right, on=tuple(keys))
@@ -360,7 +362,7 @@ class JoinPlanner(Estimates):
         goal: JoinGoal,
     ) -> logical.Plan:
         """Build a hash join of two physical plans, or a nested loop if there is no equality condition."""
-        left_ids, right_ids = produced(left), produced(right)
+        left_ids, right_ids = produced_columns(left), produced_columns(right)
         left_keys, right_keys, types, residual = equalities(conditions, left_ids, right_ids)
         may_swap = kind == "inner" and not goal.ordered and goal.part == 1.0
         left_rows, right_rows = self.rows(left), self.rows(right)
@@ -406,7 +408,7 @@ class JoinPlanner(Estimates):
         below = right if project is None else project.input
         if not isinstance(below, logical.Filter) or below.security or walk.is_volatile(right):
             return None
-        if references(below.input) & produced(left):
+        if references(below.input) & produced_columns(left):
             return None
         joining = [*conjuncts(below.condition), *conditions]
         if project is None:
@@ -454,7 +456,7 @@ class JoinPlanner(Estimates):
             return self._loop(kind, left, filtered(looked_up, self.expressions(tuple(every))), projections, columns)
         if not isinstance(scan, logical.Scan):
             return None
-        outer = produced(left)
+        outer = produced_columns(left)
         found = [
             candidate
             for candidate in candidates(scan, every, self.statistics.rows(scan.table), self)
@@ -481,7 +483,7 @@ class JoinPlanner(Estimates):
             return None  # `_index_loop` already covered this case
         if any(isinstance(item, _NOT_REPEATED) for item in nodes) or walk.is_volatile((right, tuple(conditions))):
             return None
-        if separates_equal_values(tuple(conditions), produced(right)):
+        if separates_equal_values(tuple(conditions), produced_columns(right)):
             return None  # it would split the groups of the right side
         inner = self.for_each_row(right, conditions)
         return None if inner is None else self._loop(kind, left, inner, (), columns)
@@ -509,9 +511,9 @@ def joins_each_once(node: logical.Plan, catalog: Catalog | None) -> bool:
         return False
     if node.kind == "inner":
         return True
-    if references(node.right) & produced(node.left) or not ENABLED.unique_joins:
+    if references(node.right) & produced_columns(node.left) or not ENABLED.unique_joins:
         return False
-    _, keys, _, _ = equalities(conjuncts(node.condition), produced(node.left), produced(node.right))
+    _, keys, _, _ = equalities(conjuncts(node.condition), produced_columns(node.left), produced_columns(node.right))
     return bool(keys) and is_unique(node.right, keys, catalog)
 
 

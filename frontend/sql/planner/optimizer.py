@@ -18,10 +18,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from frontend.sql.compiler.expressions import is_plain_equality
-from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.executor.numeric_cache import VALUES_MAX
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.hashing import is_plain_equality
 from frontend.sql.plan.physical import (
     AccessPath,
     HashLookup,
@@ -31,7 +30,7 @@ from frontend.sql.plan.physical import (
     PresortedSort,
     PresortedWindow,
 )
-from frontend.sql.plan.walk import conjuncts
+from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner import invariants
 from frontend.sql.planner.access_paths import (
     ENTRY_COST,
@@ -118,7 +117,9 @@ def _hashed_exists(exists: logical.Exists) -> logical.Expression:
         plan = plan.input
     if not isinstance(plan, logical.Filter) or walk.is_volatile(plan) or not ENABLED.hashed_exists:
         return exists
-    made = frozenset().union(*[produced(item) for item in walk.walk(plan.input) if isinstance(item, logical.Plan)])
+    made = frozenset().union(
+        *[produced_columns(item) for item in walk.walk(plan.input) if isinstance(item, logical.Plan)]
+    )
     if references(plan.input) - made:
         return exists  # already an index lookup per outer row
     inner = {column.id: column for column in plan.input.columns}
@@ -213,7 +214,7 @@ class Planner(JoinPlanner):
         if self._replanned > REPLANNED_MAX:
             return None
         pushed = push(node, conditions)
-        if _may_fail_early(pushed, walk.free_columns(tuple(conditions)) - produced(node)):
+        if _may_fail_early(pushed, walk.free_columns(tuple(conditions)) - produced_columns(node)):
             return None
         before, self._may_look_up = self._may_look_up, False
         planned = self.physical(pushed)
@@ -334,7 +335,7 @@ class Planner(JoinPlanner):
         It applies when conditions compare the scan's columns with outer values and no access path satisfies them. Such
         a scan would otherwise be repeated for each outer row.
         """
-        own = produced(scan)
+        own = produced_columns(scan)
         outer = [part for part in conditions if _from_outside(part, own)]
         if not outer or (best is not None and any(item is part for item in best.answered for part in outer)):
             return None
@@ -390,7 +391,7 @@ class Planner(JoinPlanner):
         guards = [
             part
             for part in conditions[: max(fallible, default=0)]
-            if (used := walk.free_columns(part)) and not used & produced(lookup) and not walk.is_volatile(part)
+            if (used := walk.free_columns(part)) and not used & produced_columns(lookup) and not walk.is_volatile(part)
         ]
         plan = filtered(lookup, self.expressions(tuple([part for part in rest if part not in guards])))
         guard = conjunction(self.expressions(tuple(guards)))
@@ -661,7 +662,7 @@ class Planner(JoinPlanner):
         keys = varying_keys(scan, conditions, keys)
         plans = []
         for shape in self.shapes(scan):
-            if not has_all_rows(shape, conditions, produced(scan), self):
+            if not has_all_rows(shape, conditions, produced_columns(scan), self):
                 continue
             candidate = found.get(id(shape.index))
             path = ordered_path(scan, shape, keys, candidate)
@@ -686,30 +687,30 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         """Plan a join that preserves the index order of its driving table, or return None."""
         used = frozenset().union(*[references(key.expression) for key in keys])
-        if node.kind == "right" and not references(node.right) & produced(node.left):
+        if node.kind == "right" and not references(node.right) & produced_columns(node.left):
             node = replace(node, kind="left", left=node.right, right=node.left)
         if node.kind in ("left", "semi", "anti"):
-            if not used <= produced(node.left):
+            if not used <= produced_columns(node.left):
                 return None
             left = self._ordered(node.left, keys, wanted)
             if left is None:
                 return None
             part = 1.0 if wanted is None else min(wanted / max(self.rows(left), 1.0), 1.0)
-            lateral = bool(references(node.right) & produced(left))
+            lateral = bool(references(node.right) & produced_columns(left))
             goal = JoinGoal(part, ordered=True)
             joined = self.join(node.kind, left, node.right, conjuncts(node.condition), node.columns, lateral, goal)
             return filtered(joined, self.expressions(tuple(conditions)))
         if node.kind != "inner":
             return None
         relations, parts, fixed = flatten_inner_joins(node, conditions, self.catalog)
-        first = next((relation for relation in relations if used <= produced(relation)), None)
+        first = next((relation for relation in relations if used <= produced_columns(relation)), None)
         if first is None or self.depends(first, relations):
             return None
         single = next((item for item in relations if item is not first and is_single(item, self.catalog)), None)
         if single is not None and not self.depends(single, relations):
             # Joining a single row first does not change the order, and may supply the scan's start key.
-            everything = frozenset().union(*[produced(relation) for relation in relations])
-            now, parts = usable(parts, produced(single) | produced(first), everything)
+            everything = frozenset().union(*[produced_columns(relation) for relation in relations])
+            now, parts = usable(parts, produced_columns(single) | produced_columns(first), everything)
             start = self._ordered(push(first, now), keys, wanted)
             columns = (*single.columns, *first.columns)
             if start is not None:
@@ -811,7 +812,7 @@ def _is_gamble(ordered: logical.Plan, alternative: logical.Plan) -> bool:
 
 def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozenset[int]:
     """Return the columns in a condition that come from neither the relation nor one of its subqueries."""
-    inner = [produced(item) for item in walk.walk(condition) if isinstance(item, logical.Plan)]
+    inner = [produced_columns(item) for item in walk.walk(condition) if isinstance(item, logical.Plan)]
     return references(condition) - own.union(*inner)
 
 

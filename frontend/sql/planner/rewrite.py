@@ -22,11 +22,10 @@ from frontend.builtin import registry
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import ValueTooLarge
 from frontend.evaluation.safepoints import OPTIONAL
-from frontend.sql.compiler.expressions import is_plain_equality
-from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
-from frontend.sql.plan.walk import conjuncts
+from frontend.sql.plan.hashing import is_plain_equality
+from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import conjunction, filtered, has_subquery
 from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
 from frontend.sql.planner.date_comparisons import by_date
@@ -370,13 +369,13 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
         down, above = split(conditions, _movable)
         return filtered(replace(plan, input=push(plan.input, down)), above)
     if isinstance(plan, logical.Distinct):
-        mine = produced(plan)
+        mine = produced_columns(plan)
         keys = mine if plan.on is None else {item.id for item in plan.on if isinstance(item, logical.ColumnRef)}
         down, above = split(conditions, lambda item: _movable(item) and references(item) & mine <= keys)
         return filtered(replace(plan, input=push(plan.input, down)), above)
     if isinstance(plan, logical.Window):
         keys = {item.id for item in plan.partition_by if isinstance(item, logical.ColumnRef)}
-        mine = produced(plan)
+        mine = produced_columns(plan)
         down, above = split(
             conditions, lambda item: _movable(item) and references(item) & mine <= keys and not has_subquery(item)
         )
@@ -486,7 +485,7 @@ def _is_null_with(expression: logical.Expression, ids: frozenset[int]) -> bool:
 def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logical.Plan:
     if plan.kind == "left" and not plan.lateral and (unmatched := without_match(plan, conditions)) is not None:
         return push(unmatched, conditions)
-    left_ids, right_ids = produced(plan.left), produced(plan.right)
+    left_ids, right_ids = produced_columns(plan.left), produced_columns(plan.right)
     kind = plan.kind
     strict = conditions if ENABLED.outer_join_reduction else []
     if kind in ("left", "full") and any(_rejects_null(item, right_ids) for item in strict):
@@ -565,7 +564,7 @@ def _sides_of_or(joining: Sequence[logical.Expression], side: logical.Plan) -> l
 
     For example, (a.x = 1 AND b.y = 2) OR (a.x = 3 AND b.y = 4) lets `a` be filtered by x = 1 OR x = 3 before the join.
     """
-    ids = produced(side)
+    ids = produced_columns(side)
     found: list[logical.Expression] = []
     for condition in joining:
         if not isinstance(condition, logical.BooleanOperation) or condition.operator != "or" or has_subquery(condition):
@@ -593,7 +592,7 @@ def _push_set_operation(plan: logical.SetOperation, conditions: list[logical.Exp
     def may_pass(condition: logical.Expression) -> bool:
         # The condition must not fail for the rows that EXCEPT removes, or prevent them from matching their equal rows.
         if plan.operation == "except":
-            return is_leakproof(condition) and not separates_equal_values(condition, produced(plan))
+            return is_leakproof(condition) and not separates_equal_values(condition, produced_columns(plan))
         return not has_subquery(condition)
 
     down, above = split(conditions, lambda item: _movable(item) and may_pass(item))
@@ -612,7 +611,7 @@ def _push_aggregate(plan: logical.Aggregate, conditions: list[logical.Expression
     if plan.grouping_sets is not None or not plan.keys:
         return filtered(replace(plan, input=push(plan.input, [])), conditions)
     replacements = {column.id: key for column, key in zip(plan.columns, plan.keys, strict=False)}
-    mine = produced(plan)
+    mine = produced_columns(plan)
     down: list[logical.Expression] = []
     above: list[logical.Expression] = []
     for condition in conditions:

@@ -9,34 +9,24 @@ indicate how many others the sample missed.
 
 from __future__ import annotations
 
-import random
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Sequence
 from os.path import commonprefix
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
-from frontend.errors import SqlError
-from frontend.evaluation.context import plain_context
-from frontend.evaluation.large_values import ValueTooLarge
-from frontend.sql.compiler.row_functions import row_values
-from frontend.sql.planner.access_paths import bound_parts
 from frontend.types.registry import hash_key, sort_key
-from storage.catalog.objects import Catalog, Column, Table
+from storage.catalog.objects import Column
 from storage.encoding.keys import is_indexable
-from storage.encoding.rows import encode_row, row_decoder, table_decoder
+from storage.encoding.rows import encode_row, row_decoder
 
-Item = TypeVar("Item")
-
-SAMPLE_ROWS = 1000
 COMMON_MAX = 100
 HISTOGRAM_MAX = 101
 VALUE_BYTES_MAX = 1000
 """Columns with a larger average width get no most common values and no histogram."""
 
-_ROWS_PER_STEP = 100
 
 _COMMON_RATIO = 1.25
 """A value is kept as a most common value only if it is this many times more frequent than average."""
@@ -194,69 +184,6 @@ def _correlation(keys: list[Any]) -> float:
     products = float(sum([place * row for place, row in enumerate(places)]))
     mean = (count - 1) / 2
     return round((products / count - mean * mean) / ((count * count - 1) / 12), 6)
-
-
-class Sampler:
-    """Samples the rows of a full table scan, keeping about one to two times `SAMPLE_ROWS` of a large table.
-
-    Rows are chosen at random, because taking every n-th row could be biased. The seed is fixed, so the sample is
-    repeatable.
-    """
-
-    def __init__(self, table: Table, catalog: Catalog | None) -> None:
-        self._catalog = catalog
-        self._table = table
-        self._every = 1
-        self._chance = random.Random(table.storage)
-        self._decode = table_decoder(table.columns)
-        self._sample: list[list[Any]] = []
-        self.rows = 0
-
-    def take(self, chunk: Sequence[tuple[bytes, bytes]]) -> None:
-        """Add the next batch of (key, encoded row) pairs from the scan."""
-        self._sample += [self._decode(value) for _, value in self._some(chunk, self._every)]
-        self.rows += len(chunk)
-        while len(self._sample) >= 2 * SAMPLE_ROWS:
-            self._sample = self._some(self._sample, 2)
-            self._every *= 2
-
-    def _some(self, items: Sequence[Item], every: int) -> list[Item]:
-        """Choose one in `every` items at random, preserving their order."""
-        if every == 1:
-            return list(items)
-        count = len(items) // every + (self._chance.randrange(every) < len(items) % every)
-        return [items[place] for place in sorted(self._chance.sample(range(len(items)), count))]
-
-    def analyze(self) -> Generator[None, None, Analysis]:
-        """Compute the table's statistics, yielding after each column or every few milliseconds of work."""
-        columns: dict[int, ColumnStatistics] = {}
-        for column in self._table.columns:
-            if not column.dropped:
-                values = [row[column.number - 1] for row in self._sample]
-                columns[column.number] = analyzed_column(column, values, self.rows)
-                yield
-        expressions: dict[str, ColumnStatistics] = {}
-        for expression, compute in self._indexed_expressions():
-            values = []
-            try:
-                for row in self._sample:
-                    values += compute(row)
-                    if len(values) % _ROWS_PER_STEP == 0:
-                        yield
-            except (SqlError, ValueTooLarge):
-                continue  # a partial index's predicate may exclude the rows for which its expression fails
-            expressions[expression.name] = analyzed_column(expression.column, values, self.rows)
-        return Analysis(self.rows, columns, expressions)
-
-    def _indexed_expressions(self) -> Iterator[tuple[IndexedExpression, Callable[[Sequence[Any]], tuple[Any, ...]]]]:
-        table, catalog = self._table, self._catalog
-        if catalog is None:
-            return
-        for index in catalog.indexes_of(table):
-            bound = None if index.method == "gin" else bound_parts(table, index, catalog)
-            for part, key in zip(index.key, () if bound is None else bound[0], strict=False):
-                if part.expression is not None:
-                    yield IndexedExpression(key.type, part.expression), row_values(table, [key], plain_context(catalog))
 
 
 class KnownColumn:

@@ -11,9 +11,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Literal
 
-from frontend.sql.compiler.pipeline import produced, references
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.walk import conjuncts
+from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import conjunction, filtered, has_subquery
 from frontend.sql.planner.nullability import never_null
 from frontend.types import oids
@@ -120,7 +119,7 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
     filters need. A filter can be pulled up only through nodes that do not depend on how many rows pass it, such as
     projections.
     """
-    outer = produced(source)
+    outer = produced_columns(source)
     if not references(plan) & outer:
         return plan, []
     if walk.has_effects(plan):
@@ -130,7 +129,7 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
         if inner is None or references(plan.expressions) & outer:
             return None
         right, conditions = inner
-        have = produced(plan)
+        have = produced_columns(plan)
         extra = [
             column for column in right.columns if column.id in references(tuple(conditions)) and column.id not in have
         ]
@@ -177,7 +176,7 @@ def without_match(plan: logical.Join, conditions: Sequence[logical.Expression]) 
 
     The column must be a right-side column that is never NULL in a match. Return None if there is no such condition.
     """
-    right_ids = produced(plan.right)
+    right_ids = produced_columns(plan.right)
     for condition in conditions:
         if (
             ENABLED.anti_joins

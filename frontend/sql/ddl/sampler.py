@@ -1,0 +1,84 @@
+"""The row sample that ANALYZE takes from a table scan. `frontend.sql.planner.sampling` turns it into statistics."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Generator, Iterator, Sequence
+from typing import Any, TypeVar
+
+from frontend.errors import SqlError
+from frontend.evaluation.context import plain_context
+from frontend.evaluation.large_values import ValueTooLarge
+from frontend.sql.compiler.row_functions import row_values
+from frontend.sql.planner.access_paths import bound_parts
+from frontend.sql.planner.sampling import Analysis, ColumnStatistics, IndexedExpression, analyzed_column
+from storage.catalog.objects import Catalog, Table
+from storage.encoding.rows import table_decoder
+
+Item = TypeVar("Item")
+
+SAMPLE_ROWS = 1000
+_ROWS_PER_STEP = 100
+
+
+class Sampler:
+    """Samples the rows of a full table scan, keeping about one to two times `SAMPLE_ROWS` of a large table.
+
+    Rows are chosen at random, because taking every n-th row could be biased. The seed is fixed, so the sample is
+    repeatable.
+    """
+
+    def __init__(self, table: Table, catalog: Catalog | None) -> None:
+        self._catalog = catalog
+        self._table = table
+        self._every = 1
+        self._chance = random.Random(table.storage)
+        self._decode = table_decoder(table.columns)
+        self._sample: list[list[Any]] = []
+        self.rows = 0
+
+    def take(self, chunk: Sequence[tuple[bytes, bytes]]) -> None:
+        """Add the next batch of (key, encoded row) pairs from the scan."""
+        self._sample += [self._decode(value) for _, value in self._some(chunk, self._every)]
+        self.rows += len(chunk)
+        while len(self._sample) >= 2 * SAMPLE_ROWS:
+            self._sample = self._some(self._sample, 2)
+            self._every *= 2
+
+    def _some(self, items: Sequence[Item], every: int) -> list[Item]:
+        """Choose one in `every` items at random, preserving their order."""
+        if every == 1:
+            return list(items)
+        count = len(items) // every + (self._chance.randrange(every) < len(items) % every)
+        return [items[place] for place in sorted(self._chance.sample(range(len(items)), count))]
+
+    def analyze(self) -> Generator[None, None, Analysis]:
+        """Compute the table's statistics, yielding after each column or every few milliseconds of work."""
+        columns: dict[int, ColumnStatistics] = {}
+        for column in self._table.columns:
+            if not column.dropped:
+                values = [row[column.number - 1] for row in self._sample]
+                columns[column.number] = analyzed_column(column, values, self.rows)
+                yield
+        expressions: dict[str, ColumnStatistics] = {}
+        for expression, compute in self._indexed_expressions():
+            values = []
+            try:
+                for row in self._sample:
+                    values += compute(row)
+                    if len(values) % _ROWS_PER_STEP == 0:
+                        yield
+            except (SqlError, ValueTooLarge):
+                continue  # a partial index's predicate may exclude the rows for which its expression fails
+            expressions[expression.name] = analyzed_column(expression.column, values, self.rows)
+        return Analysis(self.rows, columns, expressions)
+
+    def _indexed_expressions(self) -> Iterator[tuple[IndexedExpression, Callable[[Sequence[Any]], tuple[Any, ...]]]]:
+        table, catalog = self._table, self._catalog
+        if catalog is None:
+            return
+        for index in catalog.indexes_of(table):
+            bound = None if index.method == "gin" else bound_parts(table, index, catalog)
+            for part, key in zip(index.key, () if bound is None else bound[0], strict=False):
+                if part.expression is not None:
+                    yield IndexedExpression(key.type, part.expression), row_values(table, [key], plain_context(catalog))
