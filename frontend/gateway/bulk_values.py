@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import PLANNING
 from frontend.sql.parser.bulk_values import Column, LongValues, read
-from frontend.sql.parser.long_expressions import read_expressions
 from frontend.types import oids
 from frontend.types.column_codecs import column_reader
 from storage.optimizations import ENABLED
@@ -39,11 +38,13 @@ class PreparedRows(NamedTuple):
 
 def find_values(sql: str) -> LongValues | None:
     """Return the long VALUES list in `sql`, or None if there is none or the optimization is disabled."""
-    return (read(sql) or read_expressions(sql)) if ENABLED.bulk_values else None
+    return read(sql) if ENABLED.bulk_values else None
 
 
 def literal_rows(context: Context, values: LongValues, planned: PlannedStatement) -> list[tuple[Any, ...]] | None:
-    """Return the rows of an unprepared statement, or None if a literal is invalid for its type."""
+    """Return the rows of an unprepared statement, or None if it has parameters or an invalid literal."""
+    if any(column.numbers for column in values.columns):
+        return None
     return _rows(context, values, planned, ())
 
 
@@ -86,7 +87,8 @@ def plan_prepared(
             the number of parameters.
     """
     count = sum([len(column.numbers) for column in values.columns])
-    if len(declared) > count or len({number for column in values.columns for number in column.numbers}) != count:
+    used = {number for column in values.columns for number in column.numbers}
+    if len(declared) > count or used != set(range(1, count + 1)):
         return None
     declared = (*declared, *(0,) * (count - len(declared)))
     types: list[int] = []

@@ -15,11 +15,11 @@ from uuid import UUID
 
 import psycopg
 import pytest
+from psycopg.pq import DiagnosticField
 from psycopg.types.json import Jsonb
 
-from frontend.sql.parser import bulk_values, long_expressions
+from frontend.sql.parser import bulk_values
 from frontend.sql.parser.bulk_values import Column, read
-from frontend.sql.parser.long_expressions import read_expressions
 from frontend.types import oids
 from tests.compat.differential import Query, Side
 from tests.oracle import Oracle
@@ -276,20 +276,16 @@ def sides(request: pytest.FixtureRequest, boreal: Server, oracle: Oracle) -> Ite
         side.close()
 
 
-ALL = (
-    [(name, each, read) for name, each in LITERAL.items()]
-    + [(name, each, read_expressions) for name, each in EXPRESSIONS.items()]
-    + [(name, each, None) for name, each in {**ORDINARY, **DIFFERENT}.items()]
-)
+ALL = [(name, each, True) for name, each in (*LITERAL.items(), *EXPRESSIONS.items())] + [
+    (name, each, False) for name, each in {**ORDINARY, **DIFFERENT}.items()
+]
 
 
-@pytest.mark.parametrize(("parts", "reader"), [pytest.param(each, reader, id=name) for name, each, reader in ALL])
-def test_results_match_postgresql(
-    sides: tuple[Side, Side], parts: tuple[str, Row, str], reader: Callable[[str], object] | None
-) -> None:
+@pytest.mark.parametrize(("parts", "is_fast"), [pytest.param(each, is_fast, id=name) for name, each, is_fast in ALL])
+def test_results_match_postgresql(sides: tuple[Side, Side], parts: tuple[str, Row, str], is_fast: bool) -> None:
     different: list[str] = []
     text = _text(*parts)
-    assert [each for each in (read, read_expressions) if each(text) is not None][:1] == ([reader] if reader else [])
+    assert (read(text) is not None) == is_fast
     for query in ("BEGIN", text, "COMMIT", *READ_AND_FORGET):
         ours, theirs = [side.ask(Query(query, 0, "one")).describe().split("\n") for side in sides]
         different += [f"{query[:60]}: {pair}" for pair in zip_longest(theirs, ours) if pair[0] != pair[1]]
@@ -404,9 +400,17 @@ def test_parameters_match_postgresql(boreal: Server, oracle: Oracle, name: str, 
 def test_chunk_size_does_not_affect_parsing(monkeypatch: pytest.MonkeyPatch) -> None:
     """A chunk may end anywhere: inside a string, a number or a cast."""
     texts = [_text(*each) for _, each, _ in ALL]
-    whole = [(read(text), read_expressions(text)) for text in texts]
+    whole = [read(text) for text in texts]
     for size in (16, 50, 99, 1000):
         monkeypatch.setattr(bulk_values, "CHUNK_CHARACTERS", size)
-        monkeypatch.setattr(long_expressions, "CHUNK_CHARACTERS", size)
         for text, found in zip(texts, whole, strict=True):
-            assert (read(text), read_expressions(text)) == found, (size, text[:100])
+            assert read(text) == found, (size, text[:100])
+
+
+def test_parameters_without_values_are_an_error(boreal: Server) -> None:
+    """A simple query has no parameters, and a prepared statement must give each of its parameters a type."""
+    with psycopg.connect(boreal.dsn, autocommit=True) as connection:
+        result = connection.pgconn.exec_(_text("VALUES", lambda i: f"(${i + 1}::int)", "").encode())
+        assert result.error_field(DiagnosticField.SQLSTATE) == b"42P02"
+        result = connection.pgconn.prepare(b"", _text("VALUES", lambda i: f"(${2 * i + 1}::int)", "").encode())
+        assert result.error_field(DiagnosticField.SQLSTATE) == b"42P18"

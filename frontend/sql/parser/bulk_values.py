@@ -1,30 +1,37 @@
 """Fast path for VALUES lists with thousands of rows, which avoids building a syntax tree for each value.
 
-    INSERT INTO t (a, b) VALUES (1, 'x'), (2, NULL), … RETURNING a
-      ──▶ template   INSERT INTO t (a, b) VALUES ($1, $2) RETURNING a     parsed and planned once
-      ──▶ columns    [1, 2, …], ['x', None, …]                            the input of the plan
+    INSERT INTO t VALUES (1, lower('A'), now()), (NULL, lower('B'), now()), … RETURNING a
+      ──▶ template   INSERT INTO t VALUES ($1, lower($2), now()) RETURNING a     parsed and planned once
+      ──▶ columns    [1, None, …], ['A', 'B', …]                                 the input of the plan
 
-Statements that differ only in their rows therefore share one plan, whatever the number of rows. A column can hold plain
-literals (numbers, strings, NULL, TRUE, FALSE) or consecutively numbered parameters, each with an optional cast. For
-anything else, including invalid SQL, `read` returns None. The text then goes to the normal parser, which reports any
-error with its position.
+Statements that differ only in their rows therefore share one plan, whatever the number of rows.
 
-One regular expression splits the text at the values. Only a comma or a row boundary may lie between two values, so that
-no other construct is mistaken for a list of values. `parse_template` then verifies that the list really is a VALUES
-clause.
+One regular expression splits the text into *values* (literals, parameters and DEFAULT, each with an optional cast) and
+the *separators* between them. Every row must have the same separators as the first, apart from white space around
+parentheses and commas. The values at one place of all rows then form a column:
 
-Hot path: about 0.25 µs per value.
+- A value that stands alone in its field may be NULL in some rows, and numbers are widened to a common type.
+- A value inside an expression must have the same type in all rows, because a different type could select a different
+  function.
+
+For anything else, including a text in which a quote could be misread (`fingerprint.is_unusual`), `read` returns None.
+The text then goes to the normal parser, which reports any error with its position. `parse_template` verifies that the
+list really is a VALUES clause.
+
+Hot path: about 0.5 µs per value. No Python code runs per row until the columns are converted.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from itertools import pairwise
+from operator import add
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.sql.parser.ast import Select, Statement, nodes
-from frontend.sql.parser.fingerprint import BIGINT_MAX, INTEGER_MAX
+from frontend.sql.parser.fingerprint import BIGINT_MAX, INTEGER_MAX, is_unusual
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import parse
 from frontend.types import oids
@@ -40,26 +47,27 @@ CHUNK_CHARACTERS = 64 << 10
 """Number of characters split per regular expression call, which takes about a millisecond."""
 
 CHUNK_CHARACTERS_MAX = 1 << 20
-"""Limit to which a chunk can grow when a single value is longer than `CHUNK_CHARACTERS`."""
+"""Limit to which a chunk can grow when a single row is longer than `CHUNK_CHARACTERS`."""
 
-BEGINNING = re.compile(r"\bVALUES\s*(?=\()", re.IGNORECASE)
+_BEGINNING = re.compile(r"\bVALUES\s*(?=\()", re.IGNORECASE)
 # The pattern starts with one character class and uses lookbehind to determine which character matched, so that the
-# regex engine skips all other characters quickly.
+# regex engine skips all other characters quickly. A minus is part of a number only if no operator follows the number.
 _VALUE = re.compile(
-    r"""(['0-9$\-nNtTfFeEdD](?:(?<=')[^']*+(?:''[^']*+)*+'|(?<=[0-9])[0-9]*+(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?|"""
-    r"""(?<=-)[0-9]++(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?|(?<=\$)[0-9]++|"""
-    r"""(?<=[nN])[uU][lL][lL]|(?<=[tT])[rR][uU][eE]|(?<=[fF])[aA][lL][sS][eE]|(?<=[dD])[eE][fF][aA][uU][lL][tT]|"""
-    r"""(?<=[eE])'(?:[^'\\]|\\.|'')*+'))"""
-    r"""((?:::(?i:double precision|character varying|bit varying|(?:timestamp|time) with(?:out)? time """
-    r"""zone|[a-z_][a-z0-9_.]*+)"""
-    r"""(?:\([0-9, ]*+\))?(?:\[\])*+)?)""",
+    r"""(['0-9$\-nNtTfFeEdD](?:(?<=[0-9])(?<![\w$.].)[0-9]*+(?:\.[0-9]++)?+(?:[eE][+-]?[0-9]++)?+(?![\w$.])|"""
+    r"""(?<=')[^']*+(?:''[^']*+)*+'|(?<=[(,\s]-)[0-9]++(?:\.[0-9]++)?+(?:[eE][+-]?[0-9]++)?+(?=\s*[,)])|"""
+    r"""(?<![\w$.].)(?:(?<=\$)[1-9][0-9]{0,8}+|(?<=[nN])[uU][lL][lL]|(?<=[tT])[rR][uU][eE]|"""
+    r"""(?<=[fF])[aA][lL][sS][eE]|(?<=[dD])[eE][fF][aA][uU][lL][tT]|(?<=[eE])'(?:[^'\\]|\\.|'')*+')(?![\w$.])))"""
+    r"""((?:::(?ai:double precision|character varying|bit varying|(?:timestamp|time) with(?:out)? time zone|"""
+    r"""[a-z_][a-z0-9_.]*+)(?:\([0-9, ]*+\))?(?:\[\])*+)?)""",
     re.DOTALL,
 )
-_COMMA = re.compile(r"\s*,\s*", re.ASCII)
-_NEXT_ROW = re.compile(r"\s*\)\s*,\s*\(\s*", re.ASCII)
-_END = re.compile(r"\s*\)\s*(?:[^\s,]|\Z)", re.ASCII)
-_TRUNCATED_MATCHES_MAX = 4
-"""Number of spurious matches possible in a cast truncated by the end of a chunk, such as `numeric(5, 2)[`."""
+_PUNCTUATION = re.compile(r"([(),])")
+_FIELD_STARTS = ("(", ", ")
+_WHITE_SPACE = " \t\n\r\f"
+_BRACKET = re.compile(r"[][()]")
+_COMMA = re.compile(r"\s*,")
+_TYPED = re.compile(r"(?<![\w.])(interval|date|time|timestamp|timestamptz)\s*\Z", re.ASCII | re.IGNORECASE)
+"""Type names that make the following string a typed literal. A parameter in its place needs a cast instead."""
 _SIGN_AND_DIGITS = frozenset("-0123456789")
 _INTEGER_CHARACTERS_MAX = len(str(-BIGINT_MAX))
 
@@ -95,92 +103,188 @@ class LongValues(NamedTuple):
     rows: int
 
 
+class _Shape(NamedTuple):
+    """The text that all rows share.
+
+    Attributes:
+        separators: The normalized text before each value of a row, and after the last one. The first includes the
+            row's opening parenthesis and the last its closing parenthesis.
+        is_alone: For each value, whether it is a whole field instead of a part of an expression.
+    """
+
+    separators: list[str]
+    is_alone: list[bool]
+
+
 def read(text: str) -> LongValues | None:
-    """Convert a long VALUES list of literals or parameters into a one-row template and columns.
+    """Convert a long VALUES list into a one-row template and columns.
 
     Return None if the text has no list that this fast path can handle.
     """
-    beginning = BEGINNING.search(text, 0, BEGINNING_MAX)
+    beginning = _BEGINNING.search(text, 0, BEGINNING_MAX)
     if beginning is None:
         return None
-    start = beginning.end() + 1
-    cut = _split_values(text, start)
-    if cut is None:
+    start = beginning.end()
+    found = _split_list(text, start)
+    if found is None:
         return None
-    values, casts, width, end = cut
+    shape, values, casts, end = found
+    width = len(shape.is_alone)
     if len(values) < width * ROWS_MIN or "$" in text[:start] or text.find("$", end) >= 0:
         return None  # too few rows, or parameters outside the list, which renumbering would break
-    row: list[str] = []
+    row = shape.separators[0]
     columns: list[Column] = []
-    try:
-        for place in range(width):
-            texts = values[place::width]
-            if texts[0][0] in "dD":
-                if any(value[0] not in "dD" for value in texts):
-                    return None
-                row.append("DEFAULT")
-                continue
-            cast = _cast_of(texts, casts[place::width])
-            column = None if cast is None else column_of(texts, is_cast=bool(cast))
-            if column is None:
-                return None
-            columns.append(column)
-            row.append(f"${len(columns)}{cast}")
-    except SqlError:  # invalid number or escape: the normal parser reports it with its position
-        return None
-    return LongValues(
-        f"{text[:start]}{', '.join(row)}{text[end:]}", beginning.start(), tuple(columns), len(values) // width
-    )
+    for place, is_alone in enumerate(shape.is_alone):
+        append = _append_field if is_alone else _append_operand
+        try:
+            longer = append(row, values[place::width], casts[place::width], columns)
+        except SqlError:  # invalid number or escape: the normal parser reports it with its position
+            return None
+        if longer is None:
+            return None
+        row = longer + shape.separators[place + 1]
+    return LongValues(text[:start] + row + text[end:], beginning.start(), tuple(columns), len(values) // width)
 
 
-def _split_values(text: str, start: int) -> tuple[list[str], list[str], int, int] | None:
-    """Split the list whose first value is at `start`.
+def _split_list(text: str, start: int) -> tuple[_Shape, list[str], list[str], int] | None:
+    """Split the list whose first row begins at `start`.
 
-    Return (values, the cast of each value, values per row, offset after the last value), or None if the text is not a
-    list of equally long rows of plain values.
+    Return (shape, values, the cast of each value, offset after the last row), or None if the rows differ in shape.
     """
     values: list[str] = []
     casts: list[str] = []
-    shape = ""  # one character per value: "/" if it begins a row, else ","
-    known: dict[str, str] = {}
-    end, size = start, CHUNK_CHARACTERS
-    while True:
-        pieces = _VALUE.split(text[end : end + size])
-        between = pieces[0:-1:3]
-        if not values and between and not between[0].strip(" \t\n\r\f"):
-            between[0] = "),("  # the first row's opening parenthesis is before `start`
-        for separator in set(between) - known.keys():
-            known[separator] = "," if _COMMA.fullmatch(separator) else "/" if _NEXT_ROW.fullmatch(separator) else "."
-        places = "".join([known[separator] for separator in between])
-        count = places.find(
-            "."
-        )  # the first match that is not a list value, or is inside a value truncated by the end of the chunk
-        if count < 0:
-            count = len(places)
-        stop = end + len("".join(pieces[: 3 * count]))
-        is_last = count > 0 and _END.match(text, stop) is not None
-        if not is_last:
-            if count + _TRUNCATED_MATCHES_MAX < len(between) and "'" not in between[count]:
-                return None  # not a value, and not caused by the end of the chunk
-            count -= 1  # the last value may be truncated too
-            if end + size >= len(text):
-                return None
-            if count <= 0:
-                size *= 2
-                if size > CHUNK_CHARACTERS_MAX:
-                    return None
+    shape: _Shape | None = None
+    size = CHUNK_CHARACTERS
+    while size <= CHUNK_CHARACTERS_MAX:
+        pieces = _VALUE.split(text[start : start + size])  # separator, value, cast, separator, …
+        shape = shape or _shape_of(pieces)
+        if shape is not None:
+            first, *inner, last = shape.separators
+            expected = [f"{last}, {first}", *inner]
+            step = 3 * len(expected)
+            separators = pieces[0:-1:3]
+            if not values:
+                separators[0] = expected[0]  # the first row has no row before it
+            count = _matching_rows(separators, expected) * step
+            stop = start + len("".join(pieces[:count]))
+            end = _list_end(text, stop, pieces[count], last) if count else None
+            if end is None:
+                count -= step  # the end of the chunk may have truncated this row's last value
+            if count > 0:
+                values += pieces[1:count:3]
+                casts += pieces[2:count:3]
+                if end is not None:
+                    return shape, values, casts, end
+                start, size = stop - len("".join(pieces[count : count + step])), CHUNK_CHARACTERS
                 continue
-            stop -= len("".join(pieces[3 * count : 3 * count + 3]))
-        shape += places[:count]
-        values += pieces[1 : 3 * count : 3]
-        casts += pieces[2 : 3 * count : 3]
-        end, size = stop, CHUNK_CHARACTERS
-        if is_last:
+        if start + size >= len(text):
             break
-    width = shape.find("/", 1)
-    if width < 0 or shape != ("/" + "," * (width - 1)) * (len(shape) // width):
+        size *= 2
+    return None
+
+
+def _shape_of(pieces: Sequence[str]) -> _Shape | None:
+    """Return the shape of the first row of a split text. Return None if it is incomplete, unusual or has no value."""
+    separators: list[str] = []
+    depths: list[int] = []
+    depth = 0
+    for separator in pieces[::3]:
+        for bracket in _BRACKET.finditer(separator):
+            depth += 1 if bracket[0] in "([" else -1
+            if depth == 0:
+                separators.append(_normalized(separator[: bracket.end()]))
+                break
+        if depth == 0:
+            break
+        separators.append(_normalized(separator))
+        depths.append(depth)
+    if depth or not depths or not separators[-1].endswith(")"):
         return None
-    return values, casts, width, end
+    marks = ["\0s" if value[-1] == "'" else "\0i" for value in pieces[1 : 3 * len(depths) : 3]]
+    key = "".join(map(add, separators, [*marks, ""]))
+    if '"' in key or is_unusual(key):
+        return None
+    is_alone = [
+        depth == 1 and before.endswith(_FIELD_STARTS) and after.startswith((",", ")"))
+        for depth, (before, after) in zip(depths, pairwise(separators), strict=True)
+    ]
+    return _Shape(separators, is_alone)
+
+
+def _normalized(separator: str) -> str:
+    """Remove the white space around parentheses and commas, except for one space after each comma."""
+    parts = _PUNCTUATION.split(separator)
+    for index in range(1, len(parts), 2):
+        parts[index - 1] = parts[index - 1].rstrip(_WHITE_SPACE)
+        parts[index + 1] = parts[index + 1].lstrip(_WHITE_SPACE)
+    return "".join(parts).replace(",", ", ")
+
+
+def _matching_rows(separators: Sequence[str], expected: Sequence[str]) -> int:
+    """Count the leading complete rows whose `separators`, one before each value, are the expected ones."""
+    width = len(expected)
+    rows = len(separators) // width
+    for place, wanted in enumerate(expected):
+        found = separators[place : rows * width : width]
+        for separator in dict.fromkeys(found):
+            if separator != wanted and _normalized(separator) != wanted:
+                rows = found.index(separator)
+                break
+    return rows
+
+
+def _list_end(text: str, offset: int, separator: str, last: str) -> int | None:
+    """Return the offset after the list if `separator`, found at `offset`, closes a row and no comma follows.
+
+    Args:
+        last: The normalized text with which every row ends.
+    """
+    closing = separator.removesuffix(separator.split(")", last.count(")"))[-1])
+    end = offset + len(closing)
+    return end if _normalized(closing) == last and not _COMMA.match(text, end) else None
+
+
+def _append_field(row: str, values: Sequence[str], casts: Sequence[str], columns: list[Column]) -> str | None:
+    """Return the template `row` extended by a value that is a whole field, and add its column to `columns`.
+
+    Return None if the values do not fit one column.
+    """
+    if values[0][0] in "dD":
+        return row + "DEFAULT" if all(value[0] in "dD" for value in values) and not any(casts) else None
+    cast = _cast_of(values, casts)
+    column = _column_of(values)
+    if cast is None or column is None:
+        return None
+    columns.append(column)
+    return f"{row}${len(columns)}{cast}"
+
+
+def _append_operand(row: str, values: Sequence[str], casts: Sequence[str], columns: list[Column]) -> str | None:
+    """Return the template `row` extended by a value inside an expression, and add its column to `columns`.
+
+    A literal that is the same in all rows stays in the template. Return None if the type varies by row.
+    """
+    if len(set(casts)) > 1:
+        return None
+    if values[0][0] != "$" and values.count(values[0]) == len(values):
+        return row + values[0] + casts[0]
+    firsts = {value[0] for value in values}
+    if any(first.isalpha() for first in firsts):
+        return None  # NULL, TRUE and FALSE can be keywords here, as in IS NULL
+    if "-" in firsts and not row.endswith(_FIELD_STARTS):
+        return None  # the minus may be a subtraction
+    column = _column_of(values)
+    if column is None:
+        return None
+    if column.type_oid == oids.INT8 and min(map(abs, column.values)) <= INTEGER_MAX + 1:
+        return None
+    if column.type_oid == oids.NUMERIC and any(value.lstrip("-").isdigit() for value in values):
+        return None
+    columns.append(column._replace(is_exact=True))
+    typed = _TYPED.search(row) if "'" in firsts else None
+    if typed is None:
+        return f"{row}${len(columns)}{casts[0]}"
+    return f"{row[: typed.start()]}${len(columns)}::{typed[1]}{casts[0]}"
 
 
 def _cast_of(values: Sequence[str], casts: Sequence[str]) -> str | None:
@@ -194,11 +298,10 @@ def _cast_of(values: Sequence[str], casts: Sequence[str]) -> str | None:
     return found.pop() if len(found) == 1 else None
 
 
-def column_of(texts: Sequence[str], *, is_cast: bool) -> Column | None:
+def _column_of(texts: Sequence[str]) -> Column | None:
     """Build a `Column` from the source texts of its literals or parameters.
 
-    Return None if the values are of different kinds, if the parameter numbers are not evenly spaced, or if `is_cast` is
-    set and a number is negative (the cast would apply before the sign).
+    Return None if the values are of different kinds, or if the parameter numbers are not evenly spaced.
     """
     firsts = {text[0] for text in texts}
     if firsts == {"'"}:
@@ -216,7 +319,7 @@ def column_of(texts: Sequence[str], *, is_cast: bool) -> Column | None:
         return Column(0, [_string(text) for text in texts])
     if firsts <= {"t", "T", "f", "F"}:
         return Column(oids.BOOL, [None if text[0] in "nN" else text[0] in "tT" for text in texts])
-    if not firsts <= _SIGN_AND_DIGITS or (is_cast and "-" in firsts):  # a cast binds tighter than the sign
+    if not firsts <= _SIGN_AND_DIGITS:
         return None
     given = [text for text in texts if text[0] not in "nN"] if has_null else list(texts)
     if max(map(len, given)) <= _INTEGER_CHARACTERS_MAX and "".join(given).replace("-", "").isdigit():
