@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.ordering import produce_sort, row_key_code
@@ -16,16 +16,12 @@ from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.windows import produce_window
 from frontend.sql.executor import spilling
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.nodes import plan_node
 from frontend.sql.plan.physical import PresortedSort, PresortedWindow
 from frontend.sql.plan.walk import produced_columns, references
 
-if TYPE_CHECKING:
-    from dataclasses import dataclass
-else:
-    from frontend.sql.plan.dataclass import dataclass
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class _Run(logical.Plan):
     """Plan node that reads one run from the list `variable`. `places` is the row layout from `Pipeline.pack`."""
 

@@ -18,7 +18,7 @@ For anything else, including a text in which a quote could be misread (`fingerpr
 The text then goes to the normal parser, which reports any error with its position. `parse_template` verifies that the
 list really is a VALUES clause.
 
-Hot path: about 0.5 µs per value. No Python code runs per row until the columns are converted.
+Hot path: less than 1 µs per value. No Python code runs per row until the columns are converted.
 """
 
 from __future__ import annotations

@@ -17,19 +17,17 @@ are in `frontend.sql.plan.walk`.
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from dataclasses import field
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from frontend.sql.plan.nodes import plan_node
 from frontend.sql.plan.value_identity import identity
 
 if TYPE_CHECKING:
-    from dataclasses import dataclass
-
     from frontend.sql.plan.required_privileges import RequiredPrivileges
     from frontend.types.casts import CastPath
     from storage.catalog.objects import Constraint, Index, Table
-else:
-    from frontend.sql.plan.dataclass import dataclass
 
 # Pseudo attribute numbers that a Scan can produce in addition to the table's columns.
 ROW_KEY = -100  # the row's key in the storage view, without the timestamp (bytes)
@@ -45,7 +43,7 @@ TABLEOID = -6
 # ── expressions ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Expression:
     """Base class of bound expressions. `type` is a type OID and `typmod` its modifier (-1 for none).
 
@@ -59,28 +57,37 @@ class Expression:
     position: int = field(default=0, compare=False, repr=False)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Constant(Expression):
     """A constant in its in-memory representation, with None for NULL. 1.0 and 1.00 are different constants."""
 
-    value: Any = field(metadata={"compared_by": identity})
+    value: Any
+
+    def _key(self) -> Hashable:
+        return self.type, self.typmod, self.collation, identity(self.value)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Constant) and self._key() == other._key()
+
+    def __hash__(self) -> int:
+        return hash(self._key())
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ParameterRef(Expression):
     """The parameter `$number` (1-based), or a lifted literal. Its value is already decoded as `type`."""
 
     number: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ColumnRef(Expression):
     """A reference to a column of the input, of the left side of a lateral join, or of an outer query."""
 
     id: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Call(Expression):
     """A call of a function or operator, identified by its pg_proc entry.
 
@@ -98,7 +105,7 @@ class Call(Expression):
     variadic: bool = False  # the call passed an array with the VARIADIC keyword
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Cast(Expression):
     """A type conversion by `path`, before any length coercion (typmod). EXPLAIN hides `implicit` casts."""
 
@@ -107,7 +114,7 @@ class Cast(Expression):
     implicit: bool = field(default=False, compare=False)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ApplyTypmod(Expression):
     """Length coercion, such as varchar(n), numeric(p,s) or timestamp(p), of a value that already has the type."""
 
@@ -115,7 +122,7 @@ class ApplyTypmod(Expression):
     explicit: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class BooleanOperation(Expression):
     """AND or OR with three-valued logic, evaluated left to right with short-circuiting."""
 
@@ -123,12 +130,12 @@ class BooleanOperation(Expression):
     arguments: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Not(Expression):
     operand: Expression
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class JsonBuild(Expression):
     """A JSON constructor. `type` is json or jsonb.
 
@@ -142,7 +149,7 @@ class JsonBuild(Expression):
     unique_keys: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class JsonTest(Expression):
     """The IS JSON predicate on a text, json or jsonb value."""
 
@@ -151,7 +158,7 @@ class JsonTest(Expression):
     unique_keys: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class NullTest(Expression):
     """IS [NOT] NULL. If `row` is set, the operand is a row value and the test applies to all of its fields."""
 
@@ -160,7 +167,7 @@ class NullTest(Expression):
     row: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class BooleanTest(Expression):
     """IS [NOT] TRUE / FALSE / UNKNOWN."""
 
@@ -169,7 +176,7 @@ class BooleanTest(Expression):
     negated: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class DistinctTest(Expression):
     """IS [NOT] DISTINCT FROM. `equality` is a `Call` of = on the placeholders `CaseValue` 0 and 1."""
 
@@ -179,7 +186,7 @@ class DistinctTest(Expression):
     negated: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class CaseValue(Expression):
     """A placeholder for a value that the enclosing expression supplies.
 
@@ -190,7 +197,7 @@ class CaseValue(Expression):
     slot: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class CaseExpression(Expression):
     """CASE. `operand` is evaluated once, and the conditions refer to it as `CaseValue` 0.
 
@@ -202,19 +209,19 @@ class CaseExpression(Expression):
     otherwise: Expression
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Coalesce(Expression):
     arguments: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class NullIf(Expression):
     left: Expression
     right: Expression
     equality: Expression
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class MinMax(Expression):
     """GREATEST or LEAST. Values are compared by the type's sort key, and NULLs are ignored."""
 
@@ -222,7 +229,7 @@ class MinMax(Expression):
     arguments: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ArrayConstructor(Expression):
     """ARRAY[...]. If `nested` is set, the elements are arrays and the result has one more dimension."""
 
@@ -230,7 +237,7 @@ class ArrayConstructor(Expression):
     nested: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class RowConstructor(Expression):
     """ROW(...) or a whole-row reference, represented as a tuple at run time.
 
@@ -241,13 +248,13 @@ class RowConstructor(Expression):
     names: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class FieldSelect(Expression):
     operand: Expression
     index: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Subscript(Expression):
     """`array[i][j]`, or `array[a:b]` if `slice` is set. A subscript out of range gives NULL.
 
@@ -259,7 +266,7 @@ class Subscript(Expression):
     slice: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class SubscriptAssign(Expression):
     """An array with one element or slice replaced, for `UPDATE ... SET a[i] = v` and `INSERT INTO t (a[i])`.
 
@@ -272,7 +279,7 @@ class SubscriptAssign(Expression):
     value: Expression
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class InList(Expression):
     """`operand [NOT] IN (items)`. `comparison` is a `Call` of = on `CaseValue` 0 (operand) and 1 (item)."""
 
@@ -282,7 +289,7 @@ class InList(Expression):
     negated: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Quantified(Expression):
     """`operand op {ANY | ALL} (array)`. `comparison` uses `CaseValue` 0 (operand) and 1 (element)."""
 
@@ -292,7 +299,7 @@ class Quantified(Expression):
     all: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class RowComparison(Expression):
     """A lexicographic row comparison, `(a, b) op (c, d)`, for <, <=, > and >=.
 
@@ -306,24 +313,24 @@ class RowComparison(Expression):
     parts: tuple[tuple[Expression, Expression], ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ScalarSubquery(Expression):
     """A subquery used as a value. It raises 21000 if it returns more than one row."""
 
     plan: Plan
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Exists(Expression):
     plan: Plan
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ArraySubquery(Expression):
     plan: Plan
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class QuantifiedSubquery(Expression):
     """`operands op {ANY | ALL} (subquery)`. IN is = ANY, and NOT IN is that wrapped in `Not`.
 
@@ -336,7 +343,7 @@ class QuantifiedSubquery(Expression):
     all: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class SetReturningCall(Expression):
     """A call of a set-returning function, allowed only in `FunctionScan` and `ProjectSet`.
 
@@ -354,7 +361,7 @@ class SetReturningCall(Expression):
 # ── plan nodes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Column:
     """An output column of a plan node.
 
@@ -370,14 +377,14 @@ class Column:
     attribute: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Plan:
     """Base class of plan nodes. `columns` are the node's output columns, in order."""
 
     columns: tuple[Column, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Scan(Plan):
     """A scan of the visible rows of a table.
 
@@ -393,7 +400,7 @@ class Scan(Plan):
     repeated: frozenset[int] = frozenset()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class VirtualScan(Plan):
     """A scan of a relation in pg_catalog, information_schema or sys, whose rows `frontend.sql.system_catalog`
     generates.
@@ -409,7 +416,7 @@ class VirtualScan(Plan):
     path: Any = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class FunctionScan(Plan):
     """Functions in FROM, including ROWS FROM and unnest.
 
@@ -421,7 +428,7 @@ class FunctionScan(Plan):
     alias: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Values(Plan):
     """A VALUES list.
 
@@ -433,12 +440,12 @@ class Values(Plan):
     repeated: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class OneRow(Plan):
     """A single row without columns, for SELECT without FROM."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class CteScan(Plan):
     """A scan of the CTE with id `cte`, or of its work table inside the CTE's own recursive term.
 
@@ -456,7 +463,7 @@ class CteScan(Plan):
     version: ColumnRef | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Filter(Plan):
     """The input rows for which `condition` is TRUE.
 
@@ -469,7 +476,7 @@ class Filter(Plan):
     security: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Project(Plan):
     """A projection: `expressions[i]` computes `columns[i]`. Other input columns are dropped."""
 
@@ -477,7 +484,7 @@ class Project(Plan):
     expressions: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ProjectSet(Plan):
     """A projection in which some expressions are, or contain at top level, a `SetReturningCall`.
 
@@ -488,7 +495,7 @@ class ProjectSet(Plan):
     expressions: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Join(Plan):
     """A join. Its columns are the left side's, followed by the right side's except in semi and anti joins.
 
@@ -502,7 +509,7 @@ class Join(Plan):
     lateral: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class AggregateCall:
     """One aggregate function call. `arguments` are evaluated per input row.
 
@@ -521,7 +528,7 @@ class AggregateCall:
     star: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Aggregate(Plan):
     """Grouping and aggregation. The output columns are `keys`, then `aggregates`, then `groupings`.
 
@@ -539,7 +546,7 @@ class Aggregate(Plan):
     groupings: tuple[tuple[int, ...], ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class SortKey:
     """One sort key. Values are ordered by their type's `sort_key` (see `frontend.types`)."""
 
@@ -548,7 +555,7 @@ class SortKey:
     nulls_first: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class WindowFrame:
     """A window frame. Each bound is (kind, offset expression or None)."""
 
@@ -565,7 +572,7 @@ class WindowFrame:
     range_subtract: Expression | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class WindowCall:
     """A call of a window function, or of an aggregate used as a window function."""
 
@@ -578,7 +585,7 @@ class WindowCall:
     star: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Window(Plan):
     """Window functions that share one partitioning, ordering and frame.
 
@@ -592,13 +599,13 @@ class Window(Plan):
     calls: tuple[WindowCall, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Sort(Plan):
     input: Plan
     keys: tuple[SortKey, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Distinct(Plan):
     """DISTINCT over all columns, or DISTINCT ON, which keeps the first input row for each value of `on`."""
 
@@ -606,7 +613,7 @@ class Distinct(Plan):
     on: tuple[Expression, ...] | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Limit(Plan):
     """LIMIT and OFFSET.
 
@@ -622,7 +629,7 @@ class Limit(Plan):
     counts_peers_once: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class SetOperation(Plan):
     """UNION, INTERSECT or EXCEPT. The columns of both sides have the same types as `columns`, in order."""
 
@@ -632,7 +639,7 @@ class SetOperation(Plan):
     right: Plan
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class CteDefinition:
     """A common table expression (CTE).
 
@@ -648,7 +655,7 @@ class CteDefinition:
     modifies: bool = False  # a data-modifying CTE, which runs exactly once, to completion
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class With(Plan):
     """`body` with CTEs in scope.
 
@@ -675,7 +682,7 @@ class RowLock(NamedTuple):
     relation: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class LockRows(Plan):
     """A locking clause: takes a row lock on each input row and has its key checked for conflicts at COMMIT.
 
@@ -689,7 +696,7 @@ class LockRows(Plan):
 # ── data modification ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class BoundIndex:
     """An index to maintain, with its keys and predicate as expressions over the row's column ids."""
 
@@ -698,7 +705,7 @@ class BoundIndex:
     predicate: Expression | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class PolicyCheck:
     """A row-level security check on one row. A result of FALSE or NULL raises 42501.
 
@@ -712,7 +719,7 @@ class PolicyCheck:
     exists: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class WriteTarget:
     """Everything needed to write rows to a table, bound once per plan.
 
@@ -740,7 +747,7 @@ class WriteTarget:
     policies: tuple[PolicyCheck, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class OnConflict:
     """The ON CONFLICT clause of an INSERT.
 
@@ -765,7 +772,7 @@ class OnConflict:
     assumed_parameters: tuple[tuple[Expression, Expression], ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Insert(Plan):
     """INSERT.
 
@@ -785,7 +792,7 @@ class Insert(Plan):
     xmax_id: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Update(Plan):
     """UPDATE.
 
@@ -802,7 +809,7 @@ class Update(Plan):
     returning: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Delete(Plan):
     target: WriteTarget
     source: Plan
@@ -811,7 +818,7 @@ class Delete(Plan):
     returning: tuple[Expression, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class MergeAction:
     """One WHEN MATCHED or WHEN NOT MATCHED clause of MERGE.
 
@@ -833,7 +840,7 @@ class MergeAction:
     policies: tuple[PolicyCheck, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Merge(Plan):
     """MERGE.
 
@@ -852,7 +859,7 @@ class Merge(Plan):
 # ── statement ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class BoundStatement:
     """The binder's result for SELECT, INSERT, UPDATE, DELETE, MERGE or VALUES.
 

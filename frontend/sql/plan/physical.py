@@ -12,22 +12,19 @@ from dataclasses import field
 from typing import TYPE_CHECKING, Any, Literal
 
 from frontend.sql.plan.logical import Aggregate, Expression, Plan, Scan, Sort, Window
+from frontend.sql.plan.nodes import plan_node
 from frontend.sql.plan.walk import NOT_EVALUATED, expressions_of
 
 if TYPE_CHECKING:
-    from dataclasses import dataclass
-
     from frontend.evaluation.context import Context
     from storage.catalog.objects import Index
     from storage.encoding.keys import KeyColumn
-else:
-    from frontend.sql.plan.dataclass import dataclass
 
 Conversion = Callable[["Context", Any], Sequence[Any]]
 """A function that converts a comparison value to values of a key column's type (`functions.key_conversions`)."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class Bound:
     """The lower or upper bound of a range over a key column. `value` is compared in the column's type.
 
@@ -42,7 +39,7 @@ class Bound:
     following: tuple[Expression, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class InvertedCondition:
     """A search condition on an inverted (GIN) index: key column number `part`, `operator`, `operand`."""
 
@@ -51,7 +48,7 @@ class InvertedCondition:
     operand: Expression
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class AccessPath:
     """The access path of a `Scan`: how its rows are located.
 
@@ -121,7 +118,7 @@ def recheck_conditions(plan: Plan) -> tuple[Expression, ...]:
     return path.conditions if isinstance(path, AccessPath) and (path.search or path.arms) else ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class ColumnCondition:
     """A condition on one column of a virtual relation.
 
@@ -140,7 +137,7 @@ class ColumnCondition:
     condition: Expression = field(metadata=NOT_EVALUATED)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class VirtualPath:
     """Conditions pushed down to a virtual relation, so that it can avoid generating unneeded rows.
 
@@ -161,7 +158,7 @@ class VirtualPath:
 JoinKind = Literal["inner", "left", "right", "full", "semi", "anti"]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class HashJoin(Plan):
     """A hash join that builds a hash table from the right side and probes it with the left side.
 
@@ -180,7 +177,7 @@ class HashJoin(Plan):
     unique: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class HashLookup(Plan):
     """A correlated equality lookup without an index, for a subplan that runs once per outer row.
 
@@ -199,7 +196,7 @@ class HashLookup(Plan):
     key_types: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class NestedLoop(Plan):
     """A nested loop join.
 
@@ -214,7 +211,7 @@ class NestedLoop(Plan):
     lateral: bool
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class OrderedAggregate(Aggregate):
     """A streaming aggregate over sorted input.
 
@@ -225,7 +222,7 @@ class OrderedAggregate(Aggregate):
     ordered: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class PresortedSort(Sort):
     """An incremental sort, whose input is already sorted by the first `presorted` keys.
 
@@ -235,14 +232,14 @@ class PresortedSort(Sort):
     presorted: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class PresortedWindow(Window):
     """A `Window` whose input is sorted by the partition keys at the indexes `presorted`. It preserves that order."""
 
     presorted: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class OneTimeFilter(Plan):
     """A filter whose condition uses no input columns.
 

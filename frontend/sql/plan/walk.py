@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 from frontend.sql.plan import logical
-from frontend.sql.plan.dataclass import NODE_CLASSES
+from frontend.sql.plan.nodes import NODE_CLASSES
 
 Node = TypeVar("Node")
 

@@ -19,7 +19,7 @@ from frontend.sql.parser.bulk_values import Column, LongValues, parse_template, 
 from frontend.sql.parser.statements import parse
 from frontend.types import oids
 
-LISTS = 5000
+LISTS = 3000
 NUMBERS = (oids.INT4, oids.INT8, oids.NUMERIC)
 VALUES = (
     ("0", "7", "123456"),

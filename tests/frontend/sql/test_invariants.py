@@ -13,7 +13,7 @@ from dataclasses import replace
 import pytest
 
 from frontend.sql.plan import logical, physical, walk
-from frontend.sql.plan.dataclass import NODE_CLASSES
+from frontend.sql.plan.nodes import NODE_CLASSES
 from frontend.sql.planner import invariants
 from frontend.sql.planner.optimizer import plan
 from tests.frontend.sql.test_binder_plans import CATALOG
