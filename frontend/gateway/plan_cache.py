@@ -72,9 +72,8 @@ class PlannedStatement:
         nextval_sequences: OIDs of the sequences from which it takes exactly one value each, if known. It does not wait
             if the node has those values cached.
         has_side_effects: Whether it writes or uses sequences, and therefore needs an implicit transaction.
-        tries: How many more optimistic executions (`frontend.session.state.runner.Runner.briefly`) may turn out too
-            slow. At
-            0, the statement is not run optimistically.
+        tries: How many more optimistic executions (`Runner.run_short`) may turn out too slow. At 0, the statement is
+            not run optimistically.
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
     """
 

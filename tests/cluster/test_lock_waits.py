@@ -158,23 +158,31 @@ def test_retried_statement_starts_from_the_original_session_state(
     assert value(here_and_there[0], "SELECT v FROM t WHERE id = 1") == 4 * count
 
 
+@pytest.mark.parametrize("nested", ["nothing", "the write", "the wait", "both"])
 @pytest.mark.parametrize("begin", ["SELECT", "BEGIN"])
-def test_do_block_is_retried_after_a_conflict(here_and_there: tuple[Connection, Connection], begin: str) -> None:
+def test_do_block_is_retried_after_a_conflict(
+    here_and_there: tuple[Connection, Connection], begin: str, nested: str
+) -> None:
     """Another region updates the row while the DO block waits for an advisory lock.
 
-    The block's exception handler does not see the conflict.
+    The block's exception handler does not see the conflict. With a nested DO, the innermost one that encloses the
+    write is retried.
     """
     here, there = here_and_there
     here.execute("SET my.runs = 0")
     there.execute("SELECT pg_advisory_lock(7)")
-    body = """DO $$ BEGIN
-        EXECUTE 'PREPARE once AS SELECT 1';
+    write = """EXECUTE 'PREPARE once AS SELECT 1';
         PERFORM set_config('my.runs', (current_setting('my.runs')::int + 1)::text, false);
-        UPDATE t SET v = v + 1 WHERE id = 1;
-        PERFORM pg_advisory_xact_lock(7);
-        PERFORM 1;
-        EXCEPTION WHEN OTHERS THEN RAISE 'caught';
-    END $$"""
+        UPDATE t SET v = v + 1 WHERE id = 1;"""
+    wait = "PERFORM pg_advisory_xact_lock(7); PERFORM 1;"
+    inner = "DO $inner$ BEGIN {} END $inner$;".format
+    statements = {
+        "nothing": write + wait,
+        "the write": inner(write) + wait,
+        "the wait": write + inner(wait),
+        "both": inner(write + wait),
+    }[nested]
+    body = f"DO $$ BEGIN {statements} EXCEPTION WHEN OTHERS THEN RAISE 'caught'; END $$"
     here.execute(begin.encode())
     with ThreadPoolExecutor(1) as pool:
         done = pool.submit(here.execute, body.encode())
@@ -185,6 +193,31 @@ def test_do_block_is_retried_after_a_conflict(here_and_there: tuple[Connection, 
         done.result()
     here.execute("COMMIT")
     assert (value(here, "SELECT v FROM t WHERE id = 1"), value(here, "SHOW my.runs")) == (11, "1")
+
+
+@pytest.mark.parametrize("prepare", [False, True])
+def test_inline_statement_is_planned_again_after_losing_to_ddl(
+    here_and_there: tuple[Connection, Connection], prepare: bool
+) -> None:
+    """The COMMIT of a cached single-row write conflicts with ALTER TABLE in another region.
+
+    A retry with the old plan would conflict again, however often it is repeated.
+    """
+    leader, follower = here_and_there
+
+    def alter() -> None:
+        for number in range(10):
+            time.sleep(0.02)
+            leader.execute(f"ALTER TABLE pa ADD c{number} int".encode())
+
+    count = 0
+    with ThreadPoolExecutor(1) as pool:
+        done = pool.submit(alter)
+        while not done.done():
+            follower.execute("UPDATE pa SET n = n + 1 WHERE id = 1", prepare=prepare)
+            count += 1
+        done.result()
+    assert value(follower, "SELECT n FROM pa") == count
 
 
 def test_single_statements_never_fail(cluster: LocalCluster, here_and_there: tuple[Connection, Connection]) -> None:

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 from frontend.gateway.bulk_values import find_values, literal_rows
 from frontend.gateway.node_state import PARSED_TEXT_MAX
-from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import Signal
 from frontend.session.commands.results import stream
 
@@ -34,9 +33,8 @@ def run(client: Client, sql: str) -> Generator[Signal, None, bool]:
     client.context.begin_statement(block.in_block or block.transaction is not None)
     client.limits.begin_statement()
     began = block.transaction is None
-    block.current()
-    work = partial(client.retry.run_statement, lambda: run_offloadable(client, _stream_rows(client, values)))
-    reply = yield from work() if block.in_block else client.retry.until_committed(work)
+    work = partial(client.runner.execute, partial(_stream_rows, client, values), "anywhere")
+    reply = yield from work() if block.in_block else client.runner.until_committed(work)
     if reply is None:
         if began:
             block.transaction = None  # the transaction was not used

@@ -37,12 +37,7 @@ POLL_SECONDS_MAX = 0.1
 Concurrent = syntax_commands.CreateIndex | syntax_upkeep.Reindex
 
 
-def is_concurrent(node: object) -> bool:
-    """Check whether the statement is CREATE INDEX or REINDEX with CONCURRENTLY (several transactions)."""
-    return isinstance(node, Concurrent) and node.concurrently
-
-
-def run(client: Client, node: Concurrent, text: str, arguments: Arguments) -> Generator[Signal, None, str]:
+def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Signal, None, str]:
     """Commit the DDL, wait for the index build, and return the command tag.
 
     Raises:
@@ -56,7 +51,7 @@ def run(client: Client, node: Concurrent, text: str, arguments: Arguments) -> Ge
     # Use READ COMMITTED regardless of the session's level, so that the DDL waits instead of failing on a conflict.
     block.serializable, block.read_committed, block.is_used = False, True, True
     environment = SessionEnvironment(client, arguments)
-    tag = yield from client.retry.until_committed(lambda: _define(client, node, text, environment))
+    tag = yield from client.runner.until_committed(lambda: _define(client, node, environment))
     for job in environment.submitted:
         yield from _until_over(client, job)
     return str(tag)
@@ -72,7 +67,7 @@ def must_defer(client: Client, node: syntax_commands.CreateIndex) -> bool:
 
 
 def run_deferred(
-    client: Client, node: syntax_commands.CreateIndex, text: str, arguments: Arguments
+    client: Client, node: syntax_commands.CreateIndex, arguments: Arguments
 ) -> Generator[Signal, None, list[Job]]:
     """Commit a CREATE INDEX ASYNC without waiting for the table's writers.
 
@@ -82,17 +77,15 @@ def run_deferred(
 
     def define() -> Generator[Signal, None, None]:
         environment.submitted.clear()
-        yield from execute_ddl(client, node, text, environment)
+        yield from execute_ddl(client, node, environment)
         for job in environment.submitted:
             defer(environment, job, client.gateway.node_id)
 
-    yield from client.retry.until_committed(lambda: client.retry.run_statement(define))
+    yield from client.runner.until_committed(lambda: client.runner.execute(define))
     return environment.submitted
 
 
-def _define(
-    client: Client, node: Concurrent, text: str, environment: SessionEnvironment
-) -> Generator[Signal, None, str]:
+def _define(client: Client, node: Concurrent, environment: SessionEnvironment) -> Generator[Signal, None, str]:
     transaction = client.block.current()
     if transaction.read_only:
         kind = "CREATE INDEX" if isinstance(node, syntax_commands.CreateIndex) else "REINDEX"
@@ -101,9 +94,9 @@ def _define(
 
     def define() -> Generator[Signal, None, str]:
         environment.submitted.clear()
-        return (yield from execute_ddl(client, node, text, environment))
+        return (yield from execute_ddl(client, node, environment))
 
-    return str((yield from client.retry.run_statement(define)))
+    return str((yield from client.runner.execute(define)))
 
 
 def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Signal, None, None]:

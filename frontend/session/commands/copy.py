@@ -27,6 +27,7 @@ from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import COPY_WAIT, TICK, Signal
 from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
+from frontend.session.state.runner import drain
 from frontend.sql.compiler import bulk_foreign_keys
 from frontend.sql.compiler.bulk_foreign_keys import Gathered
 from frontend.sql.compiler.row_writer import row_writer
@@ -229,7 +230,7 @@ def _copy_in(client: Client, node: syntax_commands.Copy) -> Generator[Signal, No
     if node.where is not None:
         raise unsupported("COPY FROM … WHERE")
     transaction = client.block.current()
-    options, recoder, decoder, inserter = yield from client.retry.run_statement(lambda: _prepared(client, node))
+    options, recoder, decoder, inserter = yield from client.runner.execute(lambda: _prepared(client, node))
     if client.block.is_alone and inserter.writes_columns and not is_temporary(inserter.table.oid):
         transaction.write_only = WriteOnlyBuffer() if ENABLED.write_only_buffers else None
     code = 1 if options.format == "binary" else 0
@@ -360,17 +361,20 @@ class _Inserter:
             yield from self._with_lock_wait(partial(self._store, fields, row, decoder, number))
 
     def _with_lock_wait(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
-        """Call `insert`. On a lock conflict, wait for the other transaction to end, then retry."""
-        client = self._client
-        while True:
-            client.block.begin_statement()
-            try:
-                return insert()
-            except (LockConflict, SqlError) as end:
-                busy = client.retry.blocking_lock(end)
-                if busy is None:
-                    raise
-                yield from client.retry.undo_and_wait(busy)
+        """Call `insert` and return its result. On a lock conflict, wait for the other transaction and retry.
+
+        The first attempt keeps the snapshot: advancing it for each row would validate all earlier rows again.
+        """
+
+        def attempt() -> Generator[Signal, None, Any]:
+            yield from ()
+            return insert()
+
+        self._client.block.begin_statement()
+        try:
+            return insert()
+        except (LockConflict, SqlError) as error:
+            return (yield from self._client.runner.execute(attempt, after=error))
 
     def _read(self, fields: Row, decoder: Decoder[Row], number: int) -> Row:
         """Convert a row's fields to values, skipping DEFAULT markers."""
@@ -451,18 +455,18 @@ class _Inserter:
     def finish(self) -> Generator[Signal, None, None]:
         """Check the foreign keys of all rows inserted in bulk. Call this after the last row."""
         client, references = self._client, self._references
-        while references is not None:
-            client.block.begin_statement()
-            try:
-                for _ in references.finish(client.runner.execution(())):
-                    yield TICK
-            except (LockConflict, SqlError) as end:
-                busy = client.retry.blocking_lock(end)
-                if busy is None:
-                    raise
-                yield from client.retry.undo_and_wait(busy)
-            else:
-                return
+        if references is None:
+            return
+
+        def attempt() -> Generator[Signal, None, None]:
+            for _ in references.finish(client.runner.execution(())):
+                yield TICK
+
+        client.block.begin_statement()
+        try:
+            yield from attempt()
+        except (LockConflict, SqlError) as error:
+            yield from client.runner.execute(attempt, after=error)
 
 
 Assembler = Callable[[Sequence[Row]], list[Any]]
@@ -568,8 +572,7 @@ def _copy_out(client: Client, node: syntax_commands.Copy) -> Generator[Signal, N
     if isinstance(query, syntax.AsOfQuery):
         yield from as_of.begin(client.context, query.as_of)
         query = query.query
-    client.block.current()
-    count: int = yield from client.retry.run_statement(lambda: run_offloadable(client, _copy_rows(client, node, query)))
+    count: int = yield from client.runner.execute(partial(_copy_rows, client, node, query), "anywhere")
     return count
 
 
@@ -594,7 +597,9 @@ def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Stateme
     as_stored = _stored_columns(planned) if options.format != "binary" else None
     batches: Iterable[Any] = planned.steps(state) if as_stored is None else _stored_rows(state, as_stored[0])
     if planned.writes:  # buffer the rows, because the statement may be retried
-        batches = yield from _gathered(batches)
+        gathered: list[list[Any]] = []
+        yield from drain(batches, lambda rows: gathered.append(rows[:]))
+        batches = gathered
         state.transaction.results_sent = True
     connection = client.connection
     code = 1 if options.format == "binary" else 0
@@ -606,16 +611,7 @@ def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Stateme
     beginning = encoder.begin()
     if beginning:
         connection.send(beginning if text_recoder is None else copy_data_to_client(text_recoder, beginning))
-    count = 0
-    for batch in batches:
-        if not isinstance(batch, list):
-            yield batch
-            continue
-        if batch:
-            count += len(batch)
-            yield from client.replies.send_rows(encode, batch)
-        else:
-            yield TICK
+    count = yield from drain(batches, partial(client.replies.send_rows, encode))
     ending = encoder.finish()
     if ending:
         connection.send(ending)
@@ -694,18 +690,6 @@ def _encoder_of(
         return b"".join(pieces)
 
     return encode
-
-
-def _gathered(steps: Iterable[Any]) -> Generator[Signal, None, list[Any]]:
-    """Run a plan to completion and return all its row batches."""
-    batches: list[Any] = []
-    for batch in steps:
-        if isinstance(batch, list):
-            batches.append(batch[:])  # the plan may reuse the list
-            yield TICK
-        else:
-            yield batch
-    return batches
 
 
 def _field_output(client: Client, column: Column, recoder: Recoder | None) -> Callable[[Any], Any]:

@@ -50,7 +50,7 @@ def declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Argu
         yield from as_of.begin(client.context, query.as_of)
         query = query.query
     client.block.current()
-    portal = yield from client.retry.run_statement(lambda: _opened(client, node, query, arguments))
+    portal = yield from client.runner.execute(lambda: _opened(client, node, query, arguments))
     client.portals.by_name[node.name] = portal
 
 

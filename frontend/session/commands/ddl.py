@@ -199,9 +199,9 @@ def _require_alone(client: Client, statement: syntax.Statement) -> None:
 
 
 def execute_ddl(
-    client: Client, statement: syntax.Statement, text: str, environment: SessionEnvironment
+    client: Client, statement: syntax.Statement, environment: SessionEnvironment
 ) -> Generator[Signal, None, str]:
-    """Run a DDL statement in a session and return its command tag. `text` is the statement's source."""
+    """Run a DDL statement in a session and return its command tag."""
     _require_alone(client, statement)
     steps = run_statement(environment, statement)
     try:

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.access.privileges import Principal, denied, object_kind
 from frontend.errors import SqlError, unsupported
-from frontend.gateway.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement
+from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANNABLE, Arguments, PlannedStatement
 from frontend.offload.tasks import TICK, Signal
-from frontend.session.commands import concurrent_index, copy, cursors, do_block, lock_table, transactions
+from frontend.session.commands import concurrent_index, cursors, do_block, lock_table, transactions
 from frontend.session.commands.audit import note_ddl
 from frontend.session.commands.ddl import DDL_STATEMENTS, SessionEnvironment, execute_ddl
 from frontend.session.commands.explain import explain_columns, explain_statement
@@ -67,43 +67,31 @@ _JOB_COLUMNS = (text_column("job_id"),)
 
 
 def run(client: Client, node: syntax.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
-    """Run a utility statement, yielding while it works. Raise 0A000 if it is not supported."""
-    handler = HANDLERS.get(type(node))
-    if handler is not None:
-        return (yield from handler(client, node, arguments))
-    if isinstance(node, DDL_STATEMENTS):
-        return (yield from _run_ddl(client, node, text, arguments))
-    if isinstance(node, syntax_commands.UnsupportedStatement):
-        raise unsupported(node.name)
-    raise unsupported(_spelled(type(node).__name__))
+    """Run a utility statement as part of a task, and write it to the audit log if it is DDL.
 
+    A handler whose statement can conflict with other transactions runs it through `Runner.execute`.
 
-def run_with_retry(client: Client, node: syntax.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
-    """Run a utility statement with lock waits and retries, and write it to the audit log.
-
-    Only statements that can change data or the schema wait and are retried (see `frontend.session.state.retry`).
+    Raises:
+        SqlError: Any error of the statement; 0A000 if it is not supported.
     """
     result: CommandResult
-    if isinstance(node, concurrent_index.Concurrent) and node.concurrently:
-        result = CommandResult((yield from concurrent_index.run(client, node, text, arguments)))
+    if (handler := HANDLERS.get(type(node))) is not None:
+        result = yield from handler(client, node, arguments)
+    elif isinstance(node, concurrent_index.Concurrent) and node.concurrently:
+        result = CommandResult((yield from concurrent_index.run(client, node, arguments)))
     elif (
         isinstance(node, syntax_commands.CreateIndex)
         and node.asynchronous
         and concurrent_index.must_defer(client, node)
     ):
-        jobs = yield from concurrent_index.run_deferred(client, node, text, arguments)
+        jobs = yield from concurrent_index.run_deferred(client, node, arguments)
         result = CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
-    elif isinstance(node, _RETRYABLE) or (isinstance(node, syntax_commands.SetConstraints) and client.block.deferred):
-        result = yield from client.retry.run_statement(lambda: run(client, node, text, arguments))
+    elif isinstance(node, DDL_STATEMENTS):
+        result = yield from client.runner.execute(partial(_run_ddl, client, node, arguments))
+    elif isinstance(node, syntax_commands.UnsupportedStatement):
+        raise unsupported(node.name)
     else:
-        result = yield from run(client, node, text, arguments)
-    note_ddl(client, node, text)
-    return result
-
-
-def _run_in_do(client: Client, node: syntax.Statement, text: str) -> Steps:
-    """Run a command inside DO and audit it separately, because the text of a DO can hide what it runs."""
-    result: CommandResult = yield from run(client, node, text)
+        raise unsupported(_spelled(type(node).__name__))
     note_ddl(client, node, text)
     return result
 
@@ -204,7 +192,8 @@ def _set_transaction(client: Client, node: syntax_commands.SetTransaction, argum
 
 
 def _set_constraints(client: Client, node: syntax_commands.SetConstraints, arguments: Arguments) -> Steps:
-    yield from transactions.set_constraints(client, node)
+    attempt = partial(transactions.set_constraints, client, node)
+    yield from client.runner.execute(attempt) if client.block.deferred else attempt()  # pending checks may wait
     return CommandResult("SET CONSTRAINTS")
 
 
@@ -271,19 +260,31 @@ def _prepare(client: Client, node: syntax_commands.Prepare, arguments: Arguments
 
 def _execute(client: Client, node: syntax_commands.Execute, arguments: Arguments) -> Steps:
     prepared = client.statements.find(node.name)
+    result: CommandResult
+    if prepared.node is None or isinstance(prepared.node, (*PLANNABLE, syntax.AsOfQuery)):
+        result = yield from client.runner.execute(partial(_execute_plan, client, prepared, node))
+    else:  # a Parse message can prepare any statement
+        given = Arguments(_values(client, prepared, node), prepared.parameters)
+        result = yield from run(client, prepared.node, prepared.sql, given)
+    return result
+
+
+def _execute_plan(client: Client, prepared: PreparedStatement, node: syntax_commands.Execute) -> Steps:
     if isinstance(prepared.node, syntax.AsOfQuery):
-        past, values = yield from _begin_as_of(client, prepared, prepared.node, node)
-        return (yield from _run_prepared(client, past, values))
+        historical, values = yield from _begin_as_of(client, prepared, prepared.node, node)
+        return (yield from _run_prepared(client, historical, values))
     planned = client.statements.plan(prepared)
+    if planned is None:
+        raise unsupported("EXECUTE of an empty statement")
+    return (yield from _run_prepared(client, planned, _values(client, prepared, node)))
+
+
+def _values(client: Client, prepared: PreparedStatement, node: syntax_commands.Execute) -> list[Any]:
     _check_arguments(node, len(prepared.parameters))
-    values = [
+    return [
         _value(client, argument, client.runner.execution(()), oid)
         for argument, oid in zip(node.arguments, prepared.parameters, strict=True)
     ]
-    if planned is None:
-        assert prepared.node is not None
-        return (yield from run(client, prepared.node, prepared.sql, Arguments(values, prepared.parameters)))
-    return (yield from _run_prepared(client, planned, values))
 
 
 def _value(client: Client, argument: syntax.Expression, state: ExecutionState, type_oid: int) -> Any:
@@ -328,15 +329,8 @@ def _begin_as_of(
 
 
 def _run_prepared(client: Client, planned: PlannedStatement, values: Sequence[Any]) -> Steps:
-    state = client.runner.start(planned, values)
     rows: list[Sequence[Any]] = []
-    for batch in planned.steps(state):
-        if isinstance(batch, list):
-            rows.extend(batch)
-            yield TICK
-        else:
-            yield batch
-    count = len(rows) if planned.tag == "SELECT" else state.processed
+    count = yield from client.runner.run_plan(planned, values, rows.extend)
     return CommandResult(f"{planned.tag} {count}", planned.columns or None, rows)
 
 
@@ -378,7 +372,7 @@ def _close(client: Client, node: syntax_commands.CloseCursor, arguments: Argumen
 
 
 def _explain(client: Client, node: syntax_commands.Explain, arguments: Arguments) -> Steps:
-    rows = yield from explain_statement(client, node, arguments)
+    rows = yield from client.runner.execute(partial(explain_statement, client, node, arguments))
     return CommandResult("EXPLAIN", explain_columns(node), rows)
 
 
@@ -391,19 +385,14 @@ def _writes_last(node: syntax.Statement) -> bool:
     )
 
 
-def _run_ddl(client: Client, node: syntax.Statement, text: str, arguments: Arguments) -> Steps:
+def _run_ddl(client: Client, node: syntax.Statement, arguments: Arguments) -> Steps:
     transaction = client.block.current()
-    if isinstance(node, syntax_commands.Vacuum):
-        if not node.analyze_only:
-            transactions.require_alone(client, "VACUUM")
-    elif transaction.read_only:
+    if transaction.read_only and not isinstance(node, syntax_commands.Vacuum):
         raise SqlError("25006", f"cannot execute {command_name(node)} in a read-only transaction")
-    if concurrent_index.is_concurrent(node):
-        raise SqlError("25001", f"{command_name(node)} CONCURRENTLY cannot be executed from a function")
     if client.block.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
         transaction.write_only = WriteOnlyBuffer()
     environment = SessionEnvironment(client, arguments)
-    tag = yield from execute_ddl(client, node, text, environment)
+    tag = yield from execute_ddl(client, node, environment)
     if isinstance(node, syntax_commands.CreateIndex) and node.asynchronous:
         return CommandResult(tag, _JOB_COLUMNS, [(job.job_id,) for job in environment.submitted])
     return CommandResult(tag)
@@ -451,13 +440,14 @@ def _call(client: Client, node: syntax_commands.Call, arguments: Arguments) -> S
     if node.call.names != ["sys", "wait_for_job"]:
         raise unsupported("CALL")
     query = syntax.Select(targets=[syntax.Target(expression=node.call)])
-    planned = client.gateway.plan_inner(client.context, query, arguments)
-    yield from _run_prepared(client, planned, arguments.values)
+    yield from client.runner.execute(
+        lambda: _run_prepared(client, client.gateway.plan_inner(client.context, query, arguments), arguments.values)
+    )
     return CommandResult("CALL")
 
 
 def _do(client: Client, node: syntax_commands.Do, arguments: Arguments) -> Steps:
-    yield from do_block.run(client, node, _run_in_do)
+    yield from do_block.run(client, node, run)
     return CommandResult("DO")
 
 
@@ -484,12 +474,6 @@ def _checkpoint(client: Client, node: syntax_commands.Checkpoint, arguments: Arg
     return CommandResult("CHECKPOINT")
 
 
-_RETRYABLE: tuple[type[syntax.Statement], ...] = (
-    syntax_commands.Explain,
-    syntax_commands.Execute,
-    *DDL_STATEMENTS,
-)
-
 HANDLERS: dict[type[syntax.Statement], Callable[[Client, Any, Arguments], Steps]] = {
     syntax_commands.Set: _plain(_set),
     syntax_commands.SetTransaction: _set_transaction,
@@ -513,8 +497,3 @@ HANDLERS: dict[type[syntax.Statement], Callable[[Client, Any, Arguments], Steps]
     syntax_commands.Call: _call,
     syntax_commands.Do: _do,
 }
-
-
-def run_copy(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, bytes]:
-    """Run COPY FROM or COPY TO, and return the CommandComplete message."""
-    return (yield from copy.run(client, node))

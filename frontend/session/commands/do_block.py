@@ -1,25 +1,22 @@
 """DO: runs a PL/pgSQL body (parsed by `frontend.sql.parser.plpgsql`) in the session's transaction.
 
-    outer savepoint ─▶ statement, statement, …
-          ▲               └ block with EXCEPTION: savepoint ─▶ error ─▶ roll back to it ─▶ handler
-          └─ write conflict with another region: retry the whole body
-
-Like any other statement, each statement in the body sees committed data and waits for locks
-(`frontend.session.state.retry`).
+A DO is a compound statement (`frontend.session.state.runner.Runner.execute`): each statement in its body sees committed
+data and waits for locks like any other, and the whole body is retried after a write conflict with another region. A
+block with an EXCEPTION clause sets a savepoint, and rolls back to it before it runs a handler.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Hashable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from copy import deepcopy
 from functools import partial
-from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANNABLE, PlannedStatement
-from frontend.offload.tasks import TICK, Signal
-from frontend.session.state.retry import RETRY_SECONDS_MAX, Work
+from frontend.offload.tasks import Signal
+from frontend.session.state.retry import is_region_conflict
+from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.functions.text_output import output_text
 from frontend.sql.parser import plpgsql, syntax, syntax_commands
@@ -35,7 +32,6 @@ Steps = Generator[Signal, None, None]
 Command = Callable[["Client", "Statement", str], Generator[Signal, None, Any]]
 """A function that runs a utility statement, like `frontend.session.commands.dispatch.run`."""
 
-_SAVEPOINT = " DO"
 _QUERY_CANCELED = "57014"
 """WHEN OTHERS does not catch a cancel or timeout."""
 _NEVER_CAUGHT = ("0A", "XX")
@@ -48,7 +44,6 @@ _REFUSED = (
     syntax_commands.DeclareCursor,
     syntax_commands.Fetch,
     syntax_commands.CloseCursor,
-    syntax_commands.Do,
     syntax_commands.Discard,
     syntax_commands.Vacuum,
 )
@@ -70,78 +65,27 @@ def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
             raise SqlError("0A000", f'language "{language}" does not support inline code execution')
         raise SqlError("42704", f'language "{language}" does not exist')
     body = plpgsql.parse_body(node.body)
-    block, notices = client.block, client.context.notices
-    block.advance_snapshot()
-    give_up = perf_counter() + RETRY_SECONDS_MAX
-    notices_mark, was_alone = notices.mark(), block.is_alone
-    block.current()
-    block.savepoint(_SAVEPOINT)
-    block.in_do = True
-    block.is_alone = False  # a later statement in the body may read an earlier one's writes
-    try:
-        while True:
-            try:
-                yield from _Execution(client, command).body(body)
-            except SqlError as error:
-                if not _is_region_conflict(client, error) or perf_counter() > give_up:
-                    raise
-            else:
-                return
-            yield TICK
-            block.restore_session()
-            for _ in block.prepare_rollback_to(_SAVEPOINT):
-                yield TICK
-            block.rollback_to(_SAVEPOINT)
-            block.advance_snapshot()  # raises if the conflict is with a statement before the DO
-            notices.begin_retry(notices_mark)
-    finally:
-        block.in_do, block.is_alone = False, was_alone
-        client.retry.end_statement()
-        if block.savepoints:  # a terminated session has no savepoints left
-            block.release(_SAVEPOINT, ends_read_only=False)
-
-
-def _is_region_conflict(client: Client, error: SqlError) -> bool:
-    """Check whether the error is a READ COMMITTED conflict with another region.
-
-    PostgreSQL never raises such an error, so exception handlers must not catch it.
-    """
-    return error.sqlstate == "40001" and client.block.current().is_read_committed
+    yield from client.runner.execute(lambda: _Execution(client, command).body(body), is_compound=True)
 
 
 class _Execution:
     """One attempt at running a DO body."""
 
-    __slots__ = ("_caught", "_client", "_command", "_located", "_restorers", "_variables")
+    __slots__ = ("_caught", "_client", "_command", "_located", "_variables")
 
     def __init__(self, client: Client, command: Command) -> None:
         self._client = client
         self._command = command
         self._located: SqlError | None = None  # the error whose CONTEXT already has its location
         self._caught: SqlError | None = None  # the error of the innermost running handler
-        self._restorers: dict[Hashable, Callable[[], None]] = {}
         self._variables: dict[str, syntax.Expression] = {"found": _boolean(False)}
 
     def body(self, body: plpgsql.Block) -> Steps:
-        """Run the whole body. Afterward, the transaction block's restorers undo all of its statements."""
+        """Run the whole body, after registering how a retry restores the settings and prepared statements."""
         block, prepared = self._client.block, self._client.statements.by_name
-        block.restorers.clear()
         block.remember_settings()  # first, because a handler's savepoint may predate the first SET
         block.restorers["prepared"] = partial(_put_back, prepared, prepared.copy())
-        try:
-            yield from self.block(body)
-        finally:
-            self._keep_restorers()
-            block.restorers.update(self._restorers)
-
-    def _keep_restorers(self) -> None:
-        """Save the restorers before the next statement clears them. The first one of each name wins."""
-        for name, restore in self._client.block.restorers.items():
-            self._restorers.setdefault(name, restore)
-
-    def _run_with_retry(self, work: Callable[[], Work]) -> Work:
-        self._keep_restorers()
-        return self._client.retry.run_statement(work)
+        yield from self.block(body)
 
     def statements(self, statements: Sequence[plpgsql.Statement]) -> Steps:
         for statement in statements:
@@ -160,20 +104,20 @@ class _Execution:
             yield from self.statements(block.statements)
             return
         transaction = self._client.block
-        transaction.savepoint(_SAVEPOINT)
+        transaction.savepoint(INTERNAL_SAVEPOINT)
         try:
             yield from self.statements(block.statements)
         except SqlError as error:
             handler = _handler(block, error)
-            if handler is None or _is_region_conflict(self._client, error):
+            if handler is None or is_region_conflict(transaction, error):
                 raise
-            transaction.rollback_to(_SAVEPOINT)
+            transaction.rollback_to(INTERNAL_SAVEPOINT)
             caught = error
         else:
             return
         finally:  # also if the body is about to be retried
-            if len(transaction.savepoints) > 1:
-                transaction.release(_SAVEPOINT)
+            if transaction.savepoints:  # a terminated session has none left
+                transaction.release(INTERNAL_SAVEPOINT)
         outer, outer_caught = self._variables, self._caught
         self._variables = outer | {"sqlstate": _text(caught.sqlstate), "sqlerrm": _text(caught.message)}
         self._caught = caught
@@ -221,14 +165,10 @@ class _Execution:
         if isinstance(node, _REFUSED):
             raise unsupported(f"{parsed.source.split(maxsplit=1)[0].upper()} in DO")
         try:
-            if isinstance(node, syntax_commands.Lock):  # LOCK TABLE does its own waits and retries
-                self._keep_restorers()
+            if not isinstance(node, PLANNABLE):
                 yield from self._command(client, node, parsed.source)
                 return
-            if not isinstance(node, PLANNABLE):
-                yield from self._run_with_retry(partial(self._command, client, node, parsed.source))
-                return
-            planned, _, found = yield from self._run_with_retry(partial(self._first_row, node, takes_rows=discards))
+            planned, _, found = yield from client.runner.execute(partial(self._first_row, node, takes_rows=discards))
             if not dynamic:
                 self._variables["found"] = _boolean(found)
             if discards or not planned.columns:
@@ -252,20 +192,14 @@ class _Execution:
         planned = client.gateway.plan_inner(client.context, node, NO_ARGUMENTS)
         if planned.columns and not takes_rows:
             return planned, None, False
-        first, state = None, client.runner.start(planned, ())
-        for batch in planned.steps(state):
-            if isinstance(batch, list):
-                if first is None and batch:
-                    first = batch[0]
-                yield TICK
-            else:
-                yield batch
-        return planned, first, first is not None or state.processed > 0
+        first: list[Any] = []
+        count = yield from client.runner.run_plan(planned, (), lambda rows: first.extend(rows[: not first]))
+        return planned, first[0] if first else None, count > 0
 
     def _value(self, query: Parsed) -> Generator[Signal, None, tuple[Any, int]]:
         """Evaluate an expression, and return its value and type OID."""
         node = self._with_variables(query.statement)
-        planned, row, _ = yield from self._run_with_retry(partial(self._first_row, node, takes_rows=True))
+        planned, row, _ = yield from self._client.runner.execute(partial(self._first_row, node, takes_rows=True))
         if len(planned.columns) != 1:
             raise SqlError("42601", f"query returned {len(planned.columns)} columns")
         return (None if row is None else row[0]), planned.columns[0].type
@@ -334,4 +268,6 @@ def _where(statement: plpgsql.Statement) -> str:
     kind = kinds.get(type(statement).__name__, "statement block")
     if isinstance(statement, plpgsql.Run) and statement.discards:
         kind = "PERFORM"
+    elif isinstance(statement, plpgsql.Run) and isinstance(statement.parsed.statement, syntax_commands.Do):
+        kind = "DO"
     return f"PL/pgSQL function inline_code_block line {statement.line} at {kind}"

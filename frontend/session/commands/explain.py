@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any
 from frontend.errors import unsupported
 from frontend.gateway.plan_cache import PLANNABLE
 from frontend.offload.offloadable import run_offloadable
-from frontend.offload.tasks import TICK, Signal
+from frontend.offload.tasks import Signal
 from frontend.session.state import as_of
+from frontend.session.state.runner import drain
 from frontend.settings.settings import definitions
 from frontend.sql.compiler.plan import compile_plan
 from frontend.sql.explain.formats import FORMATS, Options, render, structured_node
@@ -82,8 +83,7 @@ def _explain(
         transaction = state.transaction
         written = len(transaction.writes), transaction.bytes
         started = perf_counter()
-        for batch in compiled.run(state):
-            yield batch if not isinstance(batch, list) else TICK
+        yield from drain(compiled.run(state), lambda rows: None)
         written = len(transaction.writes) - written[0], transaction.bytes - written[1]
     execution = perf_counter() - started
     described = PlanDescriber(

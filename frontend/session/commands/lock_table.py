@@ -93,7 +93,7 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
     if mode in _NOTHING or not tables:
         return
     if mode == "row exclusive":
-        yield from client.retry.run_statement(lambda: _write_later(client, tables))
+        yield from client.runner.execute(lambda: _write_later(client, tables))
         return
     excludes_writers = mode in _MODE_NAMES
     if excludes_writers:
@@ -101,7 +101,7 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
             for table in tables:
                 if client.gateway.row_locks.blockers(table.oid, transaction, UPDATE):
                     raise _not_available(table)
-        yield from client.retry.run_statement(lambda: _keep_writers_off(client, tables))
+        yield from client.runner.execute(lambda: _keep_writers_off(client, tables))
     for table in tables:
         taking = client.locks.take((CLASS_OID, table.oid, 0), is_shared=False, in_transaction=True, waits=waits)
         if not (yield from waiting(taking)):

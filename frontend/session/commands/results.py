@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from operator import length_hint
 from typing import TYPE_CHECKING, Any
 
@@ -28,33 +28,28 @@ def stream(
     These are CommandComplete, preceded by the buffered rows of a READ COMMITTED statement that writes or locks. If
     `describes` is true, RowDescription precedes the rows.
     """
-    state = client.runner.start(planned, parameters)
-    replies = client.replies
+    transaction, replies = client.block.current(), client.replies
+    held = _Held(client, transaction) if planned.writes and transaction.is_read_committed else None
+    description = planned.description(formats) if describes and planned.returns_rows else b""
     if planned.returns_rows:
         encode = replies.encoder(planned.columns, formats, planned)
-    held = _Held(client, state.transaction) if planned.writes and state.transaction.is_read_committed else None
-    described = not describes
-    count = 0
-    for batch in planned.steps(state):
-        if not isinstance(batch, list):
-            yield batch
-            continue
-        if batch and planned.returns_rows:
-            if not described:
-                described = True
-                _send(client, held, planned.description(formats))
-            count += len(batch)
-            if held is None:
-                if planned.writes:
-                    state.transaction.results_sent = True
-                yield from replies.send_rows(encode, batch)
-            else:
-                yield from held.add(encode, batch)
-        else:
-            yield TICK
-    if planned.returns_rows and not described:
-        _send(client, held, planned.description(formats))
-    tag = command_complete(planned.tag, count if planned.tag == "SELECT" else state.processed)
+
+    def sink(rows: list[Any]) -> Iterable[Signal] | None:
+        nonlocal description
+        if not planned.returns_rows:
+            return None
+        if description:
+            _send(client, held, description)
+            description = b""
+        if held is not None:
+            return held.add(encode, rows)
+        if planned.writes:
+            transaction.results_sent = True
+        return replies.send_rows(encode, rows)
+
+    tag = command_complete(planned.tag, (yield from client.runner.run_plan(planned, parameters, sink)))
+    if description:
+        _send(client, held, description)
     return tag if held is None else b"".join(held.chunks) + tag
 
 

@@ -28,7 +28,7 @@ def require_alone(client: Client, what: str) -> None:
     """Raise 25001 if the command `what`, which cannot be rolled back, is in a transaction block or DO."""
     if client.block.in_block or client.block.implicit_several:
         raise SqlError("25001", f"{what} cannot run inside a transaction block")
-    if client.block.in_do:
+    if client.block.compounds:
         raise SqlError("25001", f"{what} cannot be executed from a function")
 
 
@@ -150,7 +150,7 @@ def _commit(client: Client, node: syntax_commands.Transaction) -> Generator[Sign
         if not client.block.in_block:
             client.context.send(SqlError("25P01", "there is no transaction in progress", severity="WARNING"))
         client.block.is_committing = True
-        yield from client.retry.commit()
+        yield from client.runner.commit()
         client.block.is_committing = False  # a COMMIT outside a block does not reset this flag itself
         tag = "COMMIT"
     client.block.has_ended = True

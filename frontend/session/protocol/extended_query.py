@@ -8,9 +8,8 @@ from functools import partial
 from frontend.errors import SqlError
 from frontend.gateway.plan_cache import Arguments, PlannedStatement
 from frontend.offload.interruptible import Work
-from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import Signal
-from frontend.session.commands import dispatch
+from frontend.session.commands import copy, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.protocol import simple_query
 from frontend.session.state.client import Client
@@ -55,7 +54,7 @@ def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal,
             yield from _complete(client, partial(_run_whole, client, portal, scope))
             return
         if planned.writes:
-            yield from client.retry.run_statement(lambda: _gather(client, portal, scope))
+            yield from client.runner.execute(lambda: _gather(client, portal, scope))
         else:
             client.block.next_statement()
             client.portals.start(portal, incremental=True)
@@ -99,15 +98,13 @@ def _plan_of(client: Client, portal: Portal, scope: int) -> PlannedStatement:
 def _run_whole(client: Client, portal: Portal, scope: int) -> Generator[Signal, None, bytes]:
     """Run a portal to completion in a single Execute. The work may be offloaded to a forked worker."""
     portal.exhausted = portal.finished = True
-    prepared = portal.prepared
-    client.block.current()
+    is_large = portal.prepared is not None and portal.prepared.node is LONG
 
-    def work() -> Work:
-        run = stream(client, _plan_of(client, portal, scope), portal.parameters, portal.formats, describes=False)
-        return run_offloadable(client, run, immediately=prepared is not None and prepared.node is LONG)
+    def attempt() -> Work:
+        return stream(client, _plan_of(client, portal, scope), portal.parameters, portal.formats, describes=False)
 
     try:
-        reply: bytes = yield from client.retry.run_statement(work)
+        reply: bytes = yield from client.runner.execute(attempt, "worker" if is_large else "anywhere")
     except Exception:
         portal.failed = True
         raise
@@ -119,13 +116,13 @@ def _run_command(
 ) -> Generator[Signal, None, bool]:
     """Run a utility statement. Return True if it left rows in the portal, False if its reply is complete."""
     if isinstance(node, syntax_commands.Copy):
-        tag = yield from dispatch.run_copy(client, node)
+        tag = yield from copy.run(client, node)
         portal.finished = True
         _send_or_hold(client, tag)
         return False
     arguments = Arguments(portal.parameters, prepared.parameters)
     is_alone = client.block.transaction is None and not client.block.in_block
-    result = yield from dispatch.run_with_retry(client, node, prepared.sql, arguments)
+    result = yield from dispatch.run(client, node, prepared.sql, arguments)
     if result.columns is not None:
         portal.rows = result.rows if isinstance(result.rows, SpilledRows) else list(result.rows)
         portal.exhausted = True
@@ -139,7 +136,7 @@ def _run_command(
 
 
 def _repeat_command(client: Client, node: syntax.Statement, sql: str, arguments: Arguments) -> Work:
-    result = yield from dispatch.run_with_retry(client, node, sql, arguments)
+    result = yield from dispatch.run(client, node, sql, arguments)
     return messages.command_complete(result.tag)
 
 

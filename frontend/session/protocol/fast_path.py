@@ -60,7 +60,7 @@ class PreparedBatch:
         formats: Result format codes, one per column.
         described: BindComplete followed by RowDescription or NoData.
         run: The compiled statement.
-        is_brief: The plan is not inline, but is run optimistically as if it were, as long as it finishes quickly.
+        is_short: The plan is not inline, but is run optimistically as if it were, as long as it finishes quickly.
         was_long: The last optimistic run was abandoned, so the next one is skipped.
         encode: Encodes rows as DataRow messages; None if the statement returns no rows.
         tags: CommandComplete messages for small row counts.
@@ -69,7 +69,7 @@ class PreparedBatch:
     """
 
     __slots__ = (
-        "authority", "catalog", "counts_rows", "described", "encode", "formats", "head_bytes", "is_brief", "lasting", "node", "planned", "prepared",
+        "authority", "catalog", "counts_rows", "described", "encode", "formats", "head_bytes", "is_short", "has_side_effects", "node", "planned", "prepared",
         "read", "relations", "run", "runs", "settings_version", "tags", "was_long",
     )  # fmt: skip
 
@@ -88,7 +88,7 @@ class PreparedBatch:
         self.described = messages.BIND_COMPLETE + messages.NO_DATA
         self.encode: RowEncoder | None = None
         self.relations: tuple[tuple[int, int], ...] = ()
-        self.lasting = self.is_brief = self.was_long = False
+        self.has_side_effects = self.is_short = self.was_long = False
         self.tags: list[bytes] = []
         self.counts_rows = False
         self.runs: list[float] = []
@@ -113,9 +113,9 @@ class PreparedBatch:
         self.authority = authority
         self.described = messages.BIND_COMPLETE + planned.description(formats)
         self.run = planned.compiled.run_inline
-        self.is_brief = not planned.compiled.inline
+        self.is_short = not planned.compiled.inline
         self.relations = planned.relations
-        self.lasting = planned.has_side_effects
+        self.has_side_effects = planned.has_side_effects
         self.tags = [messages.command_complete(f"{planned.tag} {count}") for count in range(_TAGS_MAX)]
         self.counts_rows = planned.tag == "SELECT"
 
@@ -124,7 +124,7 @@ class PreparedBatch:
         if self.was_long:
             self.was_long = False  # this is the same message, delivered again
             return False
-        return (in_block or not self.lasting) and (self.planned.tries > 0 or self.planned.may_retry())
+        return (in_block or not self.has_side_effects) and (self.planned.tries > 0 or self.planned.may_retry())
 
     def complete(self, count: int) -> bytes:
         """Return CommandComplete for a row count too large for `tags`."""
@@ -178,7 +178,7 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
             client.block.catalog,
             client.block.authority,
         )
-        if batch.is_brief:
+        if batch.is_short:
             batch.run = partial(client.runner.run_short, planned)
     batches.put(head, batch)
     return batch

@@ -53,18 +53,18 @@ from frontend.session.state.prepared import (
     wrong_count,
 )
 from frontend.session.state.replies import command_complete
-from frontend.session.state.runner import TimeSliceExceeded
+from frontend.session.state.runner import MustWait, TimeSliceExceeded
 from frontend.session.system.information import SessionInformation
 from frontend.settings.settings import IDENTITY, OF_CONNECTION, TRACK_STATEMENTS, definitions
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.syntax_commands import is_transaction_exit
+from frontend.transaction.locks import LockConflict
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
     from frontend.gateway.node_state import Gateway
-    from frontend.offload.interruptible import WorkerHandle
     from frontend.wire.session_contract import Connection, TransactionStatus
 
 BATCHES_MAX = 1000
@@ -160,7 +160,7 @@ class Session(Client):
     def _answer(
         self, planned: PlannedStatement, rows: Any, formats: tuple[int, ...], *, described: bool, before: bytes = b""
     ) -> bytes:
-        """Return `before` followed by the reply to an inline statement.
+        """Return `before` followed by the reply to the inline statement that has just run with `Runner.state`.
 
         RowDescription is included if `described` is true (simple queries). In a forked worker, this sends the reply to
         the node and does not return.
@@ -179,7 +179,7 @@ class Session(Client):
             replies.worker_side.answer(reply, tag, is_final=not planned.writes)
         return reply + tag
 
-    def _end_statement(self, reply: bytes, bounded: InlineStatement) -> bytes:
+    def _end_statement(self, reply: bytes, statement: InlineStatement) -> bytes:
         """Commit the implicit transaction of a statement that ran outside a transaction block.
 
         Return the reply to send now, or b"" if it will be sent when the verdict arrives. Hot path.
@@ -187,7 +187,7 @@ class Session(Client):
         block = self.block
         if block.transaction is not None or self.settings.touched:
             replies = self.replies
-            replies.repeat = bounded
+            replies.repeat = statement
             if block.deferred:
                 self.tasks.start(self._commit_in_task(reply))
                 return b""
@@ -217,9 +217,8 @@ class Session(Client):
     def _commit_in_task(self, reply: bytes) -> Generator[Signal, None, None]:
         """Commit an implicit transaction as a task, for deferred checks that may have to wait for locks."""
         repeat, self.replies.repeat = self.replies.repeat, None
-        self.block.may_retry = False
         try:
-            yield from self.retry.commit()
+            yield from self.runner.commit()
         except SqlError:
             if repeat is None or not self.block.may_retry:
                 raise
@@ -228,80 +227,64 @@ class Session(Client):
             self.connection.send(reply)
 
     def _retry_statement(self, repeat: InlineStatement | Repeat) -> Generator[Signal, None, None]:
-        run = partial(self._run_with_waits, repeat) if isinstance(repeat, tuple) else repeat
-        reply = yield from self.retry.until_committed(run, is_retry=True)
-        self.connection.send(reply)
+        run = self._as_task(repeat) if isinstance(repeat, tuple) else repeat
+        self.connection.send((yield from self.runner.until_committed(run, is_retry=True)))
 
-    def _continue_as_task(self, bounded: InlineStatement, *, commits: bool, worker: WorkerHandle | None = None) -> None:
-        """Continue an inline statement as a task, because it may have to wait or has been offloaded.
+    def _continue_as_task(self, statement: InlineStatement, end: BaseException, *, commits: bool) -> None:
+        """Start a task for an inline statement that must wait or has been offloaded. Re-raise any other `end`.
 
         Args:
+            end: The exception that ended the statement's first attempt.
             commits: Outside a transaction block, commit after the statement. If false, Sync commits.
-            worker: The forked worker in which the statement is running, if any.
         """
+        if self.replies.worker_side is not None:
+            self.replies.worker_side.finish(end)
+        if offloaded_to(end) is not None:
+            self.state_changed_us = postgres_now()
+        elif not isinstance(end, (LockConflict, MustWait)):
+            raise end
         self.limits.begin_statement()
-        run = partial(self._run_with_waits, bounded, [worker] if worker is not None else [])
+        run = self._as_task(statement, None if isinstance(end, MustWait) else end)
         self.tasks.start(self._run_and_reply(run, commits))
 
-    def _run_with_waits(
-        self, bounded: InlineStatement, workers: list[WorkerHandle] | None = None
-    ) -> Generator[Signal, None, bytes]:
-        """Run an inline statement with lock waits and retries, and return its complete reply.
+    def _as_task(self, statement: InlineStatement, after: BaseException | None = None) -> Repeat:
+        """Return a function that runs the latest inline statement through `Runner.execute`, and returns its reply.
 
         Args:
-            workers: The forked worker already running the statement, if any. It is removed from the list when consumed.
+            after: The exception that ended the first attempt, if the first call must continue from there.
         """
-        planned, formats, described, before, prepared = bounded
-        runner, turns, began = self.runner, self.retry, perf_counter()
-        again = partial(self._plan_again, prepared)
-        while True:
-            try:
-                if workers:
-                    reply: bytes = yield from workers.pop().follow()
-                    self.replies.prefix = b""  # the worker's reply includes the prefix
-                else:
-                    planned, rows = yield from runner.run_with_waits(planned, again)
-                    reply = self._answer(planned, rows, formats, described=described, before=before)
-                    self.replies.prefix = b""
-                    return reply
-            except BaseException as end:
-                busy = turns.blocking_lock(end) if self.replies.worker_side is None else None
-                if busy is not None:
-                    runner.wait_for(busy)
-                else:
-                    workers = [self._worker_or_raise(end)]
-                continue
-            if not (yield from turns.undo_if_conflicting(began)):
-                return reply
-            planned, parameters = again()
-            runner.prepare(self.block.current(), parameters)
+        planned, formats, described, before, prepared = statement
+        block, runner = self.block, self.runner
+        catalog, parameters = block.snapshot_catalog, runner.state.parameters
 
-    def _plan_again(self, prepared: PreparedStatement | None) -> tuple[PlannedStatement, Sequence[Any]]:
+        def attempt() -> Generator[Signal, None, bytes]:
+            nonlocal catalog, planned, parameters
+            yield from ()
+            if block.snapshot_catalog is not catalog:
+                catalog = block.snapshot_catalog
+                planned, parameters = self._plan_again(prepared, parameters)
+            rows = planned.compiled.run_inline(runner.prepare(runner.transaction_for(planned), parameters))
+            return self._answer(planned, rows, formats, described=described, before=before)
+
+        def run() -> Generator[Signal, None, bytes]:
+            nonlocal after
+            first, after = after, None
+            reply: bytes = yield from runner.execute(attempt, "anywhere", after=first)
+            self.replies.prefix = b""  # the reply includes it
+            return reply
+
+        return run
+
+    def _plan_again(
+        self, prepared: PreparedStatement | None, parameters: Sequence[Any]
+    ) -> tuple[PlannedStatement, Sequence[Any]]:
         """Return the current statement's plan for the current schema, and its parameters."""
         if prepared is not None:
             planned = self.statements.plan(prepared)
             assert planned is not None
-            return planned, self.runner.state.parameters
+            return planned, parameters
         sql = self.current_sql
         return self.gateway.plan_text(self.context, self.gateway.parse(sql)[0], sql)
-
-    def _handle_offload(self, end: BaseException, bounded: InlineStatement, *, commits: bool) -> None:
-        """Handle an exception from an inline statement.
-
-        If the exception means that the statement was offloaded, start a task that waits for the forked worker.
-        Otherwise re-raise it.
-        """
-        worker = self._worker_or_raise(end)
-        self.state_changed_us = postgres_now()
-        self._continue_as_task(bounded, commits=commits, worker=worker)
-
-    def _worker_or_raise(self, end: BaseException) -> WorkerHandle:
-        if self.replies.worker_side is not None:
-            self.replies.worker_side.finish(end)
-        worker = offloaded_to(end)
-        if worker is None:
-            raise end
-        return worker
 
     def _run_and_reply(self, run: Repeat, commits: bool) -> Generator[Signal, None, None]:
         """Run a statement in a task, and send its reply once any commit that it implies has succeeded."""
@@ -309,7 +292,7 @@ class Session(Client):
             self.connection.send((yield from run()))
             self.limits.idle()
         elif commits:
-            self.connection.send((yield from self.retry.until_committed(run)))
+            self.connection.send((yield from self.runner.until_committed(run)))
         else:
             self.replies.held_reply = yield from run()
 
@@ -345,7 +328,7 @@ class Session(Client):
                         self._query_inline(lifted, literals, sql)
                     except BaseException as end:
                         planned = lifted.planned
-                        self._handle_offload(end, (planned, planned.text_formats, True, b"", None), commits=True)
+                        self._continue_as_task((planned, planned.text_formats, True, b"", None), end, commits=True)
                     return
         nodes = gateway.parsed.get(sql)
         if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, syntax_commands.Transaction):
@@ -365,9 +348,6 @@ class Session(Client):
             literals = self.gateway.literal_values(self.context, lifted, sql, literals)
         formats = planned.text_formats
         rows = self.runner.run_inline(planned, literals)
-        if rows is None:
-            self._continue_as_task((planned, formats, True, b"", None), commits=not in_block)
-            return
         reply = self._answer(planned, rows, formats, described=True)
         if in_block:
             self.connection.send(reply)
@@ -575,12 +555,12 @@ class Session(Client):
             if self.block.status == "E":
                 raise in_failed_transaction()
             self.current_sql = prepared.sql if prepared is not None else ""
-            bounded = (planned, found.formats, False, b"", prepared)
-            self.replies.repeat = bounded if self.block.transaction is None and planned.writes else None
+            statement = (planned, found.formats, False, b"", prepared)
+            self.replies.repeat = statement if self.block.transaction is None and planned.writes else None
             try:
-                self._execute_inline(found, planned, bounded)
+                self._execute_inline(found, planned)
             except BaseException as end:
-                self._handle_offload(end, bounded, commits=False)
+                self._continue_as_task(statement, end, commits=False)
             return
         node = prepared.node if prepared is not None else None
         self.current_sql = prepared.sql if prepared is not None else found.sql
@@ -593,15 +573,12 @@ class Session(Client):
         self.state_changed_us = postgres_now()
         self.tasks.start(extended_query.run(self, found, row_count_max))
 
-    def _execute_inline(self, portal: Portal, planned: PlannedStatement, bounded: InlineStatement) -> None:
+    def _execute_inline(self, portal: Portal, planned: PlannedStatement) -> None:
         in_block = self.block.status != "I"
         self.context.begin_statement(in_block or self.block.transaction is not None)
         portal.exhausted = portal.finished = True
         portal.state = self.runner.state
         rows = self.runner.run_inline(planned, portal.parameters)
-        if rows is None:
-            self._continue_as_task(bounded, commits=False)
-            return
         reply = self._answer(planned, rows, portal.formats, described=False)
         if in_block or not planned.writes:
             self.connection.send(reply)
@@ -647,27 +624,27 @@ class Session(Client):
             return None  # decoding the parameters may be slow
         end = body.find(0, 1)
         try:
-            segment = self._batches.get(body[: end + 5 + 2 * body[end + 2]])  # Hot path: `messages.bind_head`, inlined
+            batch = self._batches.get(body[: end + 5 + 2 * body[end + 2]])  # Hot path: `messages.bind_head`, inlined
         except IndexError:
             return None
         block, replies = self.block, self.replies
         transaction = block.transaction
         newest = block.newest.catalog if block.temporary is None else block.newest_catalog
         if (
-            segment is None
-            or segment.settings_version != self.settings.version
-            or segment.catalog is not (newest if transaction is None else block.snapshot_catalog)
-            or (transaction is not None and (segment.authority is not newest or block.is_historical))
-            or self._prepared.get(segment.prepared.name) is not segment.prepared
+            batch is None
+            or batch.settings_version != self.settings.version
+            or batch.catalog is not (newest if transaction is None else block.snapshot_catalog)
+            or (transaction is not None and (batch.authority is not newest or block.is_historical))
+            or self._prepared.get(batch.prepared.name) is not batch.prepared
             or block.draft is not None
             or replies.held_reply
         ):
-            if segment is None or segment.node is None or replies.held_reply:
-                segment = build_batch(self, self._batches, body)
-            if segment is None:
+            if batch is None or batch.node is None or replies.held_reply:
+                batch = build_batch(self, self._batches, body)
+            if batch is None:
                 return None
-            if segment.node is not None:
-                return self._run_control(segment, described, began)
+            if batch.node is not None:
+                return self._run_control(batch, described, began)
         status = block.status
         in_block = status == "T"
         if transaction is None:
@@ -675,65 +652,57 @@ class Session(Client):
                 return None
         elif not in_block:
             return None
-        if segment.is_brief and not segment.may_run(in_block):
+        if batch.is_short and not batch.may_run(in_block):
             return None
         context = self.context
         context.statement_us = 0  # Hot path: `begin_statement`, inlined
         if not in_block:
             context.transaction_us = 0
         try:
-            values = segment.read(body, segment.head_bytes)
+            values = batch.read(body, batch.head_bytes)
         except StructError:
             return None
         except SqlError as error:
-            raise self.statements.bind_error(error, segment.prepared, body) from None
+            raise self.statements.bind_error(error, batch.prepared, body) from None
         if values is None:
-            self._batches.entries.pop(body[: segment.head_bytes])  # the result formats have changed
+            self._batches.entries.pop(body[: batch.head_bytes])  # the result formats have changed
             return None
-        self.current_sql = segment.prepared.sql
+        self.current_sql = batch.prepared.sql
         if self.portals.by_name:
             self.portals.close("")
         # The reply is sent in one write. If an error replaces it, the prefix is sent first (`take_prefix`).
-        prefix = replies.prefix = segment.described if described else messages.BIND_COMPLETE
+        prefix = replies.prefix = batch.described if described else messages.BIND_COMPLETE
         try:
             runner = self.runner
             state = runner.state
-            transaction = block.next_statement() if in_block or segment.lasting else block.reader()
+            transaction = block.next_statement() if in_block or batch.has_side_effects else block.reader()
             if state.transaction is not transaction or state.constraints_deferred is not block.constraints_deferred:
                 runner.prepare(transaction, values)
             else:
                 state.parameters = values
                 state.processed = 0
-            if segment.lasting:
-                rows = (runner.try_short if segment.is_brief else runner.try_inline)(segment.planned, state)
-                if rows is None:
-                    if segment.is_brief:
-                        raise TimeSliceExceeded
-                    bounded = (segment.planned, segment.formats, False, prefix, segment.prepared)
-                    self._continue_as_task(bounded, commits=not in_block)
-                    if timer is not None:
-                        timer.continue_batch(began)
-                    return b""
+            if batch.has_side_effects:
+                rows = (runner.write_short if batch.is_short else runner.write_inline)(batch.planned, state)
             else:
                 if in_block and not transaction.is_read_committed:
-                    transaction.depend(segment.relations)
-                rows = segment.run(state)
+                    transaction.depend(batch.relations)
+                rows = batch.run(state)
             replies.prefix = b""
-            if rows and segment.encode is not None:
-                prefix += segment.encode(rows)
-            count = len(rows) if segment.counts_rows else state.processed
-            tags = segment.tags
-            tag = tags[count] if count < len(tags) else segment.complete(count)
+            if rows and batch.encode is not None:
+                prefix += batch.encode(rows)
+            count = len(rows) if batch.counts_rows else state.processed
+            tags = batch.tags
+            tag = tags[count] if count < len(tags) else batch.complete(count)
             if replies.worker_side is not None:
-                replies.worker_side.answer(prefix, tag, is_final=not segment.planned.writes)
+                replies.worker_side.answer(prefix, tag, is_final=not batch.planned.writes)
             reply = prefix + tag
         except TimeSliceExceeded:
-            segment.was_long = True
+            batch.was_long = True
             replies.prefix = b""
             return None
         except BaseException as end:
-            prefix = segment.described if described else messages.BIND_COMPLETE
-            self._handle_offload(end, (segment.planned, segment.formats, False, prefix, segment.prepared), commits=True)
+            prefix = batch.described if described else messages.BIND_COMPLETE
+            self._continue_as_task((batch.planned, batch.formats, False, prefix, batch.prepared), end, commits=True)
             if timer is not None:
                 timer.continue_batch(began)
             return b""
@@ -745,27 +714,27 @@ class Session(Client):
             if self.limits.idle_ms:
                 self.limits.watch()
         else:
-            prefix = segment.described if described else messages.BIND_COMPLETE
-            reply = self._end_statement(reply, (segment.planned, segment.formats, False, prefix, segment.prepared))
+            prefix = batch.described if described else messages.BIND_COMPLETE
+            reply = self._end_statement(reply, (batch.planned, batch.formats, False, prefix, batch.prepared))
         if timer is not None:
-            if reply and len(segment.runs) < LATEST_MAX and (seconds := perf_counter() - began) < timer.seconds_min:
-                segment.runs.append(seconds)
+            if reply and len(batch.runs) < LATEST_MAX and (seconds := perf_counter() - began) < timer.seconds_min:
+                batch.runs.append(seconds)
             else:
-                timer.record_batch(segment, reply, began)
+                timer.record_batch(batch, reply, began)
         return reply
 
-    def _run_control(self, segment: PreparedBatch, described: bool, began: float) -> bytes | None:
+    def _run_control(self, batch: PreparedBatch, described: bool, began: float) -> bytes | None:
         """Run the fast path for BEGIN, COMMIT or ROLLBACK, which need neither a plan nor a snapshot."""
-        prepared = segment.prepared
-        node = segment.node
+        prepared = batch.prepared
+        node = batch.node
         if node is None or self._prepared.get(prepared.name) is not prepared or self.block.status == "E":
             return None
-        prefix = segment.described if described else messages.BIND_COMPLETE
+        prefix = batch.described if described else messages.BIND_COMPLETE
         reply = transactions.run_hot(self, node, prefix)
         if reply is not None:
             self.current_sql = prepared.sql
             if self.timer is not None:
-                self.timer.record_batch(segment, reply, began)
+                self.timer.record_batch(batch, reply, began)
         return reply
 
     # ── COPY, errors, the connection ───────────────────────────────────────────────────────────────────────────────
@@ -828,7 +797,5 @@ class Session(Client):
 
 
 INLINE_EXECUTORS.add(Session._answer)
-INLINE_ENTRY_POINTS.add(
-    Session.run_extended_batch, Session._query_inline, Session._execute_inline, Session._run_with_waits
-)
+INLINE_ENTRY_POINTS.add(Session.run_extended_batch, Session._query_inline, Session._execute_inline)
 SUSPENDABLE.add(Session._in_slices)

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.gateway.plan_cache import PLANNABLE, describe
-from frontend.offload.offloadable import TEXT_HERE_MAX, run_offloadable
+from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import Signal
-from frontend.session.commands import bulk_values, dispatch
+from frontend.session.commands import bulk_values, copy, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.state import as_of
 from frontend.session.state.portals import BATCH_ROWS
@@ -27,6 +27,7 @@ from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
+    from frontend.session.state.runner import Placement
 
 
 def run(client: Client, sql: str) -> Generator[Signal, None, None]:
@@ -54,11 +55,8 @@ def run_large(client: Client, sql: str) -> Generator[Signal, None, None]:
     begin_statement(client)
     block = client.block
     began = block.transaction is None
-    block.current()
-    run = partial(
-        client.retry.run_statement, lambda: run_offloadable(client, _read_large(client, sql), immediately=True)
-    )
-    result = yield from run() if block.in_block else client.retry.until_committed(run)
+    run = partial(client.runner.execute, partial(_read_large, client, sql), "worker")
+    result = yield from run() if block.in_block else client.runner.until_committed(run)
     if isinstance(result, bytes):
         client.connection.send(result)
         client.limits.idle()
@@ -107,13 +105,13 @@ def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | 
         run = partial(_run_statement, client, statement, None if several else whole)
         is_alone = not (several or block.in_block or isinstance(statement.statement, syntax_commands.Transaction))
         try:
-            reply = yield from client.retry.until_committed(run) if is_alone else run()
+            reply = yield from client.runner.until_committed(run) if is_alone else run()
         except SqlError as error:
             if whole is None and error.position and not isinstance(statement.statement, PLANNABLE):
                 error.position += statement.position - 1  # the statement was parsed separately
             raise
         if not (is_alone or block.in_block) and (last or block.has_ended):
-            yield from client.retry.commit()
+            yield from client.runner.commit()
         block.has_ended = False
         connection.send(reply)
     block.implicit_several = False
@@ -132,15 +130,12 @@ def _run_statement(client: Client, parsed: Parsed, whole: str | None) -> Generat
         parsed, whole = Parsed(node.query, node.source, parsed.position), None
         node = node.query
     if isinstance(node, PLANNABLE):
-        is_large = len(text) > TEXT_HERE_MAX
-        client.block.current()
-        reply: bytes = yield from client.retry.run_statement(
-            lambda: run_offloadable(client, _plan_and_stream(client, parsed, whole), immediately=is_large)
-        )
+        where: Placement = "worker" if len(text) > TEXT_HERE_MAX else "anywhere"
+        reply: bytes = yield from client.runner.execute(partial(_plan_and_stream, client, parsed, whole), where)
         return reply
     if isinstance(node, syntax_commands.Copy):
-        return (yield from dispatch.run_copy(client, node))
-    result = yield from dispatch.run_with_retry(client, node, text)
+        return (yield from copy.run(client, node))
+    result = yield from dispatch.run(client, node, text)
     if result.columns is not None:
         if client.block.transaction is not None:
             client.block.transaction.results_sent = True

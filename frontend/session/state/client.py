@@ -2,7 +2,7 @@
 
     settings ── block ── context          parameters; transaction, snapshot and schema; role, time and database
     limits ── tasks                       timeouts, memory limits and time slices
-    lock_wait ── retry ── runner          lock waits, statement retries and plan execution
+    lock_wait ── runner                   lock waits; statement execution, retries and commits
     statements ── portals ── replies      prepared statements, portals and cursors, responses
     slots                                 replication slot operations
     inbox, locks                          LISTEN channels; advisory locks
@@ -68,10 +68,8 @@ class Client:
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)
-        self.retry = StatementRetry(
-            gateway.row_locks, self.lock_wait, self.block, self.tasks, connection, self.context.notices
-        )
-        self.runner = Runner(self, self.block, self.context, self.limits, self.retry)
+        retry = StatementRetry(gateway.row_locks, self.lock_wait, self.block, self.tasks, connection)
+        self.runner = Runner(self, self.block, self.context, self.limits, retry)
         self.statements = Statements(gateway, self.block, self.context)
         self.portals = Portals(self.block, self.runner)
         self.portals.of_others = self._portals_of_others

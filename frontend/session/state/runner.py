@@ -1,25 +1,32 @@
-"""The single entry point for executing plans in a session.
+"""Statement execution: the one loop that retries a statement, and the one that retries a commit.
 
-    run_inline(planned, values)     an inline statement, in the message handler
-                                        ──▶ its rows, or None if it has to wait (it has had no effect)
-    run_short(planned, state)       a statement that scans ranges, optimistically, in the message handler
-                                        ──▶ its rows, or TimeSliceExceeded (start over with `start`)
-    run_with_waits(planned, again)  an inline statement in a task, which can wait for locks or sequence values
-    start(planned, values)          the state for any other statement, run batch by batch: `planned.steps(state)`
+    until_committed(run)    an autocommit statement: run it and COMMIT; start over if the commit conflicts
+      execute(attempt)      a statement: take a snapshot and call `attempt`; after a conflict undo, wait, call it again
+        run_plan(…, sink)   one attempt of a query or DML statement: pass its rows to `sink`
+        execute(…)          the statements inside a compound statement such as DO, to any depth
 
-A READ COMMITTED statement that hits another transaction's lock waits and is retried (`frontend.session.state.retry`).
+A message handler may make the first attempt itself, without a task (`run_inline`, `run_short`). If that attempt raises,
+`execute(attempt, after=error)` takes over from there. docs/internals/statement-execution.md describes the whole path.
 
-Hot path: `run_inline`. `Session.run_extended_batch` duplicates it to avoid the calls.
+A statement keeps its row locks across attempts, so that each attempt gets further. Each attempt draws new sequence
+values, but notices are not repeated (`frontend.session.state.notices`), and changes to session state are undone
+(`TransactionBlock.restorers`). An attempt that sends rows to the client sets `Transaction.results_sent`, and is final.
+
+Hot path: `run_inline` and `write_inline`. `Session.run_extended_batch` duplicates the first to avoid its calls.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from time import perf_counter, thread_time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS
+from frontend.offload.interruptible import Work, offloaded_to
+from frontend.offload.offloadable import run_offloadable
+from frontend.offload.tasks import PARK, TICK
+from frontend.session.state.retry import is_region_conflict
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
@@ -27,7 +34,7 @@ from frontend.transaction.locks import LockConflict
 
 if TYPE_CHECKING:
     from frontend.gateway.plan_cache import PlannedStatement
-    from frontend.offload.interfaces import PortableSession
+    from frontend.offload.offloadable import OffloadableSession
     from frontend.offload.tasks import Signal
     from frontend.session.state.context import SessionContext
     from frontend.session.state.limits import Limits
@@ -36,12 +43,22 @@ if TYPE_CHECKING:
     from frontend.sql.plan.logical import Plan
     from frontend.transaction.transaction import Transaction
 
-    Replan = Callable[[], tuple[PlannedStatement, Sequence[Any]]]
+Attempt = Callable[[], Work]
+"""A generator function that plans and runs a statement once, and returns its result."""
+
+Sink = Callable[[list[Any]], "Iterable[Signal] | None"]
+"""A consumer of one non-empty batch of rows. The plan may reuse the list. A sink that can wait is a generator."""
+
+Placement = Literal["node", "anywhere", "worker"]
+"""Where an attempt runs: in the node; in the node until it proves expensive; or in a forked worker from the start."""
+
+RETRY_SECONDS_MAX = 30.0
+"""How long a statement that keeps conflicting is retried. `statement_timeout` may end it earlier."""
 
 UNMEASURED_SECONDS = 0.001
 """Wall time before the CPU clock is first read. Reading it is a system call, which short statements must avoid."""
 
-BRIEF_SECONDS = 0.002
+SHORT_SECONDS = 0.002
 """CPU time that a short statement may use after `UNMEASURED_SECONDS`. The two add up to a task's time slice."""
 
 
@@ -49,19 +66,23 @@ class TimeSliceExceeded(Exception):
     """Raised when a statement run optimistically exceeds its time slice. Its rows are discarded."""
 
 
+class MustWait(Exception):
+    """Raised instead of running a statement inline if it may have to wait for sequence values. Nothing was done."""
+
+
 class Runner:
-    """Executes the plans of one session.
+    """Executes the statements of one session.
 
     Attributes:
         session: The session that owns the statements, needed to offload them to a forked worker.
         state: The execution state that all inline statements reuse.
     """
 
-    __slots__ = ("_block", "_busy", "_context", "_limits", "_retry", "session", "state")
+    __slots__ = ("_block", "_context", "_limits", "_retry", "session", "state")
 
     def __init__(
         self,
-        session: PortableSession,
+        session: OffloadableSession,
         block: TransactionBlock,
         context: SessionContext,
         limits: Limits,
@@ -72,10 +93,191 @@ class Runner:
         self._context = context
         self._limits = limits
         self._retry = retry
-        self._busy: LockConflict | None = None  # the lock that the statement must wait for
         self.state = ExecutionState(block.reader(), (), context)
 
-    # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────
+    # ── statements ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def execute(
+        self,
+        attempt: Attempt,
+        where: Placement = "node",
+        *,
+        is_compound: bool = False,
+        after: BaseException | None = None,
+    ) -> Work:
+        """Run a statement to completion, retrying it after conflicts, and return the result of its last attempt.
+
+        Under READ COMMITTED, each attempt sees all data committed before it starts.
+
+        Args:
+            is_compound: The attempt calls `execute` for statements of its own. Each of those waits for locks and is
+                retried by itself. The whole is retried only if another region has changed rows that it has written.
+            after: The exception that ended a first attempt, which the caller made after `begin_statement`. If that
+                attempt was offloaded, its forked worker is followed to the end.
+
+        Raises:
+            SqlError: Any error of the attempt; 40P01 on deadlock; 55P03 after lock_timeout; 40001 on a conflict with
+                another region that a retry cannot resolve; 54001 if compound statements are nested too deeply.
+        """
+        block, retry, notices = self._block, self._retry, self._context.notices
+        if after is None:
+            if is_compound or where != "node":  # a savepoint and a forked worker both need the snapshot
+                block.current()
+            block.advance_snapshot()
+            block.begin_statement()
+        if block.transaction is not None:
+            block.transaction.stays_in_node = False
+        if is_compound:
+            block.begin_compound()
+        deadline, notices_mark = perf_counter() + RETRY_SECONDS_MAX, notices.mark()
+        try:
+            worker = offloaded_to(after)
+            if after is not None and worker is None:
+                yield from retry.wait_or_raise(after)
+            while True:
+                work, worker = self._start(attempt, where) if worker is None else worker.follow(), None
+                try:
+                    result = yield from work
+                except (LockConflict, SqlError) as error:
+                    if not is_compound:
+                        yield from retry.wait_or_raise(error)
+                    elif is_region_conflict(block, error) and perf_counter() < deadline:
+                        yield from retry.undo_compound()
+                    else:
+                        raise
+                else:
+                    if is_compound or not (yield from retry.undo_if_conflicting(deadline)):
+                        retry.release_unneeded()
+                        return result
+                notices.begin_retry(notices_mark)
+        finally:
+            if is_compound:
+                block.end_compound()
+            self._end_statement()
+
+    def _start(self, attempt: Attempt, where: Placement) -> Work:
+        if where == "node":
+            return attempt()
+        return run_offloadable(self.session, attempt(), immediately=where == "worker")
+
+    def _end_statement(self) -> None:
+        """Clean up after a statement's last attempt, unless an enclosing statement may still be retried."""
+        if not self._block.compounds:
+            self._context.notices.end_statement()
+            for participant in self._block.participants:
+                participant.end_statement()
+
+    # ── commits ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def until_committed(self, run: Attempt, *, is_retry: bool = False) -> Work:
+        """Run and commit an autocommit statement, retrying transient conflicts; return the result of `run`.
+
+        Args:
+            run: Runs the statement through `execute`. It must not send anything that a retry could change.
+            is_retry: The first attempt has already been made, and its COMMIT was rejected.
+        """
+        block, notices = self._block, self._context.notices
+        deadline, notices_mark = perf_counter() + RETRY_SECONDS_MAX, notices.mark()
+        try:
+            while True:
+                if is_retry:
+                    block.restart()
+                block.is_alone = True
+                try:
+                    result = yield from run()
+                finally:
+                    block.is_alone = False
+                may_repeat = block.transaction is not None and not block.transaction.results_sent
+                try:
+                    yield from self.commit()
+                except SqlError:
+                    if not (may_repeat and block.may_retry) or perf_counter() > deadline:
+                        raise
+                    is_retry = True
+                else:
+                    return result
+                notices.begin_retry(notices_mark)
+        finally:
+            self._end_statement()
+
+    def commit(self) -> Generator[Signal, None, None]:
+        """Run deferred constraint checks, commit, and wait for the verdict, as part of a task.
+
+        Raises:
+            SqlError: A deferred check failed, or the commit was rejected. `TransactionBlock.may_retry` then tells
+                whether the cause is transient.
+        """
+        block, tasks = self._block, self.session.tasks
+        block.may_retry = False
+        while block.deferred:
+            try:
+                for _ in block.check_deferred():
+                    yield TICK
+            except LockConflict as conflict:
+                yield from self._retry.wait(conflict)
+        decided: list[SqlError | None] = []
+
+        def proposing() -> None:
+            tasks.uninterruptible = True
+
+        def done(error: SqlError | None) -> None:
+            decided.append(error)
+            tasks.wake()
+
+        if block.commit(proposing, done):
+            return
+        while not decided:
+            yield PARK
+        tasks.uninterruptible = False
+        if decided[0] is not None:
+            raise decided[0]
+
+    # ── plans in a task ───────────────────────────────────────────────────────────────────────────────────────────────
+
+    def run_plan(
+        self, planned: PlannedStatement, parameters: Sequence[Any], sink: Sink
+    ) -> Generator[Signal, None, int]:
+        """Run a plan to completion and pass its rows to `sink`. Return the row count of its command tag."""
+        state = self.start(planned, parameters)
+        count = yield from drain(planned.steps(state), sink)
+        return count if planned.tag == "SELECT" else state.processed
+
+    def start(self, planned: PlannedStatement, parameters: Sequence[Any]) -> ExecutionState:
+        """Return a new execution state for `planned.steps`. Raise 25006 like `transaction_for`."""
+        self.transaction_for(planned)
+        return self.execution(parameters)
+
+    def transaction_for(self, planned: PlannedStatement) -> Transaction:
+        """Return the current transaction, and record its dependency on the plan's relations.
+
+        Raises:
+            SqlError: 25006 if the plan writes or locks rows and the transaction is read-only.
+        """
+        transaction = self._block.current()
+        if planned.changes_shared and transaction.read_only:
+            raise read_only_violation(planned)
+        # Under READ COMMITTED, a relation that was only read may change.
+        if planned.writes or not transaction.is_read_committed:
+            transaction.depend(planned.relations)
+        return transaction
+
+    def execution(self, parameters: Sequence[Any]) -> ExecutionState:
+        """Return a new execution state in the current transaction."""
+        limits = self._limits
+        limits.refresh()
+        block = self._block
+        return ExecutionState(
+            block.current(),
+            parameters,
+            self._context,
+            work_bytes_max=limits.work_bytes_max,
+            hash_bytes_max=limits.hash_bytes_max,
+            files=limits.files,
+            deferred=block.deferred,
+            constraints_deferred=block.constraints_deferred,
+        )
+
+    # ── first attempts in a message handler ───────────────────────────────────────────────────────────────────────────
 
     def prepare(self, transaction: Transaction, parameters: Sequence[Any]) -> ExecutionState:
         """Reset and return the reusable execution state for an inline statement."""
@@ -90,9 +292,12 @@ class Runner:
         return state
 
     def run_inline(self, planned: PlannedStatement, parameters: Sequence[Any]) -> Any:
-        """Run an inline statement and return its rows, or None if it must continue in `run_with_waits`.
+        """Run an inline plan and return its rows. Afterward, `state.processed` is the number of rows changed.
 
-        Afterward, `state.processed` is the number of rows changed.
+        No other session runs between the snapshot and the writes, so no conflict check is needed afterward.
+
+        Raises:
+            MustWait, LockConflict, Offloaded: The statement must continue in `execute`.
         """
         block = self._block
         if not planned.has_side_effects and block.transaction is None and block.status == "I":
@@ -100,37 +305,15 @@ class Runner:
         transaction = block.next_statement()
         state = self.prepare(transaction, parameters)
         if planned.has_side_effects:
-            return self.try_inline(planned, state)
+            return self.write_inline(planned, state)
         if not transaction.is_read_committed:
             transaction.depend(planned.relations)
         return planned.compiled.run_inline(state)
 
-    def try_inline(self, planned: PlannedStatement, state: ExecutionState) -> Any:
-        """Run an inline statement that writes, locks or uses sequences, provided that it need not wait.
-
-        Return its rows, or None if it must continue in `run_with_waits`, in which case only its locks will be kept.
-        """
+    def write_inline(self, planned: PlannedStatement, state: ExecutionState) -> Any:
+        """Run an inline plan that writes, locks rows or uses sequences, and return its rows. See `run_inline`."""
         if planned.uses_sequences and not self._context.has_sequence_values(planned.nextval_sequences):
-            self._busy = None
-            return None
-        transaction = state.transaction
-        if planned.changes_shared and transaction.read_only:
-            raise read_only_violation(planned)
-        try:  # Hot path: `_try`, inlined
-            self._block.begin_statement()
-            transaction.depend(planned.relations)
-            return planned.compiled.run_inline(state)
-        except LockConflict as busy:
-            self.wait_for(busy)
-            return None
-
-    def wait_for(self, busy: LockConflict) -> None:
-        """Record a lock conflict for `run_with_waits` to wait on. In a forked worker, raise it instead."""
-        if self.session.replies.worker_side is not None:
-            raise busy
-        self._busy = busy
-
-    def _try(self, planned: PlannedStatement, state: ExecutionState) -> Any:
+            raise MustWait
         transaction = state.transaction
         if planned.changes_shared and transaction.read_only:
             raise read_only_violation(planned)
@@ -154,7 +337,7 @@ class Runner:
             rows += batch
             if perf_counter() > measure_at:
                 cpu_now = thread_time()
-                cpu_end = cpu_end or cpu_now + BRIEF_SECONDS
+                cpu_end = cpu_end or cpu_now + SHORT_SECONDS
                 # A forked worker has no time limit and must not start over. The statement can be forked after any call,
                 # so there must be no call between this test and the raise.
                 if cpu_now > cpu_end and self.session.replies.worker_side is None:
@@ -162,10 +345,12 @@ class Runner:
                     raise TimeSliceExceeded
         return rows
 
-    def try_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
-        """Run a statement that writes or locks rows with `run_short`.
+    def write_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
+        """Run a statement that writes or locks rows with `run_short`, and return its rows.
 
-        Return None if it runs too long or hits a lock conflict. It has then been undone, except for its locks.
+        Raises:
+            TimeSliceExceeded: The statement ran too long or must wait for a lock. It has been undone, except for its
+                locks.
         """
         transaction = state.transaction
         if planned.changes_shared and transaction.read_only:
@@ -178,74 +363,23 @@ class Runner:
             if self.session.replies.worker_side is not None:
                 raise
             self._block.undo_statement()
-            return None
-
-    def run_with_waits(
-        self, planned: PlannedStatement, again: Replan
-    ) -> Generator[Signal, None, tuple[PlannedStatement, Any]]:
-        """Finish a statement that could not complete inline, waiting for locks; return its plan and rows.
-
-        Args:
-            again: Returns the plan and parameters for the current schema, which may have changed during a wait.
-        """
-        block, state = self._block, self.state
-        while True:
-            busy, self._busy = self._busy, None
-            if busy is not None:
-                catalog = block.snapshot_catalog
-                yield from self._retry.undo_and_wait(busy)
-                if block.snapshot_catalog is not catalog:
-                    planned, state.parameters = again()
-                self.prepare(block.current(), state.parameters)
-            try:
-                rows = self._try(planned, state)
-            except LockConflict as met:
-                self.wait_for(met)
-            else:
-                self._retry.release_unneeded()
-                return planned, rows
-
-    # ── other statements ──────────────────────────────────────────────────────────────────────────────────────────────
-
-    def _transaction_of(self, planned: PlannedStatement) -> Transaction:
-        """Return the current transaction, and record its dependency on the plan's relations.
-
-        Raises:
-            SqlError: 25006 if the plan writes or locks rows and the transaction is read-only.
-        """
-        transaction = self._block.current()
-        if planned.changes_shared and transaction.read_only:
-            raise read_only_violation(planned)
-        if (
-            planned.writes or not transaction.is_read_committed
-        ):  # under READ COMMITTED, a relation that was only read may change
-            transaction.depend(planned.relations)
-        return transaction
-
-    def start(self, planned: PlannedStatement, parameters: Sequence[Any]) -> ExecutionState:
-        """Return a new execution state for `planned.steps`. Raise 25006 for writes in a read-only transaction."""
-        self._transaction_of(planned)
-        return self.execution(parameters)
-
-    def execution(self, parameters: Sequence[Any]) -> ExecutionState:
-        """Return a new execution state in the current transaction."""
-        limits = self._limits
-        limits.refresh()
-        block = self._block
-        return ExecutionState(
-            block.current(),
-            parameters,
-            self._context,
-            work_bytes_max=limits.work_bytes_max,
-            hash_bytes_max=limits.hash_bytes_max,
-            files=limits.files,
-            deferred=block.deferred,
-            constraints_deferred=block.constraints_deferred,
-        )
+        raise TimeSliceExceeded
 
 
-INLINE_ENTRY_POINTS.add(Runner.run_inline, Runner.run_with_waits)
-INLINE_EXECUTORS.add(Runner.try_inline, Runner._try, Runner.run_short, Runner.try_short)
+INLINE_ENTRY_POINTS.add(Runner.run_inline)
+INLINE_EXECUTORS.add(Runner.write_inline, Runner.run_short, Runner.write_short)
+
+
+def drain(batches: Iterable[Any], sink: Sink) -> Generator[Signal, None, int]:
+    """Pass a plan's row batches to `sink` and its signals to the task, and return the number of rows."""
+    count = 0
+    for batch in batches:
+        if not isinstance(batch, list):
+            yield batch
+            continue
+        count += len(batch)
+        yield from (sink(batch) if batch else None) or (TICK,)
+    return count
 
 
 def read_only_violation(planned: PlannedStatement) -> SqlError:

@@ -50,6 +50,12 @@ if TYPE_CHECKING:
 MODES = ("transaction_isolation", "transaction_read_only", "transaction_deferrable")
 """Settings that are modes of the current transaction. They are reset at its end, however they were set."""
 
+INTERNAL_SAVEPOINT = " internal"
+"""The name of the savepoints of compound statements and their exception handlers, which are released in order."""
+
+NESTING_MAX = 100
+"""The maximum depth of compound statements."""
+
 _TRANSIENT = (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT, Outcome.TOO_OLD)
 
 Done = Callable[[SqlError | None], None]
@@ -78,6 +84,18 @@ class Savepoint(NamedTuple):
     lock_count: int
     participants: tuple[int, ...]
     ranges: tuple[tuple[bytes, bytes], ...] | None
+
+
+class Compound(NamedTuple):
+    """A running statement that executes other statements. It has a savepoint named `INTERNAL_SAVEPOINT`.
+
+    Attributes:
+        restorers: The first restorer of each name that its finished statements have registered.
+        was_alone: The value of `TransactionBlock.is_alone` when it began.
+    """
+
+    restorers: dict[Hashable, Callable[[], None]]
+    was_alone: bool
 
 
 class Participant(Protocol):
@@ -129,7 +147,7 @@ class TransactionBlock:
         constraints_deferred: The modes from SET CONSTRAINTS. The dict is replaced, not modified, on each change.
         savepoints: The session's only savepoint stack.
         implicit_several: The transaction consists of several statements of one Query message, without BEGIN.
-        in_do: The current statement is a DO, which runs statements of its own.
+        compounds: The running compound statements, such as DO, from the outermost to the innermost.
         is_alone: The transaction ends with the current statement, whatever that statement does.
         restorers: Callbacks, by name, that undo the current statement's changes to session state before a retry. Code
             that changes such state first adds a callback, unless one with that name exists.
@@ -150,7 +168,7 @@ class TransactionBlock:
     __slots__ = (
         "_deferred_before", "_done", "_draft_before", "_gateway", "_metadata", "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_metadata_catalog",
         "_metadata_version", "_view", "as_of", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended", "exported", "has_ended", "has_unstarted_plan", "is_historical",
-        "has_participants", "implicit_several", "in_do", "is_alone", "is_committing", "is_used", "may_retry", "read_committed", "newest", "oldest_cursor", "participants", "read_only",
+        "has_participants", "implicit_several", "compounds", "is_alone", "is_committing", "is_used", "may_retry", "read_committed", "newest", "oldest_cursor", "participants", "read_only",
         "restorers", "savepoints", "serializable", "snapshot_catalog", "status", "temporary", "transaction",
     )  # fmt: skip
 
@@ -186,7 +204,7 @@ class TransactionBlock:
         self._deferred_before = 0
         self._participants_before: tuple[int, ...] | None = None
         self.restorers: dict[Hashable, Callable[[], None]] = {}
-        self.in_do = False
+        self.compounds: list[Compound] = []
         self.forget()
 
     def forget(self) -> None:
@@ -219,9 +237,9 @@ class TransactionBlock:
     def has_several(self) -> bool:
         """Return whether more statements may follow in this transaction.
 
-        This is true inside BEGIN … COMMIT, in a multi-statement Query message, and in a DO block.
+        This is true inside BEGIN … COMMIT, in a multi-statement Query message, and in a compound statement.
         """
-        return self.status != "I" or self.implicit_several or self.in_do
+        return self.status != "I" or self.implicit_several or bool(self.compounds)
 
     @property
     def newest_catalog(self) -> Catalog:
@@ -372,7 +390,7 @@ class TransactionBlock:
         self._deferred_before = len(self.deferred)
         self._participants_before = self._mark_participants() if self.has_participants else None
         if self.restorers:
-            self.restorers.clear()
+            self._retire_restorers()
         if self.transaction is not None:  # a transaction that starts later has no earlier writes to preserve
             self.transaction.begin_statement()
 
@@ -391,6 +409,44 @@ class TransactionBlock:
             transaction.catalog_changes.clear()
         elif self.draft is not None:
             self.draft.restore(self._draft_before)
+
+    def begin_compound(self) -> None:
+        """Let the current statement execute others, each with its own `begin_statement`. Raise 54001 if too deep."""
+        if len(self.compounds) >= NESTING_MAX:
+            raise SqlError(
+                "54001", "stack depth limit exceeded", detail=f"Statements can be nested {NESTING_MAX} levels deep."
+            )
+        self.savepoint(INTERNAL_SAVEPOINT)
+        self.compounds.append(Compound({}, self.is_alone))
+        self.is_alone = False  # a later statement may read an earlier one's writes
+
+    def undo_compound(self) -> Iterator[None]:
+        """Roll back everything that the innermost compound statement has done, yielding between batches."""
+        self._collect_restorers()
+        self.restore_session()
+        yield from self.prepare_rollback_to(INTERNAL_SAVEPOINT)
+        self.rollback_to(INTERNAL_SAVEPOINT)
+
+    def end_compound(self) -> None:
+        """End the innermost compound statement. `restorers` then undo all of it, as for any other statement."""
+        self._collect_restorers()
+        self.is_alone = self.compounds.pop().was_alone
+        if self.savepoints:  # a terminated session has no savepoints left
+            self.release(INTERNAL_SAVEPOINT, ends_read_only=False)
+
+    def _retire_restorers(self) -> None:
+        """Drop a finished statement's restorers, or pass them to the compound statement that encloses it."""
+        if self.compounds:
+            kept = self.compounds[-1].restorers
+            for name, restore in self.restorers.items():
+                kept.setdefault(name, restore)
+        self.restorers.clear()
+
+    def _collect_restorers(self) -> None:
+        self._retire_restorers()
+        kept = self.compounds[-1].restorers
+        self.restorers.update(kept)
+        kept.clear()
 
     def restart(self) -> None:
         """Restart a single-statement transaction after a conflict, keeping its locks.

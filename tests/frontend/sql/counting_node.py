@@ -74,7 +74,7 @@ def main() -> None:
     for name, wrap in {"get": one, "get_joined": one, "get_each": each, "scan": scan, "scan_columns": scan}.items():
         patch.setattr(Transaction, name, wrap(getattr(Transaction, name)))
     # on a slow machine, a statement would restart and be counted twice
-    patch.setattr(runner, "BRIEF_SECONDS", math.inf)
+    patch.setattr(runner, "SHORT_SECONDS", math.inf)
     cli.main()
 
 

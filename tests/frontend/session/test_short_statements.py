@@ -152,7 +152,7 @@ def test_a_statement_forked_while_reading_the_clock_continues(monkeypatch: pytes
 
 
 def test_a_plan_that_was_long_is_tried_again() -> None:
-    segment = PreparedBatch(Mock(), 0)
-    segment.planned = PlannedStatement.__new__(PlannedStatement)
-    segment.planned.tries, segment.planned.skips = 0, SKIPS_MAX
-    assert [segment.may_run(False) for _ in range(SKIPS_MAX + 2)] == [False] * SKIPS_MAX + [True, True]
+    batch = PreparedBatch(Mock(), 0)
+    batch.planned = PlannedStatement.__new__(PlannedStatement)
+    batch.planned.tries, batch.planned.skips = 0, SKIPS_MAX
+    assert [batch.may_run(False) for _ in range(SKIPS_MAX + 2)] == [False] * SKIPS_MAX + [True, True]
