@@ -7,13 +7,12 @@ from typing import TYPE_CHECKING
 
 from frontend.access.audit import logger, note
 from frontend.session.commands.ddl import DDL_STATEMENTS
-from frontend.sql.parser import syntax_commands
+from frontend.sql.parser import ast
 from frontend.sql.parser.redaction import shown
 
 if TYPE_CHECKING:
     from frontend.errors import SqlError
     from frontend.session.state.client import Client
-    from frontend.sql.parser import syntax
     from frontend.wire.session_contract import Startup
 
 INSUFFICIENT_PRIVILEGE = "42501"
@@ -33,12 +32,12 @@ def note_login(startup: Startup, refusal: SqlError | None = None) -> None:
     )
 
 
-def note_ddl(client: Client, node: syntax.Statement, text: str) -> None:
+def note_ddl(client: Client, node: ast.Statement, text: str) -> None:
     """Log a completed utility statement if it is DO, or DDL other than VACUUM."""
     if (
         logger.isEnabledFor(logging.INFO)
-        and isinstance(node, (*DDL_STATEMENTS, syntax_commands.Do))
-        and not isinstance(node, syntax_commands.Vacuum)
+        and isinstance(node, (*DDL_STATEMENTS, ast.Do))
+        and not isinstance(node, ast.Vacuum)
     ):
         client.context.audit("definition", statement=shown(text))
 

@@ -18,7 +18,7 @@ from frontend.session.commands.transactions import require_alone
 from frontend.sql.ddl.index_jobs import defer
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import waiting
-from frontend.sql.parser import syntax_commands, syntax_upkeep
+from frontend.sql.parser import ast
 from frontend.transaction.locks import UPDATE, LockConflict
 from storage.catalog.objects import Index, Table
 
@@ -34,7 +34,7 @@ PAUSE_SECONDS_MAX = 1.0
 POLL_SECONDS_MIN = 0.002
 POLL_SECONDS_MAX = 0.1
 
-Concurrent = syntax_commands.CreateIndex | syntax_upkeep.Reindex
+Concurrent = ast.CreateIndex | ast.Reindex
 
 
 def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Signal, None, str]:
@@ -44,7 +44,7 @@ def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Sig
         SqlError: Any error of the DDL or of the build; 25001 inside a transaction block or pipeline; 57014 if canceled.
     """
     block = client.block
-    what = "CREATE INDEX CONCURRENTLY" if isinstance(node, syntax_commands.CreateIndex) else "REINDEX CONCURRENTLY"
+    what = "CREATE INDEX CONCURRENTLY" if isinstance(node, ast.CreateIndex) else "REINDEX CONCURRENTLY"
     require_alone(client, what)
     if block.transaction is not None and block.transaction.must_propose:
         raise SqlError("25001", f"{what} cannot be executed within a pipeline")
@@ -57,7 +57,7 @@ def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Sig
     return str(tag)
 
 
-def must_defer(client: Client, node: syntax_commands.CreateIndex) -> bool:
+def must_defer(client: Client, node: ast.CreateIndex) -> bool:
     """Check whether a CREATE INDEX ASYNC is a transaction of its own that would have to wait for open writers."""
     block = client.block
     if block.has_several or block.read_only or (block.transaction is not None and block.transaction.must_propose):
@@ -66,9 +66,7 @@ def must_defer(client: Client, node: syntax_commands.CreateIndex) -> bool:
     return bool(client.gateway.row_locks.blockers(table.oid, block.current(), UPDATE))
 
 
-def run_deferred(
-    client: Client, node: syntax_commands.CreateIndex, arguments: Arguments
-) -> Generator[Signal, None, list[Job]]:
+def run_deferred(client: Client, node: ast.CreateIndex, arguments: Arguments) -> Generator[Signal, None, list[Job]]:
     """Commit a CREATE INDEX ASYNC without waiting for the table's writers.
 
     Return a list with its job, or an empty list if the statement was skipped.
@@ -88,7 +86,7 @@ def run_deferred(
 def _define(client: Client, node: Concurrent, environment: SessionEnvironment) -> Generator[Signal, None, str]:
     transaction = client.block.current()
     if transaction.read_only:
-        kind = "CREATE INDEX" if isinstance(node, syntax_commands.CreateIndex) else "REINDEX"
+        kind = "CREATE INDEX" if isinstance(node, ast.CreateIndex) else "REINDEX"
         raise SqlError("25006", f"cannot execute {kind} in a read-only transaction")
     yield from _lock_table_with_backoff(client, node)
 
@@ -108,7 +106,7 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
     if node.relation is None:
         return
     relation = client.gateway.resolve_relation(client.context, node.relation)
-    if isinstance(node, syntax_upkeep.Reindex) and (not isinstance(relation, Index) or relation.valid):
+    if isinstance(node, ast.Reindex) and (not isinstance(relation, Index) or relation.valid):
         return  # no index has to be built
     oid = relation.table if isinstance(relation, Index) else relation.oid
     if not isinstance(client.context.catalog.objects.get(oid), Table):

@@ -32,7 +32,7 @@ from frontend.sql.compiler import bulk_foreign_keys
 from frontend.sql.compiler.bulk_foreign_keys import Gathered
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.ddl.utility_options import boolean_option
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.sql.plan.logical import (
     ApplyTypmod,
     Column,
@@ -84,7 +84,7 @@ ROWS_PER_YIELD = 500
 COPY_TO_BATCH_ROWS = 256  # batch size of COPY TO
 
 
-def run(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, bytes]:
+def run(client: Client, node: ast.Copy) -> Generator[Signal, None, bytes]:
     """Run COPY and return the CommandComplete message. Raise 0A000 for a server-side file or program."""
     if node.filename is not None:
         what = "a program" if node.program else "a file"
@@ -102,7 +102,7 @@ def run(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, b
 
 
 def _options(
-    node: syntax_commands.Copy, columns: Sequence[str], target: Table | None, client_encoding: str | None
+    node: ast.Copy, columns: Sequence[str], target: Table | None, client_encoding: str | None
 ) -> tuple[CopyOptions, Recoder | None]:
     """Parse the WITH list into codec options and a recoder for the data's encoding (None if not needed).
 
@@ -171,7 +171,7 @@ def _column_places(value: object, columns: Sequence[str], option: str, target: T
 # ── FROM ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _target(client: Client, node: syntax_commands.Copy) -> tuple[Table, list[TableColumn]]:
+def _target(client: Client, node: ast.Copy) -> tuple[Table, list[TableColumn]]:
     assert node.relation is not None
     relation = client.gateway.resolve_relation(client.context, node.relation)
     if isinstance(relation, MaterializedView):
@@ -209,7 +209,7 @@ def _chosen_columns(relation: Table, names: Sequence[str]) -> list[TableColumn]:
 
 
 def _prepared(
-    client: Client, node: syntax_commands.Copy
+    client: Client, node: ast.Copy
 ) -> Generator[Signal, None, tuple[CopyOptions, Recoder | None, Decoder[Row], _Inserter]]:
     """Build the options, recoder, decoder and inserter for COPY FROM.
 
@@ -226,7 +226,7 @@ def _prepared(
     return options, recoder, decoder, _Inserter(client, node.relation, table, columns, options, recoder)
 
 
-def _copy_in(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, int]:
+def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
     if node.where is not None:
         raise unsupported("COPY FROM … WHERE")
     transaction = client.block.current()
@@ -287,7 +287,7 @@ class _Inserter:
     def __init__(
         self,
         client: Client,
-        name: syntax.RelationName | None,
+        name: ast.RelationName | None,
         table: Table,
         columns: list[TableColumn],
         options: CopyOptions,
@@ -295,7 +295,7 @@ class _Inserter:
     ) -> None:
         binary = options.format == "binary"
         self._client = client
-        self._name = name or syntax.RelationName(name=table.name)
+        self._name = name or ast.RelationName(name=table.name)
         self.table = table
         self.columns = columns
         self._convert = [_field_input(client, column, binary, recoder) for column in columns]
@@ -325,11 +325,11 @@ class _Inserter:
     def _planned(self, columns: Sequence[TableColumn]) -> PlannedStatement:
         """Plan a single-row INSERT with one parameter for each of `columns`."""
         client = self._client
-        values: list[syntax.Expression] = [syntax.Parameter(number=number) for number in range(1, len(columns) + 1)]
-        insert = syntax.Insert(
+        values: list[ast.Expression] = [ast.Parameter(number=number) for number in range(1, len(columns) + 1)]
+        insert = ast.Insert(
             relation=self._name,
-            columns=[syntax.InsertColumn(name=column.name) for column in columns],
-            query=syntax.Select(values=[values]) if columns else None,
+            columns=[ast.InsertColumn(name=column.name) for column in columns],
+            query=ast.Select(values=[values]) if columns else None,
             overriding="system" if any(column.identity for column in columns) else None,
         )
         planned = client.gateway.plan_node(client.context, insert, [column.type for column in columns])
@@ -546,7 +546,7 @@ def _field_input(client: Client, column: TableColumn, binary: bool, recoder: Rec
 # ── TO ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _query(client: Client, node: syntax_commands.Copy) -> syntax.Statement:
+def _query(client: Client, node: ast.Copy) -> ast.Statement:
     if node.query is not None:
         return node.query
     assert node.relation is not None
@@ -561,22 +561,22 @@ def _query(client: Client, node: syntax_commands.Copy) -> syntax.Statement:
         kind = "sequence" if isinstance(relation, CatalogSequence) else "index"
         raise SqlError("42809", f'cannot copy from {kind} "{node.relation.name}"')
     columns = _chosen_columns(relation, node.columns)
-    return syntax.Select(
-        targets=[syntax.Target(expression=syntax.ColumnReference(names=[column.name])) for column in columns],
-        from_=[syntax.TableItem(relation=node.relation)],
+    return ast.Select(
+        targets=[ast.Target(expression=ast.ColumnReference(names=[column.name])) for column in columns],
+        from_=[ast.TableItem(relation=node.relation)],
     )
 
 
-def _copy_out(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, int]:
+def _copy_out(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
     query = _query(client, node)
-    if isinstance(query, syntax.AsOfQuery):
+    if isinstance(query, ast.AsOfQuery):
         yield from as_of.begin(client.context, query.as_of)
         query = query.query
     count: int = yield from client.runner.execute(partial(_copy_rows, client, node, query), "anywhere")
     return count
 
 
-def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Statement) -> Generator[Signal, None, int]:
+def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generator[Signal, None, int]:
     """Plan the query of COPY … TO, send its rows, and return the row count."""
     planned = client.gateway.plan_inner(client.context, query, NO_ARGUMENTS)
     if isinstance(planned.bound.plan, Merge):

@@ -19,7 +19,7 @@ from frontend.session.state import as_of
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.portals import Portal, Rows
 from frontend.sql.executor.spilling import SpilledRows, count_of
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 
 if TYPE_CHECKING:
     from frontend.gateway.plan_cache import Arguments
@@ -35,7 +35,7 @@ def find(client: Client, name: str) -> Portal:
     return portal
 
 
-def declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Arguments) -> Generator[Signal, None, None]:
+def declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> Generator[Signal, None, None]:
     """Run DECLARE name CURSOR FOR query.
 
     Raises:
@@ -46,7 +46,7 @@ def declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Argu
     if node.name in client.portals.by_name:
         raise SqlError("42P03", f'cursor "{node.name}" already exists')
     query = node.query
-    if isinstance(query, syntax.AsOfQuery):
+    if isinstance(query, ast.AsOfQuery):
         yield from as_of.begin(client.context, query.as_of)
         query = query.query
     client.block.current()
@@ -55,7 +55,7 @@ def declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Argu
 
 
 def _opened(
-    client: Client, node: syntax_commands.DeclareCursor, query: syntax.Statement, arguments: Arguments
+    client: Client, node: ast.DeclareCursor, query: ast.Statement, arguments: Arguments
 ) -> Generator[Signal, None, Portal]:
     """Plan and open a cursor. The caller registers its name once no more retries can occur."""
     planned = client.gateway.plan_inner(client.context, query, arguments)
@@ -79,9 +79,9 @@ def _opened(
     return portal
 
 
-def _check_locking(node: syntax_commands.DeclareCursor, query: syntax.Statement) -> None:
+def _check_locking(node: ast.DeclareCursor, query: ast.Statement) -> None:
     """Reject the options that PostgreSQL does not allow on a cursor that locks rows."""
-    locking = query.locking if isinstance(query, syntax.Select) else []
+    locking = query.locking if isinstance(query, ast.Select) else []
     clause = f"FOR {locking[0].strength.upper()}" if locking else "FOR UPDATE"
     if node.hold:
         raise SqlError(
@@ -116,7 +116,7 @@ def _keep(portal: Portal, wanted: int) -> Generator[Signal, None, None]:
             yield from portal.spill(portal.kept)
 
 
-def fetch(client: Client, node: syntax_commands.Fetch) -> Generator[Signal, None, tuple[Portal, Rows, int]]:
+def fetch(client: Client, node: ast.Fetch) -> Generator[Signal, None, tuple[Portal, Rows, int]]:
     """Run FETCH or MOVE, and return (cursor, rows, row count).
 
     Raises:

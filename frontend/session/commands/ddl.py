@@ -45,7 +45,7 @@ from frontend.sql.ddl import (
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.environment import Batch, DdlEnvironment, QueryRun, Steps
 from frontend.sql.executor.state import Sleep
-from frontend.sql.parser import syntax, syntax_commands, syntax_types, syntax_upkeep
+from frontend.sql.parser import ast
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -91,10 +91,10 @@ class SessionEnvironment:
         """Check whether the table with this OID has constraint checks deferred until COMMIT."""
         return any(check.table.oid == table for check in self._client.block.deferred)
 
-    def run_query(self, query: syntax.Statement, *, stored: bool = False) -> QueryRun:
+    def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Plan and start a query, as for CREATE TABLE AS."""
         client = self._client
-        if not isinstance(query, syntax.Select):
+        if not isinstance(query, ast.Select):
             raise unsupported("CREATE TABLE AS EXECUTE")
         client.block.current()
         if stored:
@@ -107,91 +107,91 @@ class SessionEnvironment:
         return QueryRun(planned.bound.plan.columns, batches)
 
 
-def _create_schema(environment: DdlEnvironment, node: syntax_commands.CreateSchema) -> Steps:
+def _create_schema(environment: DdlEnvironment, node: ast.CreateSchema) -> Steps:
     return schemas.create_schema(environment, node, run_statement)
 
 
-def _rename(environment: DdlEnvironment, node: syntax_commands.Rename) -> Steps:
+def _rename(environment: DdlEnvironment, node: ast.Rename) -> Steps:
     run = databases.rename_database if node.kind == "database" else renames.rename
     return run(environment, node)
 
 
-_HANDLERS: dict[type[syntax.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
-    syntax_commands.CreateTable: tables.create_table,
-    syntax_commands.CreateIndex: indexes.create_index,
-    syntax_commands.CreateView: views.create_view,
-    syntax_commands.CreateMaterializedView: materialized_views.create_materialized_view,
-    syntax_commands.RefreshMaterializedView: materialized_views.refresh_materialized_view,
-    syntax_commands.CreateSchema: _create_schema,
-    syntax_commands.CreateSequence: sequences.create_sequence,
-    syntax_commands.AlterSequence: sequences.alter_sequence,
-    syntax_commands.AlterTable: alter.alter_relation,
-    syntax_commands.Rename: _rename,
-    syntax_commands.SetSchema: renames.set_schema,
-    syntax_commands.SetOwner: renames.set_owner,
-    syntax_commands.Drop: drops.drop,
-    syntax_commands.Comment: comments.comment,
-    syntax_commands.CreatePolicy: policies.create_policy,
-    syntax_commands.AlterPolicy: policies.alter_policy,
-    syntax_types.CreateEnum: user_types.create_enum,
-    syntax_types.AlterEnum: user_types.alter_enum,
-    syntax_types.CreateComposite: composites.create_composite,
-    syntax_types.AlterComposite: composites.alter_composite,
-    syntax_types.CreateRange: ranges.create_range,
-    syntax_types.CreateDomain: domains.create_domain,
-    syntax_types.AlterDomain: domains.alter_domain,
-    syntax_commands.CreatePublication: publications.create_publication,
-    syntax_commands.AlterPublication: publications.alter_publication,
-    syntax_upkeep.CreateExtension: extensions.create_extension,
-    syntax_upkeep.AlterExtension: extensions.alter_extension,
-    syntax_commands.CreateRole: roles.create_role,
-    syntax_commands.AlterRole: roles.alter_role,
-    syntax_commands.AlterRoleSetting: roles.alter_role_setting,
-    syntax_commands.DropRole: roles.drop_role,
-    syntax_commands.ReassignOwned: owned.reassign_owned,
-    syntax_commands.DropOwned: owned.drop_owned,
-    syntax_upkeep.CreateDatabase: databases.create_database,
-    syntax_upkeep.AlterDatabase: databases.alter_database,
-    syntax_upkeep.DropDatabase: databases.drop_database,
-    syntax_commands.GrantRole: role_grants.grant_role,
-    syntax_commands.Grant: privileges.grant,
-    syntax_commands.AlterDefaultPrivileges: default_privileges.alter_default_privileges,
-    syntax_commands.Vacuum: vacuum_analyze.vacuum,
-    syntax_upkeep.Reindex: reindex_cluster.reindex,
-    syntax_upkeep.Cluster: reindex_cluster.cluster,
-    syntax.Truncate: truncate.truncate,
+_HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
+    ast.CreateTable: tables.create_table,
+    ast.CreateIndex: indexes.create_index,
+    ast.CreateView: views.create_view,
+    ast.CreateMaterializedView: materialized_views.create_materialized_view,
+    ast.RefreshMaterializedView: materialized_views.refresh_materialized_view,
+    ast.CreateSchema: _create_schema,
+    ast.CreateSequence: sequences.create_sequence,
+    ast.AlterSequence: sequences.alter_sequence,
+    ast.AlterTable: alter.alter_relation,
+    ast.Rename: _rename,
+    ast.SetSchema: renames.set_schema,
+    ast.SetOwner: renames.set_owner,
+    ast.Drop: drops.drop,
+    ast.Comment: comments.comment,
+    ast.CreatePolicy: policies.create_policy,
+    ast.AlterPolicy: policies.alter_policy,
+    ast.CreateEnum: user_types.create_enum,
+    ast.AlterEnum: user_types.alter_enum,
+    ast.CreateComposite: composites.create_composite,
+    ast.AlterComposite: composites.alter_composite,
+    ast.CreateRange: ranges.create_range,
+    ast.CreateDomain: domains.create_domain,
+    ast.AlterDomain: domains.alter_domain,
+    ast.CreatePublication: publications.create_publication,
+    ast.AlterPublication: publications.alter_publication,
+    ast.CreateExtension: extensions.create_extension,
+    ast.AlterExtension: extensions.alter_extension,
+    ast.CreateRole: roles.create_role,
+    ast.AlterRole: roles.alter_role,
+    ast.AlterRoleSetting: roles.alter_role_setting,
+    ast.DropRole: roles.drop_role,
+    ast.ReassignOwned: owned.reassign_owned,
+    ast.DropOwned: owned.drop_owned,
+    ast.CreateDatabase: databases.create_database,
+    ast.AlterDatabase: databases.alter_database,
+    ast.DropDatabase: databases.drop_database,
+    ast.GrantRole: role_grants.grant_role,
+    ast.Grant: privileges.grant,
+    ast.AlterDefaultPrivileges: default_privileges.alter_default_privileges,
+    ast.Vacuum: vacuum_analyze.vacuum,
+    ast.Reindex: reindex_cluster.reindex,
+    ast.Cluster: reindex_cluster.cluster,
+    ast.Truncate: truncate.truncate,
 }
 
-DDL_STATEMENTS: tuple[type[syntax.Statement], ...] = tuple(_HANDLERS)
+DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(_HANDLERS)
 """The statement types that `execute_ddl` accepts. The session handles all others itself."""
 
 
-def run_statement(environment: DdlEnvironment, statement: syntax.Statement) -> Steps:
+def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Steps:
     """Run one DDL statement. Raises SqlError as PostgreSQL does."""
     return (yield from _HANDLERS[type(statement)](environment, statement))
 
 
-def _require_alone(client: Client, statement: syntax.Statement) -> None:
+def _require_alone(client: Client, statement: ast.Statement) -> None:
     """Raise 25001 for a statement that PostgreSQL does not allow in a transaction block.
 
     PostgreSQL runs these in several transactions. Applications should not come to rely on more than it allows.
     """
     match statement:
-        case syntax_commands.Vacuum(analyze_only=False):
+        case ast.Vacuum(analyze_only=False):
             name = "VACUUM"
-        case syntax_upkeep.CreateDatabase():
+        case ast.CreateDatabase():
             name = "CREATE DATABASE"
-        case syntax_upkeep.DropDatabase():
+        case ast.DropDatabase():
             name = "DROP DATABASE"
-        case syntax_commands.CreateIndex(concurrently=True):
+        case ast.CreateIndex(concurrently=True):
             name = "CREATE INDEX CONCURRENTLY"
-        case syntax_commands.Drop(concurrently=True):
+        case ast.Drop(concurrently=True):
             name = "DROP INDEX CONCURRENTLY"
-        case syntax_upkeep.Reindex(concurrently=True):
+        case ast.Reindex(concurrently=True):
             name = "REINDEX CONCURRENTLY"
-        case syntax_upkeep.Reindex(relation=None, kind=kind):
+        case ast.Reindex(relation=None, kind=kind):
             name = f"REINDEX {kind.upper()}"
-        case syntax_upkeep.Cluster(relation=None):
+        case ast.Cluster(relation=None):
             name = "CLUSTER"
         case _:
             return
@@ -199,7 +199,7 @@ def _require_alone(client: Client, statement: syntax.Statement) -> None:
 
 
 def execute_ddl(
-    client: Client, statement: syntax.Statement, environment: SessionEnvironment
+    client: Client, statement: ast.Statement, environment: SessionEnvironment
 ) -> Generator[Signal, None, str]:
     """Run a DDL statement in a session and return its command tag."""
     _require_alone(client, statement)

@@ -27,7 +27,7 @@ from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.ddl.setting_values import written_value
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.executor.values import waiting
-from frontend.sql.parser import syntax, syntax_commands, syntax_upkeep
+from frontend.sql.parser import ast
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
@@ -66,7 +66,7 @@ _JOB_COLUMNS = (text_column("job_id"),)
 """Result columns of CREATE INDEX ASYNC."""
 
 
-def run(client: Client, node: syntax.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
+def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
     """Run a utility statement as part of a task, and write it to the audit log if it is DDL.
 
     A handler whose statement can conflict with other transactions runs it through `Runner.execute`.
@@ -79,16 +79,12 @@ def run(client: Client, node: syntax.Statement, text: str, arguments: Arguments 
         result = yield from handler(client, node, arguments)
     elif isinstance(node, concurrent_index.Concurrent) and node.concurrently:
         result = CommandResult((yield from concurrent_index.run(client, node, arguments)))
-    elif (
-        isinstance(node, syntax_commands.CreateIndex)
-        and node.asynchronous
-        and concurrent_index.must_defer(client, node)
-    ):
+    elif isinstance(node, ast.CreateIndex) and node.asynchronous and concurrent_index.must_defer(client, node):
         jobs = yield from concurrent_index.run_deferred(client, node, arguments)
         result = CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
     elif isinstance(node, DDL_STATEMENTS):
         result = yield from client.runner.execute(partial(_run_ddl, client, node, arguments))
-    elif isinstance(node, syntax_commands.UnsupportedStatement):
+    elif isinstance(node, ast.UnsupportedStatement):
         raise unsupported(node.name)
     else:
         raise unsupported(_spelled(type(node).__name__))
@@ -96,19 +92,19 @@ def run(client: Client, node: syntax.Statement, text: str, arguments: Arguments 
     return result
 
 
-def command_name(node: syntax.Statement) -> str:
+def command_name(node: ast.Statement) -> str:
     """Return PostgreSQL's name for a DDL statement, such as "ALTER TABLE"."""
-    if isinstance(node, syntax_commands.Drop):
+    if isinstance(node, ast.Drop):
         return f"DROP {node.kind.upper()}"
-    if isinstance(node, syntax_commands.AlterTable | syntax_commands.SetSchema | syntax_commands.SetOwner):
+    if isinstance(node, ast.AlterTable | ast.SetSchema | ast.SetOwner):
         return f"ALTER {node.kind.upper()}"
-    if isinstance(node, syntax_commands.Rename):
+    if isinstance(node, ast.Rename):
         return f"ALTER {(node.relation_kind if node.relation is not None else node.kind).upper()}"
-    if isinstance(node, syntax_commands.CreateTable) and node.query is not None:
+    if isinstance(node, ast.CreateTable) and node.query is not None:
         return "CREATE TABLE AS"
-    if isinstance(node, syntax_commands.Grant | syntax_commands.GrantRole):
-        return ("GRANT" if node.grant else "REVOKE") + (" ROLE" if isinstance(node, syntax_commands.GrantRole) else "")
-    if isinstance(node, syntax.Truncate):
+    if isinstance(node, ast.Grant | ast.GrantRole):
+        return ("GRANT" if node.grant else "REVOKE") + (" ROLE" if isinstance(node, ast.GrantRole) else "")
+    if isinstance(node, ast.Truncate):
         return "TRUNCATE TABLE"
     return _spelled(type(node).__name__)
 
@@ -118,23 +114,23 @@ def _spelled(name: str) -> str:
     return "".join(" " + letter if letter.isupper() else letter for letter in name).strip().upper()
 
 
-def columns_of(client: Client, node: syntax.Statement | None) -> Sequence[Column]:
+def columns_of(client: Client, node: ast.Statement | None) -> Sequence[Column]:
     """Return the result columns of a utility statement for Describe, without running it."""
-    if isinstance(node, syntax_commands.Show):
+    if isinstance(node, ast.Show):
         if node.name is None:
             return _SHOW_ALL_COLUMNS
         return (text_column(client.settings.show(node.name)[0]),)
-    if isinstance(node, syntax_commands.Explain):
+    if isinstance(node, ast.Explain):
         return explain_columns(node)
-    if isinstance(node, syntax_commands.Execute):
+    if isinstance(node, ast.Execute):
         prepared = client.statements.by_name.get(node.name)
         if prepared is None:
             return ()  # the error is raised at execution
         planned = client.statements.plan(prepared)
         return planned.columns if planned is not None else columns_of(client, prepared.node)
-    if isinstance(node, syntax_commands.CreateIndex) and node.asynchronous:
+    if isinstance(node, ast.CreateIndex) and node.asynchronous:
         return _JOB_COLUMNS
-    if isinstance(node, syntax_commands.Fetch) and not node.move:
+    if isinstance(node, ast.Fetch) and not node.move:
         portal = client.portals.by_name.get(node.cursor)
         return portal.columns if portal is not None else ()
     return ()
@@ -155,7 +151,7 @@ def _plain(
     return steps
 
 
-def _set(client: Client, node: syntax_commands.Set, arguments: Arguments) -> CommandResult:
+def _set(client: Client, node: ast.Set, arguments: Arguments) -> CommandResult:
     if node.local:
         transactions.warn_outside_block(client, "SET LOCAL")
     client.context.set_setting(node.name, written_value(node), node.local)
@@ -173,7 +169,7 @@ def _import_snapshot(client: Client, name: str) -> Steps:
     return CommandResult("SET")
 
 
-def _set_transaction(client: Client, node: syntax_commands.SetTransaction, arguments: Arguments) -> Steps:
+def _set_transaction(client: Client, node: ast.SetTransaction, arguments: Arguments) -> Steps:
     if node.snapshot is not None:
         return (yield from _import_snapshot(client, node.snapshot))
     modes = node.modes
@@ -191,13 +187,13 @@ def _set_transaction(client: Client, node: syntax_commands.SetTransaction, argum
     return CommandResult("SET")
 
 
-def _set_constraints(client: Client, node: syntax_commands.SetConstraints, arguments: Arguments) -> Steps:
+def _set_constraints(client: Client, node: ast.SetConstraints, arguments: Arguments) -> Steps:
     attempt = partial(transactions.set_constraints, client, node)
     yield from client.runner.execute(attempt) if client.block.deferred else attempt()  # pending checks may wait
     return CommandResult("SET CONSTRAINTS")
 
 
-def _reset(client: Client, node: syntax_commands.Reset, arguments: Arguments) -> CommandResult:
+def _reset(client: Client, node: ast.Reset, arguments: Arguments) -> CommandResult:
     if node.name is None:
         client.settings.reset_all(in_transaction=True)
     else:
@@ -208,7 +204,7 @@ def _reset(client: Client, node: syntax_commands.Reset, arguments: Arguments) ->
 _SHOW_ALL_COLUMNS = (text_column("name"), text_column("setting"), text_column("description"))
 
 
-def _show(client: Client, node: syntax_commands.Show, arguments: Arguments) -> CommandResult:
+def _show(client: Client, node: ast.Show, arguments: Arguments) -> CommandResult:
     if node.name is None:
         principal = client.context.principal
         rows = [row for row in client.settings.all() if may_examine(principal, row[0])]
@@ -218,7 +214,7 @@ def _show(client: Client, node: syntax_commands.Show, arguments: Arguments) -> C
     return CommandResult("SHOW", (text_column(name),), [(value,)])
 
 
-def _discard(client: Client, node: syntax_commands.Discard, arguments: Arguments) -> Steps:
+def _discard(client: Client, node: ast.Discard, arguments: Arguments) -> Steps:
     if node.target == "all":
         transactions.require_alone(client, "DISCARD ALL")
         client.portals.close_all()
@@ -248,7 +244,7 @@ def _drop_temporary(client: Client) -> None:
 # ── prepared statements ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _prepare(client: Client, node: syntax_commands.Prepare, arguments: Arguments) -> CommandResult:
+def _prepare(client: Client, node: ast.Prepare, arguments: Arguments) -> CommandResult:
     if node.name in client.statements.by_name:
         raise SqlError("42P05", f'prepared statement "{node.name}" already exists')
     declared = [client.gateway.resolve_type(client.context, type_name)[0] for type_name in node.types]
@@ -258,10 +254,10 @@ def _prepare(client: Client, node: syntax_commands.Prepare, arguments: Arguments
     return CommandResult("PREPARE")
 
 
-def _execute(client: Client, node: syntax_commands.Execute, arguments: Arguments) -> Steps:
+def _execute(client: Client, node: ast.Execute, arguments: Arguments) -> Steps:
     prepared = client.statements.find(node.name)
     result: CommandResult
-    if prepared.node is None or isinstance(prepared.node, (*PLANNABLE, syntax.AsOfQuery)):
+    if prepared.node is None or isinstance(prepared.node, (*PLANNABLE, ast.AsOfQuery)):
         result = yield from client.runner.execute(partial(_execute_plan, client, prepared, node))
     else:  # a Parse message can prepare any statement
         given = Arguments(_values(client, prepared, node), prepared.parameters)
@@ -269,8 +265,8 @@ def _execute(client: Client, node: syntax_commands.Execute, arguments: Arguments
     return result
 
 
-def _execute_plan(client: Client, prepared: PreparedStatement, node: syntax_commands.Execute) -> Steps:
-    if isinstance(prepared.node, syntax.AsOfQuery):
+def _execute_plan(client: Client, prepared: PreparedStatement, node: ast.Execute) -> Steps:
+    if isinstance(prepared.node, ast.AsOfQuery):
         historical, values = yield from _begin_as_of(client, prepared, prepared.node, node)
         return (yield from _run_prepared(client, historical, values))
     planned = client.statements.plan(prepared)
@@ -279,7 +275,7 @@ def _execute_plan(client: Client, prepared: PreparedStatement, node: syntax_comm
     return (yield from _run_prepared(client, planned, _values(client, prepared, node)))
 
 
-def _values(client: Client, prepared: PreparedStatement, node: syntax_commands.Execute) -> list[Any]:
+def _values(client: Client, prepared: PreparedStatement, node: ast.Execute) -> list[Any]:
     _check_arguments(node, len(prepared.parameters))
     return [
         _value(client, argument, client.runner.execution(()), oid)
@@ -287,12 +283,12 @@ def _values(client: Client, prepared: PreparedStatement, node: syntax_commands.E
     ]
 
 
-def _value(client: Client, argument: syntax.Expression, state: ExecutionState, type_oid: int) -> Any:
+def _value(client: Client, argument: ast.Expression, state: ExecutionState, type_oid: int) -> Any:
     """Evaluate an argument of EXECUTE, cast to the parameter's type."""
     return client.gateway.plan_cast(client.context, argument, type_oid).compiled.run_inline(state)[0][0]
 
 
-def _check_arguments(node: syntax_commands.Execute, count: int) -> None:
+def _check_arguments(node: ast.Execute, count: int) -> None:
     if len(node.arguments) != count:
         raise SqlError(
             "42601",
@@ -302,7 +298,7 @@ def _check_arguments(node: syntax_commands.Execute, count: int) -> None:
 
 
 def _begin_as_of(
-    client: Client, prepared: PreparedStatement, query: syntax.AsOfQuery, node: syntax_commands.Execute
+    client: Client, prepared: PreparedStatement, query: ast.AsOfQuery, node: ast.Execute
 ) -> Generator[Signal, None, tuple[PlannedStatement, list[Any]]]:
     """Start the transaction for EXECUTE of an AS OF query, and return the plan and parameter values.
 
@@ -334,7 +330,7 @@ def _run_prepared(client: Client, planned: PlannedStatement, values: Sequence[An
     return CommandResult(f"{planned.tag} {count}", planned.columns or None, rows)
 
 
-def _deallocate(client: Client, node: syntax_commands.Deallocate, arguments: Arguments) -> CommandResult:
+def _deallocate(client: Client, node: ast.Deallocate, arguments: Arguments) -> CommandResult:
     if node.name is None:
         client.statements.by_name.clear()
         return CommandResult("DEALLOCATE ALL")
@@ -346,24 +342,24 @@ def _deallocate(client: Client, node: syntax_commands.Deallocate, arguments: Arg
 # ── transactions, cursors, EXPLAIN, DDL ────────────────────────────────────────────────────────────────────────────
 
 
-def _transaction(client: Client, node: syntax_commands.Transaction, arguments: Arguments) -> Steps:
+def _transaction(client: Client, node: ast.Transaction, arguments: Arguments) -> Steps:
     tag = yield from transactions.run(client, node)
     return CommandResult(tag)
 
 
-def _declare(client: Client, node: syntax_commands.DeclareCursor, arguments: Arguments) -> Steps:
+def _declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> Steps:
     yield from cursors.declare(client, node, arguments)
     return CommandResult("DECLARE CURSOR")
 
 
-def _fetch(client: Client, node: syntax_commands.Fetch, arguments: Arguments) -> Steps:
+def _fetch(client: Client, node: ast.Fetch, arguments: Arguments) -> Steps:
     portal, rows, count = yield from cursors.fetch(client, node)
     if node.move:
         return CommandResult(f"MOVE {count}")
     return CommandResult(f"FETCH {count}", portal.columns, rows, portal.formats)
 
 
-def _close(client: Client, node: syntax_commands.CloseCursor, arguments: Arguments) -> CommandResult:
+def _close(client: Client, node: ast.CloseCursor, arguments: Arguments) -> CommandResult:
     if node.name is None:
         client.portals.close_all()
         return CommandResult("CLOSE CURSOR ALL")
@@ -371,34 +367,32 @@ def _close(client: Client, node: syntax_commands.CloseCursor, arguments: Argumen
     return CommandResult("CLOSE CURSOR")
 
 
-def _explain(client: Client, node: syntax_commands.Explain, arguments: Arguments) -> Steps:
+def _explain(client: Client, node: ast.Explain, arguments: Arguments) -> Steps:
     rows = yield from client.runner.execute(partial(explain_statement, client, node, arguments))
     return CommandResult("EXPLAIN", explain_columns(node), rows)
 
 
-def _writes_last(node: syntax.Statement) -> bool:
+def _writes_last(node: ast.Statement) -> bool:
     """Check whether a DDL statement finishes all its reads before it writes rows and index entries."""
-    if isinstance(node, syntax_commands.AlterTable):
+    if isinstance(node, ast.AlterTable):
         return [action.kind for action in node.actions] == ["add constraint"]
-    return isinstance(node, syntax_commands.CreateIndex) or (
-        isinstance(node, syntax_upkeep.Cluster) and node.relation is not None
-    )
+    return isinstance(node, ast.CreateIndex) or (isinstance(node, ast.Cluster) and node.relation is not None)
 
 
-def _run_ddl(client: Client, node: syntax.Statement, arguments: Arguments) -> Steps:
+def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> Steps:
     transaction = client.block.current()
-    if transaction.read_only and not isinstance(node, syntax_commands.Vacuum):
+    if transaction.read_only and not isinstance(node, ast.Vacuum):
         raise SqlError("25006", f"cannot execute {command_name(node)} in a read-only transaction")
     if client.block.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
         transaction.write_only = WriteOnlyBuffer()
     environment = SessionEnvironment(client, arguments)
     tag = yield from execute_ddl(client, node, environment)
-    if isinstance(node, syntax_commands.CreateIndex) and node.asynchronous:
+    if isinstance(node, ast.CreateIndex) and node.asynchronous:
         return CommandResult(tag, _JOB_COLUMNS, [(job.job_id,) for job in environment.submitted])
     return CommandResult(tag)
 
 
-def _lock(client: Client, node: syntax_commands.Lock, arguments: Arguments) -> Steps:
+def _lock(client: Client, node: ast.Lock, arguments: Arguments) -> Steps:
     if not client.block.has_several:
         raise SqlError("25P01", "LOCK TABLE can only be used in transaction blocks")
     tables: dict[int, Table] = {}
@@ -435,38 +429,38 @@ def _refuse(feature: str) -> Callable[[Client, Any, Arguments], Steps]:
     return _plain(refuse)
 
 
-def _call(client: Client, node: syntax_commands.Call, arguments: Arguments) -> Steps:
+def _call(client: Client, node: ast.Call, arguments: Arguments) -> Steps:
     """Run CALL sys.wait_for_job(…), which is a procedure in Aurora DSQL. Any other CALL raises 0A000."""
     if node.call.names != ["sys", "wait_for_job"]:
         raise unsupported("CALL")
-    query = syntax.Select(targets=[syntax.Target(expression=node.call)])
+    query = ast.Select(targets=[ast.Target(expression=node.call)])
     yield from client.runner.execute(
         lambda: _run_prepared(client, client.gateway.plan_inner(client.context, query, arguments), arguments.values)
     )
     return CommandResult("CALL")
 
 
-def _do(client: Client, node: syntax_commands.Do, arguments: Arguments) -> Steps:
+def _do(client: Client, node: ast.Do, arguments: Arguments) -> Steps:
     yield from do_block.run(client, node, run)
     return CommandResult("DO")
 
 
-def _listen(client: Client, node: syntax_commands.Listen, arguments: Arguments) -> CommandResult:
+def _listen(client: Client, node: ast.Listen, arguments: Arguments) -> CommandResult:
     client.inbox.change(node.channel, listens=True)
     return CommandResult("LISTEN")
 
 
-def _unlisten(client: Client, node: syntax_commands.Unlisten, arguments: Arguments) -> CommandResult:
+def _unlisten(client: Client, node: ast.Unlisten, arguments: Arguments) -> CommandResult:
     client.inbox.change(node.channel or "", listens=False)
     return CommandResult("UNLISTEN")
 
 
-def _notify(client: Client, node: syntax_commands.Notify, arguments: Arguments) -> CommandResult:
+def _notify(client: Client, node: ast.Notify, arguments: Arguments) -> CommandResult:
     client.context.system.notify(node.channel, node.payload or "")
     return CommandResult("NOTIFY")
 
 
-def _checkpoint(client: Client, node: syntax_commands.Checkpoint, arguments: Arguments) -> CommandResult:
+def _checkpoint(client: Client, node: ast.Checkpoint, arguments: Arguments) -> CommandResult:
     if not client.context.principal.has_privileges_of(CHECKPOINT_ROLE_OID):
         detail = 'Only roles with privileges of the "pg_checkpoint" role may execute this command.'
         raise SqlError("42501", "permission denied to execute CHECKPOINT command", detail=detail)
@@ -474,26 +468,26 @@ def _checkpoint(client: Client, node: syntax_commands.Checkpoint, arguments: Arg
     return CommandResult("CHECKPOINT")
 
 
-HANDLERS: dict[type[syntax.Statement], Callable[[Client, Any, Arguments], Steps]] = {
-    syntax_commands.Set: _plain(_set),
-    syntax_commands.SetTransaction: _set_transaction,
-    syntax_commands.SetConstraints: _set_constraints,
-    syntax_commands.Reset: _plain(_reset),
-    syntax_commands.Show: _plain(_show),
-    syntax_commands.Discard: _discard,
-    syntax_commands.Prepare: _plain(_prepare),
-    syntax_commands.Execute: _execute,
-    syntax_commands.Deallocate: _plain(_deallocate),
-    syntax_commands.Transaction: _transaction,
-    syntax_commands.DeclareCursor: _declare,
-    syntax_commands.Fetch: _fetch,
-    syntax_commands.CloseCursor: _plain(_close),
-    syntax_commands.Explain: _explain,
-    syntax_commands.Lock: _lock,
-    syntax_commands.Listen: _plain(_listen),
-    syntax_commands.Notify: _plain(_notify),
-    syntax_commands.Unlisten: _plain(_unlisten),
-    syntax_commands.Checkpoint: _plain(_checkpoint),
-    syntax_commands.Call: _call,
-    syntax_commands.Do: _do,
+HANDLERS: dict[type[ast.Statement], Callable[[Client, Any, Arguments], Steps]] = {
+    ast.Set: _plain(_set),
+    ast.SetTransaction: _set_transaction,
+    ast.SetConstraints: _set_constraints,
+    ast.Reset: _plain(_reset),
+    ast.Show: _plain(_show),
+    ast.Discard: _discard,
+    ast.Prepare: _plain(_prepare),
+    ast.Execute: _execute,
+    ast.Deallocate: _plain(_deallocate),
+    ast.Transaction: _transaction,
+    ast.DeclareCursor: _declare,
+    ast.Fetch: _fetch,
+    ast.CloseCursor: _plain(_close),
+    ast.Explain: _explain,
+    ast.Lock: _lock,
+    ast.Listen: _plain(_listen),
+    ast.Notify: _plain(_notify),
+    ast.Unlisten: _plain(_unlisten),
+    ast.Checkpoint: _plain(_checkpoint),
+    ast.Call: _call,
+    ast.Do: _do,
 }

@@ -19,14 +19,14 @@ from frontend.session.state.retry import is_region_conflict
 from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.functions.text_output import output_text
-from frontend.sql.parser import plpgsql, syntax, syntax_commands
+from frontend.sql.parser import ast, plpgsql
 from frontend.types import oids
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from frontend.session.state.prepared import PreparedStatement
+    from frontend.sql.parser.ast import Statement
     from frontend.sql.parser.statements import Parsed
-    from frontend.sql.parser.syntax import Statement
 
 Steps = Generator[Signal, None, None]
 Command = Callable[["Client", "Statement", str], Generator[Signal, None, Any]]
@@ -39,18 +39,18 @@ _NEVER_CAUGHT = ("0A", "XX")
 statement, so a handler that ignored the error would let a migration succeed without doing its work."""
 
 _REFUSED = (
-    syntax_commands.Transaction,
-    syntax_commands.Copy,
-    syntax_commands.DeclareCursor,
-    syntax_commands.Fetch,
-    syntax_commands.CloseCursor,
-    syntax_commands.Discard,
-    syntax_commands.Vacuum,
+    ast.Transaction,
+    ast.Copy,
+    ast.DeclareCursor,
+    ast.Fetch,
+    ast.CloseCursor,
+    ast.Discard,
+    ast.Vacuum,
 )
-_SEE_VARIABLES = (*PLANNABLE, syntax_commands.CreateTable, syntax_commands.Explain)
+_SEE_VARIABLES = (*PLANNABLE, ast.CreateTable, ast.Explain)
 
 
-def run(client: Client, node: syntax_commands.Do, command: Command) -> Steps:
+def run(client: Client, node: ast.Do, command: Command) -> Steps:
     """Run the body of a DO statement. Under READ COMMITTED, retry it after a cross-region conflict.
 
     Raises:
@@ -78,7 +78,7 @@ class _Execution:
         self._command = command
         self._located: SqlError | None = None  # the error whose CONTEXT already has its location
         self._caught: SqlError | None = None  # the error of the innermost running handler
-        self._variables: dict[str, syntax.Expression] = {"found": _boolean(False)}
+        self._variables: dict[str, ast.Expression] = {"found": _boolean(False)}
 
     def body(self, body: plpgsql.Block) -> Steps:
         """Run the whole body, after registering how a retry restores the settings and prepared statements."""
@@ -136,9 +136,9 @@ class _Execution:
             reference.variable = self._variables[reference.names[0]]
         return node
 
-    def _references(self, node: Statement) -> list[syntax.ColumnReference]:
-        query = node.query if isinstance(node, syntax_commands.CreateTable) else node
-        names = [item for item in walk(query) if isinstance(item, syntax.ColumnReference) and not item.star]
+    def _references(self, node: Statement) -> list[ast.ColumnReference]:
+        query = node.query if isinstance(node, ast.CreateTable) else node
+        names = [item for item in walk(query) if isinstance(item, ast.ColumnReference) and not item.star]
         return [item for item in names if len(item.names) == 1 and item.names[0] in self._variables]
 
     def _statement(self, statement: plpgsql.Statement) -> Steps:
@@ -236,12 +236,12 @@ class _Execution:
         client.context.send(SqlError(sqlstate, message, context=_where(statement), severity=statement.severity))
 
 
-def _boolean(value: bool) -> syntax.Expression:
-    return syntax.Constant(kind="boolean", value="true" if value else "false")
+def _boolean(value: bool) -> ast.Expression:
+    return ast.Constant(kind="boolean", value="true" if value else "false")
 
 
-def _text(value: str) -> syntax.Expression:
-    return syntax.Cast(syntax.Constant(kind="string", value=value), syntax.TypeName(["pg_catalog", "text"]))
+def _text(value: str) -> ast.Expression:
+    return ast.Cast(ast.Constant(kind="string", value=value), ast.TypeName(["pg_catalog", "text"]))
 
 
 def _put_back(prepared: dict[str, PreparedStatement], before: dict[str, PreparedStatement]) -> None:
@@ -268,6 +268,6 @@ def _where(statement: plpgsql.Statement) -> str:
     kind = kinds.get(type(statement).__name__, "statement block")
     if isinstance(statement, plpgsql.Run) and statement.discards:
         kind = "PERFORM"
-    elif isinstance(statement, plpgsql.Run) and isinstance(statement.parsed.statement, syntax_commands.Do):
+    elif isinstance(statement, plpgsql.Run) and isinstance(statement.parsed.statement, ast.Do):
         kind = "DO"
     return f"PL/pgSQL function inline_code_block line {statement.line} at {kind}"

@@ -24,7 +24,7 @@ from frontend.settings.settings import definitions
 from frontend.sql.compiler.plan import compile_plan
 from frontend.sql.explain.formats import FORMATS, Options, render, structured_node
 from frontend.sql.explain.plans import PlanDescriber
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 
@@ -32,25 +32,24 @@ if TYPE_CHECKING:
     from frontend.gateway.plan_cache import Arguments
     from frontend.session.state.client import Client
     from frontend.sql.executor.state import ExecutionState
-    from frontend.sql.parser import syntax_commands
 
 _SETTINGS = ("hash_mem_multiplier", "search_path", "work_mem")
 """Settings that affect planning or execution, shown by the SETTINGS option."""
 
 
-def explain_columns(node: syntax_commands.Explain) -> tuple[logical.Column, ...]:
+def explain_columns(node: ast.Explain) -> tuple[logical.Column, ...]:
     """Return the single result column: json for FORMAT JSON, otherwise text."""
     kind = oids.JSON if Options(node).format == "json" else oids.TEXT
     return (logical.Column(id=1, name="QUERY PLAN", type=kind),)
 
 
 def explain_statement(
-    client: Client, node: syntax_commands.Explain, arguments: Arguments
+    client: Client, node: ast.Explain, arguments: Arguments
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
     """Plan the statement, run it if ANALYZE is given, and return the rows of EXPLAIN."""
     options = Options(node)
     statement = node.statement
-    if isinstance(statement, syntax.AsOfQuery):
+    if isinstance(statement, ast.AsOfQuery):
         yield from as_of.begin(client.context, statement.as_of)
         statement = statement.query
     if not isinstance(statement, PLANNABLE):
@@ -62,7 +61,7 @@ def explain_statement(
 
 
 def _explain(
-    client: Client, statement: syntax.Statement, options: Options, arguments: Arguments
+    client: Client, statement: ast.Statement, options: Options, arguments: Arguments
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
     started = perf_counter()
     if options.generic_plan:

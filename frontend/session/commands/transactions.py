@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError, unsupported
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.state import as_of
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.wire.codec import messages
 from storage.catalog.objects import Table
 
@@ -38,7 +38,7 @@ def warn_outside_block(client: Client, what: str) -> None:
         client.context.send(SqlError("25P01", f"{what} can only be used in transaction blocks", severity="WARNING"))
 
 
-def run_hot(client: Client, node: syntax_commands.Transaction, prefix: bytes = b"") -> bytes | None:
+def run_hot(client: Client, node: ast.Transaction, prefix: bytes = b"") -> bytes | None:
     """Run a common form of BEGIN, COMMIT or ROLLBACK without a task.
 
     Returns:
@@ -72,7 +72,7 @@ def run_hot(client: Client, node: syntax_commands.Transaction, prefix: bytes = b
     return b""
 
 
-def apply_as_of(client: Client, modes: syntax_commands.TransactionModes | None) -> Generator[Signal, None, None]:
+def apply_as_of(client: Client, modes: ast.TransactionModes | None) -> Generator[Signal, None, None]:
     """Apply AS OF in BEGIN or SET TRANSACTION: the whole block is read-only and uses that snapshot.
 
     Raises:
@@ -85,7 +85,7 @@ def apply_as_of(client: Client, modes: syntax_commands.TransactionModes | None) 
     yield from as_of.begin(client.context, modes.as_of)
 
 
-def mode_settings(modes: syntax_commands.TransactionModes | None) -> list[tuple[str, str]]:
+def mode_settings(modes: ast.TransactionModes | None) -> list[tuple[str, str]]:
     """Return a (parameter, value) pair for each transaction mode that a statement specifies."""
     settings: list[tuple[str, str]] = []
     if modes is None:
@@ -99,7 +99,7 @@ def mode_settings(modes: syntax_commands.TransactionModes | None) -> list[tuple[
     return settings
 
 
-def run(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, None, str]:
+def run(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     """Run any transaction control statement and return its command tag."""
     kind = node.kind
     if kind in ("begin", "start"):
@@ -124,7 +124,7 @@ def run(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, 
     return "ROLLBACK"
 
 
-def _begin(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, None, str]:
+def _begin(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     tag = "BEGIN" if node.kind == "begin" else "START TRANSACTION"
     if client.block.in_block:
         client.context.send(SqlError("25001", "there is already a transaction in progress", severity="WARNING"))
@@ -139,7 +139,7 @@ def _begin(client: Client, node: syntax_commands.Transaction) -> Generator[Signa
     return tag
 
 
-def _commit(client: Client, node: syntax_commands.Transaction) -> Generator[Signal, None, str]:
+def _commit(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     modes = _chained_modes(client) if node.chain else None
     if node.chain and not client.block.in_block:
         raise SqlError("25P01", "COMMIT AND CHAIN can only be used in transaction blocks")
@@ -160,7 +160,7 @@ def _commit(client: Client, node: syntax_commands.Transaction) -> Generator[Sign
     return tag
 
 
-def _rollback(client: Client, node: syntax_commands.Transaction) -> str:
+def _rollback(client: Client, node: ast.Transaction) -> str:
     modes = _chained_modes(client) if node.chain else None
     if not client.block.in_block:
         if node.chain:
@@ -174,23 +174,23 @@ def _rollback(client: Client, node: syntax_commands.Transaction) -> str:
     return "ROLLBACK"
 
 
-def _chained_modes(client: Client) -> syntax_commands.TransactionModes:
+def _chained_modes(client: Client) -> ast.TransactionModes:
     settings = client.settings
-    return syntax_commands.TransactionModes(
+    return ast.TransactionModes(
         isolation=settings.get("transaction_isolation"),
         read_only=settings.get("transaction_read_only") == "on",
         deferrable=settings.get("transaction_deferrable") == "on",
     )
 
 
-def _require_block(client: Client, node: syntax_commands.Transaction) -> None:
+def _require_block(client: Client, node: ast.Transaction) -> None:
     if client.block.in_block:
         return
     what = {"savepoint": "SAVEPOINT", "release": "RELEASE SAVEPOINT", "rollback to": "ROLLBACK TO SAVEPOINT"}[node.kind]
     raise SqlError("25P01", f"{what} can only be used in transaction blocks")
 
 
-def set_constraints(client: Client, node: syntax_commands.SetConstraints) -> Generator[Signal, None, None]:
+def set_constraints(client: Client, node: ast.SetConstraints) -> Generator[Signal, None, None]:
     """Run SET CONSTRAINTS for the rest of the transaction. IMMEDIATE also runs the pending checks."""
     warn_outside_block(client, "SET CONSTRAINTS")
     said: dict[int | None, bool] = {None: node.deferred}
@@ -202,7 +202,7 @@ def set_constraints(client: Client, node: syntax_commands.SetConstraints) -> Gen
             yield TICK
 
 
-def _constraint_oids(client: Client, name: syntax.RelationName, deferred: bool) -> list[int]:
+def _constraint_oids(client: Client, name: ast.RelationName, deferred: bool) -> list[int]:
     """Return the OIDs of all constraints with this name in the first searched schema that has any."""
     catalog = client.block.catalog
     for place in (name.schema,) if name.schema is not None else client.context.search_path:

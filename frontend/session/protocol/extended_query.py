@@ -17,8 +17,8 @@ from frontend.session.state.portals import BATCH_ROWS, Portal
 from frontend.session.state.prepared import LONG, PreparedStatement, in_failed_transaction
 from frontend.session.state.replies import command_complete
 from frontend.sql.executor.spilling import SpilledRows
-from frontend.sql.parser import syntax, syntax_commands
-from frontend.sql.parser.syntax_commands import is_transaction_exit
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import is_transaction_exit
 from frontend.wire.codec import messages
 
 
@@ -112,10 +112,10 @@ def _run_whole(client: Client, portal: Portal, scope: int) -> Generator[Signal, 
 
 
 def _run_command(
-    client: Client, portal: Portal, node: syntax.Statement, prepared: PreparedStatement
+    client: Client, portal: Portal, node: ast.Statement, prepared: PreparedStatement
 ) -> Generator[Signal, None, bool]:
     """Run a utility statement. Return True if it left rows in the portal, False if its reply is complete."""
-    if isinstance(node, syntax_commands.Copy):
+    if isinstance(node, ast.Copy):
         tag = yield from copy.run(client, node)
         portal.finished = True
         _send_or_hold(client, tag)
@@ -135,7 +135,7 @@ def _run_command(
     return False
 
 
-def _repeat_command(client: Client, node: syntax.Statement, sql: str, arguments: Arguments) -> Work:
+def _repeat_command(client: Client, node: ast.Statement, sql: str, arguments: Arguments) -> Work:
     result = yield from dispatch.run(client, node, sql, arguments)
     return messages.command_complete(result.tag)
 

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.gateway.plan_cache import PlannedStatement
 from frontend.session.state.prepared import PreparedStatement, expand_formats
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.types.integers import SURE_BYTES, SURE_DIGITS
 from frontend.wire.codec import messages
 from storage.optimizations import ENABLED
@@ -83,7 +83,7 @@ class PreparedBatch:
     def __init__(self, prepared: PreparedStatement, head_bytes: int) -> None:
         self.prepared = prepared
         self.head_bytes = head_bytes
-        self.node: syntax_commands.Transaction | None = None
+        self.node: ast.Transaction | None = None
         self.settings_version = -1
         self.described = messages.BIND_COMPLETE + messages.NO_DATA
         self.encode: RowEncoder | None = None
@@ -140,7 +140,7 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
         return None
     bind = messages.parse_bind(body)
     prepared = client.statements.by_name.get(bind.statement)
-    if prepared is None or isinstance(prepared.node, syntax.AsOfQuery):
+    if prepared is None or isinstance(prepared.node, ast.AsOfQuery):
         return None
     batch = PreparedBatch(prepared, len(head))
     if client.timer is not None:
@@ -148,11 +148,7 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
     planned = prepared.planned
     node = prepared.node
     if planned is None:
-        if (
-            not isinstance(node, syntax_commands.Transaction)
-            or bind.parameters
-            or bind.result_formats not in ((), (0,))
-        ):
+        if not isinstance(node, ast.Transaction) or bind.parameters or bind.result_formats not in ((), (0,)):
             return None
         batch.node = node
     else:

@@ -56,9 +56,9 @@ from frontend.session.state.replies import command_complete
 from frontend.session.state.runner import MustWait, TimeSliceExceeded
 from frontend.session.system.information import SessionInformation
 from frontend.settings.settings import IDENTITY, OF_CONNECTION, TRACK_STATEMENTS, definitions
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import is_transaction_exit
 from frontend.sql.parser.fingerprint import fingerprint
-from frontend.sql.parser.syntax_commands import is_transaction_exit
 from frontend.transaction.locks import LockConflict
 from frontend.wire.codec import messages
 
@@ -331,7 +331,7 @@ class Session(Client):
                         self._continue_as_task((planned, planned.text_formats, True, b"", None), end, commits=True)
                     return
         nodes = gateway.parsed.get(sql)
-        if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, syntax_commands.Transaction):
+        if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, ast.Transaction):
             reply = transactions.run_hot(self, nodes[0].statement)
             if reply is not None:
                 if reply:
@@ -419,7 +419,7 @@ class Session(Client):
             self.tasks.start(self._in_slices(partial(self._describe, statement), statement))
 
     def _describe(self, statement: PreparedStatement) -> None:
-        if isinstance(statement.node, syntax.AsOfQuery):
+        if isinstance(statement.node, ast.AsOfQuery):
             planned = self.statements.plan(statement)
             assert planned is not None
             statement.described_columns = [(column.type, column.name) for column in planned.columns]
@@ -460,7 +460,7 @@ class Session(Client):
             raise SqlError("42P03", f'cursor "{portal}" already exists')
         if self.block.must_plan_again and isinstance(prepared.node, PLANNABLE):
             self.block.advance_snapshot()
-        if isinstance(prepared.node, syntax.AsOfQuery):
+        if isinstance(prepared.node, ast.AsOfQuery):
             self.context.begin_statement(self.block.in_block or self.block.transaction is not None)
             self.tasks.start(
                 self._bind_as_of(prepared, prepared.node, portal, parameter_formats, parameters, result_formats)
@@ -478,7 +478,7 @@ class Session(Client):
     def _bind_as_of(
         self,
         prepared: PreparedStatement,
-        node: syntax.AsOfQuery,
+        node: ast.AsOfQuery,
         portal: str,
         formats: Sequence[int],
         raw: list[bytes | None],
@@ -564,7 +564,7 @@ class Session(Client):
             return
         node = prepared.node if prepared is not None else None
         self.current_sql = prepared.sql if prepared is not None else found.sql
-        if isinstance(node, syntax_commands.Transaction):
+        if isinstance(node, ast.Transaction):
             reply = transactions.run_hot(self, node)
             if reply is not None:
                 if reply:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.gateway.plan_cache import PLANNABLE
 from frontend.offload.offloadable import TEXT_HERE_MAX
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
@@ -20,18 +20,18 @@ if TYPE_CHECKING:
 
 _QUERY, _PARSE, _DESCRIBE, _BIND = b"QPDB"
 _WITHOUT_SNAPSHOT = (
-    syntax_commands.Transaction,
-    syntax_commands.Set,
-    syntax_commands.SetTransaction,
-    syntax_commands.SetConstraints,
-    syntax_commands.Reset,
-    syntax_commands.Show,
-    syntax_commands.Discard,
-    syntax_commands.Deallocate,
-    syntax_commands.CloseCursor,
-    syntax_commands.Notify,
-    syntax_commands.Unlisten,
-    syntax_commands.EmptyStatement,
+    ast.Transaction,
+    ast.Set,
+    ast.SetTransaction,
+    ast.SetConstraints,
+    ast.Reset,
+    ast.Show,
+    ast.Discard,
+    ast.Deallocate,
+    ast.CloseCursor,
+    ast.Notify,
+    ast.Unlisten,
+    ast.EmptyStatement,
 )
 """Statements that read no data written by other transactions."""
 
@@ -41,13 +41,13 @@ def snapshot_shown(block: TransactionBlock) -> str:
     return str(block.transaction.snapshot) if block.transaction is not None else ""
 
 
-def _unwrapped(node: syntax.Statement) -> syntax.Statement:
+def _unwrapped(node: ast.Statement) -> ast.Statement:
     """Return the query inside EXPLAIN, COPY, PREPARE or DECLARE CURSOR, or else the statement itself."""
     while True:
-        inner: syntax.Statement | None = None
-        if isinstance(node, syntax_commands.Explain | syntax_commands.Prepare):
+        inner: ast.Statement | None = None
+        if isinstance(node, ast.Explain | ast.Prepare):
             inner = node.statement
-        elif isinstance(node, syntax_commands.Copy | syntax_commands.DeclareCursor):
+        elif isinstance(node, ast.Copy | ast.DeclareCursor):
             inner = node.query
         if inner is None:
             return node
@@ -83,8 +83,8 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
     return node is not None and _reads_now(client, node)
 
 
-def _reads_now(client: Client, node: syntax.Statement) -> bool:
+def _reads_now(client: Client, node: ast.Statement) -> bool:
     """Check whether a statement reads current data, unlike session-only commands and AS OF queries."""
-    if isinstance(node, syntax_commands.Execute) and (prepared := client.statements.by_name.get(node.name)) is not None:
+    if isinstance(node, ast.Execute) and (prepared := client.statements.by_name.get(node.name)) is not None:
         node = prepared.node or node
-    return not isinstance(_unwrapped(node), (*_WITHOUT_SNAPSHOT, syntax.AsOfQuery))
+    return not isinstance(_unwrapped(node), (*_WITHOUT_SNAPSHOT, ast.AsOfQuery))

@@ -20,7 +20,7 @@ from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import in_failed_transaction
 from frontend.session.state.walsender import Sender
 from frontend.sql.executor.values import waiting
-from frontend.sql.parser import syntax_commands
+from frontend.sql.parser import ast
 from frontend.stream import replication_commands
 from frontend.stream.cursors import format_lsn
 from frontend.stream.output_options import PLUGIN, output_of
@@ -84,7 +84,7 @@ class ReplicationSession(Session):
         self.tasks.start(waiting(self._run(sql)))
 
     def _only_shows(self, sql: str) -> bool:
-        return all(isinstance(each.statement, syntax_commands.Show) for each in self.gateway.parse(sql))
+        return all(isinstance(each.statement, ast.Show) for each in self.gateway.parse(sql))
 
     def _run(self, sql: str) -> Steps[None]:
         if self.block.status == "E":

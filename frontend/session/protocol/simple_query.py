@@ -20,9 +20,9 @@ from frontend.session.state import as_of
 from frontend.session.state.portals import BATCH_ROWS
 from frontend.session.state.prepared import in_failed_transaction
 from frontend.sql.executor.spilling import SpilledRows
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import is_transaction_exit
 from frontend.sql.parser.statements import Parsed
-from frontend.sql.parser.syntax_commands import is_transaction_exit
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ def _read_large(client: Client, sql: str) -> Generator[Signal, None, bytes | lis
 def _read_again(client: Client, pieces: list[tuple[str, int, bool]]) -> Iterator[Parsed]:
     """Yield the statements of a large message. Large ones get a placeholder and are parsed in a worker."""
     for source, position, is_large in pieces:
-        statement = syntax.Select() if is_large else client.gateway.parse(source)[0].statement
+        statement = ast.Select() if is_large else client.gateway.parse(source)[0].statement
         yield Parsed(statement, source, position)
 
 
@@ -103,7 +103,7 @@ def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | 
         begin_statement(client)
         block.implicit_several = several and not block.in_block
         run = partial(_run_statement, client, statement, None if several else whole)
-        is_alone = not (several or block.in_block or isinstance(statement.statement, syntax_commands.Transaction))
+        is_alone = not (several or block.in_block or isinstance(statement.statement, ast.Transaction))
         try:
             reply = yield from client.runner.until_committed(run) if is_alone else run()
         except SqlError as error:
@@ -125,7 +125,7 @@ def _run_statement(client: Client, parsed: Parsed, whole: str | None) -> Generat
     plans.
     """
     node, text = parsed.statement, parsed.source
-    if isinstance(node, syntax.AsOfQuery):
+    if isinstance(node, ast.AsOfQuery):
         yield from as_of.begin(client.context, node.as_of)
         parsed, whole = Parsed(node.query, node.source, parsed.position), None
         node = node.query
@@ -133,7 +133,7 @@ def _run_statement(client: Client, parsed: Parsed, whole: str | None) -> Generat
         where: Placement = "worker" if len(text) > TEXT_HERE_MAX else "anywhere"
         reply: bytes = yield from client.runner.execute(partial(_plan_and_stream, client, parsed, whole), where)
         return reply
-    if isinstance(node, syntax_commands.Copy):
+    if isinstance(node, ast.Copy):
         return (yield from copy.run(client, node))
     result = yield from dispatch.run(client, node, text)
     if result.columns is not None:

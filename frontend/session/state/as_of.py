@@ -34,7 +34,7 @@ from frontend.errors import SqlError
 from frontend.session.state.clock import POSTGRES_EPOCH_US, postgres_now
 from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.functions.datetime_arithmetic import timestamptz_plus_interval
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan.walk import SUBQUERIES, walk
 from frontend.transaction.transaction import Transaction
 from frontend.types import oids
@@ -61,7 +61,7 @@ _STRINGS = (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN)
 
 def begin(
     context: SessionContext,
-    clause: syntax.AsOf,
+    clause: ast.AsOf,
     parameters: Mapping[int, Any] | None = None,
     types: Mapping[int, int] | None = None,
 ) -> Generator[Signal, None, None]:
@@ -96,7 +96,7 @@ def begin_at_position(context: SessionContext, position: int) -> Generator[Signa
     Any client can make up a snapshot name, so this counts as a historical read, unless the transaction that exported
     the snapshot is still open on this node and in this database.
     """
-    clause = syntax.AsOf(kind="position", argument=syntax.Constant(kind="integer", value=str(position)))
+    clause = ast.AsOf(kind="position", argument=ast.Constant(kind="integer", value=str(position)))
     wanted = context.catalog.database_oid, position
     if any(wanted in session.block.exported for session in context.gateway.sessions):
         enter(context, _snapshot(context, clause, position), is_historical=False)
@@ -130,7 +130,7 @@ def enter(context: SessionContext, snapshot: int, *, is_historical: bool = True)
 
 
 @contextmanager
-def planning_at(context: SessionContext, clause: syntax.AsOf) -> Iterator[None]:
+def planning_at(context: SessionContext, clause: ast.AsOf) -> Iterator[None]:
     """Resolve names temporarily at the snapshot of an AS OF clause, for Parse and Describe.
 
     The current catalog is used instead if the target is not known yet (`is_unresolved`). No transaction is left open by
@@ -149,7 +149,7 @@ def planning_at(context: SessionContext, clause: syntax.AsOf) -> Iterator[None]:
         context.block.transaction, context.block.is_historical = None, False
 
 
-def is_unresolved(context: SessionContext, clause: syntax.AsOf) -> bool:
+def is_unresolved(context: SessionContext, clause: ast.AsOf) -> bool:
     """Check whether the target of an AS OF clause can only be resolved at Bind or Execute.
 
     This is the case if the clause has parameters, or names a position that this node may still receive.
@@ -175,7 +175,7 @@ def _wait_for_position(context: SessionContext, position: int) -> Generator[Sign
             yield Sleep(_WAIT_SECONDS)
 
 
-def _require_position(context: SessionContext, clause: syntax.AsOf, position: int) -> None:
+def _require_position(context: SessionContext, clause: ast.AsOf, position: int) -> None:
     newest = context.gateway.view.frontier.position
     if position > newest:
         raise SqlError(
@@ -202,7 +202,7 @@ def _closed(context: SessionContext, wanted_us: int) -> bool:
     return closed_us is None or wanted_us <= closed_us
 
 
-def _snapshot(context: SessionContext, clause: syntax.AsOf, wanted: int) -> int:
+def _snapshot(context: SessionContext, clause: ast.AsOf, wanted: int) -> int:
     """Return the snapshot for a target timestamp or position. Raise 72000 if it is no longer retained."""
     view = context.gateway.view
     if clause.kind == "position":
@@ -234,7 +234,7 @@ def _snapshot(context: SessionContext, clause: syntax.AsOf, wanted: int) -> int:
 
 
 def resolve_target(
-    context: SessionContext, clause: syntax.AsOf, parameters: Mapping[int, Any], types: Mapping[int, int]
+    context: SessionContext, clause: ast.AsOf, parameters: Mapping[int, Any], types: Mapping[int, int]
 ) -> int:
     """Evaluate an AS OF clause to a timestamp or a journal position.
 
@@ -271,14 +271,14 @@ def resolve_target(
 _NAMES = {"time": "SYSTEM TIME", "position": "POSITION"}
 
 
-def _wrong_type(clause: syntax.AsOf) -> SqlError:
+def _wrong_type(clause: ast.AsOf) -> SqlError:
     wanted = "an event's position (bigint)" if clause.kind == "position" else "a time, an interval or a whole number"
     return SqlError(
         "42804", f"argument of AS OF {_NAMES[clause.kind]} must be {wanted}", position=clause.position or None
     )
 
 
-def _time(context: Context, clause: syntax.AsOf, value: Any, type_oid: int) -> int:
+def _time(context: Context, clause: ast.AsOf, value: Any, type_oid: int) -> int:
     """Convert an AS OF SYSTEM TIME value to microseconds since the Unix epoch."""
     if type_oid in _INTEGERS:
         return int(value)
@@ -291,7 +291,7 @@ def _time(context: Context, clause: syntax.AsOf, value: Any, type_oid: int) -> i
     return int(value) + POSTGRES_EPOCH_US
 
 
-def _time_of_text(context: Context, clause: syntax.AsOf, text: str) -> int:
+def _time_of_text(context: Context, clause: ast.AsOf, text: str) -> int:
     try:
         return parse_timestamptz(text, context)
     except SqlError as error:
@@ -305,12 +305,12 @@ def _time_of_text(context: Context, clause: syntax.AsOf, text: str) -> int:
     return timestamptz_plus_interval(context, context.statement_timestamp, span)
 
 
-def parameter_numbers(clause: syntax.AsOf) -> list[int]:
+def parameter_numbers(clause: ast.AsOf) -> list[int]:
     """Return the numbers of the parameters used in the clause, in ascending order."""
-    return sorted({node.number for node in syntax.nodes(clause) if isinstance(node, syntax.Parameter)})
+    return sorted({node.number for node in ast.nodes(clause) if isinstance(node, ast.Parameter)})
 
 
-def parameter_types(context: SessionContext, clause: syntax.AsOf, declared: Sequence[int]) -> dict[int, int]:
+def parameter_types(context: SessionContext, clause: ast.AsOf, declared: Sequence[int]) -> dict[int, int]:
     """Return the type OID of each parameter in the clause, by parameter number.
 
     Undeclared types are inferred from context. A parameter that is the whole argument defaults to timestamptz, or to
@@ -320,7 +320,7 @@ def parameter_types(context: SessionContext, clause: syntax.AsOf, declared: Sequ
         declared: Type OIDs of $1, $2, …, with 0 for unspecified. Trailing entries may be missing.
     """
     numbers = parameter_numbers(clause)
-    if isinstance(clause.argument, syntax.Parameter):
+    if isinstance(clause.argument, ast.Parameter):
         number = numbers[0]
         known = declared[number - 1] if number <= len(declared) else 0
         return {number: known or _PARAMETER_TYPES[clause.kind]}
@@ -330,34 +330,34 @@ def parameter_types(context: SessionContext, clause: syntax.AsOf, declared: Sequ
     return dict(zip(numbers, context.gateway.plan_node(context, query, types).parameters, strict=True))
 
 
-def _query(clause: syntax.AsOf, numbers: Sequence[int], types: Mapping[int, int]) -> tuple[syntax.Select, list[int]]:
+def _query(clause: ast.AsOf, numbers: Sequence[int], types: Mapping[int, int]) -> tuple[ast.Select, list[int]]:
     """Build `SELECT argument` with parameters renumbered from 1; return it and their types (0: unknown)."""
     argument = copy.deepcopy(clause.argument)
-    query = syntax.Select(targets=[syntax.Target(argument)])
-    for node in syntax.nodes(query):
-        if isinstance(node, syntax.Parameter):
+    query = ast.Select(targets=[ast.Target(argument)])
+    for node in ast.nodes(query):
+        if isinstance(node, ast.Parameter):
             node.number = numbers.index(node.number) + 1
     return query, [types.get(number, 0) for number in numbers]
 
 
 def _argument(
-    context: SessionContext, clause: syntax.AsOf, parameters: Mapping[int, Any], types: Mapping[int, int]
+    context: SessionContext, clause: ast.AsOf, parameters: Mapping[int, Any], types: Mapping[int, int]
 ) -> tuple[Any, int]:
     """Evaluate the clause's argument, and return its value and type OID."""
     argument = clause.argument
-    if isinstance(argument, syntax.Constant) and argument.kind == "string":
+    if isinstance(argument, ast.Constant) and argument.kind == "string":
         return argument.value, oids.UNKNOWN
     numbers = parameter_numbers(clause)
     for number in numbers:
         if number not in parameters:
             raise SqlError("42P02", f"there is no parameter ${number}", position=clause.argument.position or None)
-    if isinstance(argument, syntax.Parameter) and types[numbers[0]] not in _CONVERTED:
+    if isinstance(argument, ast.Parameter) and types[numbers[0]] not in _CONVERTED:
         return parameters[numbers[0]], types[numbers[0]]
     query, declared = _query(clause, numbers, types)
     planned = context.gateway.plan_node(context, query, declared)
     if planned.columns[0].type in _CONVERTED:
         target = query.targets[0]
-        target.expression = syntax.Cast(target.expression, syntax.TypeName(["pg_catalog", "timestamptz"]))
+        target.expression = ast.Cast(target.expression, ast.TypeName(["pg_catalog", "timestamptz"]))
         planned = context.gateway.plan_node(context, query, declared)
     for node in walk(planned.bound.plan):
         if isinstance(node, SUBQUERIES):

@@ -15,7 +15,7 @@ from frontend.gateway.node_state import PARSED_TEXT_MAX
 from frontend.gateway.plan_cache import PLANNABLE, PlannedStatement
 from frontend.session.state import as_of
 from frontend.session.state.clock import postgres_now
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.types.encodings import binary_recoder, recoder_for
 from frontend.types.registry import binary_decoder, text_decoder
 from frontend.wire.codec import messages
@@ -33,10 +33,10 @@ PREPARED_MAX = 10_000
 _REVALIDATION: Final = "RevalidateCachedQuery"
 """Routine name in an error that makes drivers (JDBC, asyncpg, postgres.js, Rails) prepare the statement again."""
 
-_ROWS: Final = syntax.Select()
+_ROWS: Final = ast.Select()
 """Placeholder syntax tree of a statement with a long VALUES list (`frontend.gateway.bulk_values`)."""
 
-LONG: Final = syntax.Select()
+LONG: Final = ast.Select()
 """Placeholder syntax tree of a query or DML statement too long to keep
 (`frontend.session.commands.large_statements`).
 """
@@ -65,7 +65,7 @@ class PreparedStatement:
         self,
         name: str,
         sql: str,
-        node: syntax.Statement | None,
+        node: ast.Statement | None,
         declared: Sequence[int],
         prepared_us: int,
         from_sql: bool,
@@ -135,7 +135,7 @@ class Statements:
             if oid and not self._gateway.is_type(self._context, oid):
                 raise SqlError("XX000", f"cache lookup failed for type {oid}")
         statement = PreparedStatement(name, sql, node, parameter_types, 0 if not name else postgres_now(), False)
-        if node is not None and self._block.status == "E" and not syntax_commands.is_transaction_exit(node):
+        if node is not None and self._block.status == "E" and not ast.is_transaction_exit(node):
             raise in_failed_transaction()
         self.plan_first(statement)
         self.by_name[name] = statement
@@ -174,7 +174,7 @@ class Statements:
             undefined = error.sqlstate[:2] in ("42", "3F")
             if (
                 not undefined
-                or not isinstance(node, syntax.AsOfQuery)
+                or not isinstance(node, ast.AsOfQuery)
                 or not as_of.is_unresolved(self._context, node.as_of)
             ):
                 raise
@@ -202,7 +202,7 @@ class Statements:
         node = statement.node
         if node is LONG:
             node = self._gateway.parse(statement.sql)[0].statement
-        if isinstance(node, syntax.AsOfQuery):
+        if isinstance(node, ast.AsOfQuery):
             return self._plan_as_of(statement, node)
         if isinstance(node, PLANNABLE):
             before = statement.planned
@@ -220,19 +220,19 @@ class Statements:
     def _command_parameters(self, statement: PreparedStatement) -> tuple[int, ...]:
         """Return a utility statement's parameter types, inferring unspecified ones from its embedded query."""
         node = statement.node
-        query: syntax.Statement | None = None
-        if isinstance(node, syntax_commands.Explain):
+        query: ast.Statement | None = None
+        if isinstance(node, ast.Explain):
             query = node.statement
-        elif isinstance(node, syntax_commands.DeclareCursor | syntax_commands.CreateTable):
+        elif isinstance(node, ast.DeclareCursor | ast.CreateTable):
             query = node.query
-        if isinstance(query, syntax.AsOfQuery):
+        if isinstance(query, ast.AsOfQuery):
             with as_of.planning_at(self._context, query.as_of):
                 return self._gateway.plan_node(self._context, query.query, statement.declared).parameters
         if isinstance(query, PLANNABLE):
             return self._gateway.plan_node(self._context, query, statement.declared).parameters
         return statement.declared
 
-    def _plan_as_of(self, statement: PreparedStatement, node: syntax.AsOfQuery) -> PlannedStatement:
+    def _plan_as_of(self, statement: PreparedStatement, node: ast.AsOfQuery) -> PlannedStatement:
         """Plan an AS OF query with the transaction's schema, or via `as_of.planning_at` if none has started.
 
         The result columns may differ between executions, but must match any that Describe has reported.
