@@ -184,7 +184,7 @@ class WorkerSide:
             transaction_ids.draw_from(self._more_ids)
         transaction = session.block.transaction
         if transaction is not None and transaction.lock_manager is not None:
-            transaction.lock_manager.ask_node = partial(self.ask, "claim")
+            transaction.lock_manager.ask_node = partial(self.ask, "row_lock")
         self._sequences = SequenceProxy(self)
         session.context.sequences = cast("SessionSequences", self._sequences)
         session.connection.redirect(WorkerTransport(node))

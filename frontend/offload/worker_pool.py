@@ -521,14 +521,14 @@ class Worker:
         assert ids is not None
         return ids.block(count)
 
-    def _do_claim(self, key: LockKey, strength: int) -> bool:
+    def _do_row_lock(self, key: LockKey, strength: int) -> bool:
         """Try to acquire a row lock for a NOWAIT or SKIP LOCKED statement in the worker."""
         transaction = self._session.block.transaction
         assert transaction is not None
         assert transaction.lock_manager is not None
         return transaction.lock_manager.take(key, transaction, strength)
 
-    def _do_told(self) -> None:
+    def _do_results_sent(self) -> None:
         """Record that the client is about to receive rows, so the statement can no longer be retried."""
         transaction = self._session.block.transaction
         assert transaction is not None

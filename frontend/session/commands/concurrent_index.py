@@ -113,21 +113,21 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
     oid = relation.table if isinstance(relation, Index) else relation.oid
     if not isinstance(client.context.catalog.objects.get(oid), Table):
         return  # the DDL statement reports the error
-    claims, transaction, lock_wait = client.gateway.row_locks, client.block.current(), client.lock_wait
+    row_locks, transaction, lock_wait = client.gateway.row_locks, client.block.current(), client.lock_wait
     pause = QUEUED_SECONDS
-    if not claims.blockers(oid, transaction, UPDATE):
+    if not row_locks.blockers(oid, transaction, UPDATE):
         return
     lock_wait.begin("relation")
     is_granted = False
     try:
         while not is_granted:
-            waiter = claims.wait(LockConflict(oid, UPDATE), transaction, _nothing)
+            waiter = row_locks.wait(LockConflict(oid, UPDATE), transaction, _nothing)
             try:
                 yield Sleep(min(lock_wait.pause(), QUEUED_SECONDS))
             finally:
                 is_granted = waiter.is_granted
                 if not is_granted:
-                    claims.cancel_wait(waiter)
+                    row_locks.cancel_wait(waiter)
             if not is_granted:
                 yield Sleep(min(lock_wait.pause(), pause))
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)

@@ -417,8 +417,8 @@ def _require_lock(client: Client, mode: str, relation: Relation, role: int | Non
     A privilege that permits a stronger mode also permits the weaker ones. If `role` is None, the current role is
     checked.
     """
-    asking = client.context.principal
-    principal = asking if role is None else Principal(asking.catalog, role)
+    current = client.context.principal
+    principal = current if role is None else Principal(current.catalog, role)
     privilege_codes = "wdD"
     if mode == "access share":
         privilege_codes += "r"

@@ -83,7 +83,7 @@ class _Held:
                 return
             self._transaction.results_sent = True
             if self._client.replies.worker_side is not None:
-                self._client.replies.worker_side.ask("told")
+                self._client.replies.worker_side.ask("results_sent")
             connection = self._client.connection
             for piece in self.chunks:
                 connection.send(piece)

@@ -193,12 +193,12 @@ def _require_block(client: Client, node: syntax_commands.Transaction) -> None:
 def set_constraints(client: Client, node: syntax_commands.SetConstraints) -> Generator[Signal, None, None]:
     """Run SET CONSTRAINTS for the rest of the transaction. IMMEDIATE also runs the pending checks."""
     warn_outside_block(client, "SET CONSTRAINTS")
-    said: dict[int | None, bool] = {None: node.deferred}
+    modes: dict[int | None, bool] = {None: node.deferred}
     if node.constraints:
         named = [oid for name in node.constraints for oid in _constraint_oids(client, name, node.deferred)]
-        said = dict.fromkeys(named, node.deferred)
+        modes = dict.fromkeys(named, node.deferred)
     if client.block.has_several:
-        for _ in client.block.defer_constraints(said):
+        for _ in client.block.defer_constraints(modes):
             yield TICK
 
 

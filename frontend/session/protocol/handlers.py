@@ -85,8 +85,8 @@ class Session(Client):
 
     timer: StatementTimer | None
 
-    def __init__(self, connection: Connection, gateway: Gateway, who: LoggedIn) -> None:
-        super().__init__(connection, gateway, who)
+    def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
+        super().__init__(connection, gateway, login)
         self.reads = gateway.reads
         self._batches: BoundedCache[bytes, PreparedBatch] = BoundedCache(BATCHES_MAX)
         self._prepared = self.statements.by_name

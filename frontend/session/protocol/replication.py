@@ -53,13 +53,13 @@ def require_replication(role: Role, catalog_role_is_superuser: bool) -> None:
 class ReplicationSession(Session):
     """A session that also accepts replication commands. See `frontend.wire.session_contract.Session`."""
 
-    def __init__(self, connection: Connection, gateway: Gateway, who: LoggedIn) -> None:
-        record = gateway.view.catalogs.first.objects[who.role]
+    def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
+        record = gateway.view.catalogs.first.objects[login.role]
         assert isinstance(record, Role)  # the role has just logged in
-        require_replication(record, is_superuser(gateway.view.catalogs.first, who.role))
+        require_replication(record, is_superuser(gateway.view.catalogs.first, login.role))
         if gateway.stream is None:
             raise SqlError("0A000", "change streaming is not available on this node", severity="FATAL")
-        super().__init__(connection, gateway, who)
+        super().__init__(connection, gateway, login)
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         """Check whether a read barrier is needed. Replication commands need one to read slots and positions."""

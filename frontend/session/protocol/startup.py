@@ -25,7 +25,7 @@ def open_session(gateway: Gateway, connection: Connection) -> session_contract.S
     """
     startup = connection.startup
     try:
-        who = identity.require_login(gateway.view.catalogs, startup, [client.login for client in clients_of(gateway)])
+        login = identity.require_login(gateway.view.catalogs, startup, [client.login for client in clients_of(gateway)])
     except SqlError as error:
         note_login(startup, error)
         raise
@@ -33,4 +33,4 @@ def open_session(gateway: Gateway, connection: Connection) -> session_contract.S
         raise SqlError("57P03", "the database system is shutting down", severity="FATAL")
     opened = ReplicationSession if startup.replication else Session
     note_login(startup)
-    return opened(connection, gateway, who)
+    return opened(connection, gateway, login)

@@ -35,14 +35,14 @@ class StatementTimer:
         seconds_min: Statements that take at least this long are logged.
     """
 
-    __slots__ = ("_began", "_client", "_statistics", "_uncounted", "_who", "seconds_min")
+    __slots__ = ("_began", "_client", "_statistics", "_uncounted", "_login", "seconds_min")
 
     def __init__(self, client: Client, milliseconds_min: int, *, is_counted: bool) -> None:
         self._client = client
         self.seconds_min = milliseconds_min / 1000 if milliseconds_min >= 0 else math.inf
         self._statistics = client.gateway.statement_statistics if is_counted else None
         self._uncounted: list[float] = []  # dummy list of durations, used if only logging is enabled
-        self._who = client.login
+        self._login = client.login
         self._began = 0.0  # start of the current statement; 0 if there is none
 
     # ── individual messages ───────────────────────────────────────────────────────────────────────────────────────────
@@ -67,7 +67,7 @@ class StatementTimer:
 
     def runs_of(self, sql: str) -> list[float]:
         """Return the list to which the fast path appends durations in seconds, up to `LATEST_MAX` entries."""
-        return self._uncounted if self._statistics is None else self._statistics.times(*self._who, sql).latest
+        return self._uncounted if self._statistics is None else self._statistics.times(*self._login, sql).latest
 
     def record_batch(self, batch: PreparedBatch, reply: bytes, began: float) -> None:
         """Record the duration of a fast path execution. An empty `reply` means that it is still running."""
@@ -97,7 +97,7 @@ class StatementTimer:
 
     def _note(self, seconds: float) -> None:
         if self._statistics is not None:
-            self._statistics.add(*self._who, self._client.current_sql, seconds)
+            self._statistics.add(*self._login, self._client.current_sql, seconds)
         if seconds >= self.seconds_min:
             self._log(seconds)
 

@@ -53,16 +53,16 @@ class Client:
         started_us, state_changed_us: Microseconds since 2000-01-01 UTC.
     """
 
-    def __init__(self, connection: Connection, gateway: Gateway, who: LoggedIn) -> None:
+    def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
         self.connection = connection
         self.gateway = gateway
         self.view = gateway.view
         self.workers = gateway.workers
         self.settings = Settings()
         self.tasks = TaskRunner(connection)
-        self.block = TransactionBlock(gateway, self.settings, who.database)
+        self.block = TransactionBlock(gateway, self.settings, login.database)
         self.context = SessionContext(
-            connection, gateway, self.settings, self.block, gateway.sequences.session(self.tasks), who.role
+            connection, gateway, self.settings, self.block, gateway.sequences.session(self.tasks), login.role
         )
         files = TemporaryFiles(gateway.temporary_directory, self.block.counts)
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
@@ -77,7 +77,7 @@ class Client:
         self.block.ended = self._transaction_ended
         self.block.oldest_cursor = lambda: self.portals.oldest_snapshot
         self.block.has_unstarted_plan = self.portals.has_unstarted_plan
-        self.inbox = SessionInbox(gateway.notifications, who.database, connection, self.block)
+        self.inbox = SessionInbox(gateway.notifications, login.database, connection, self.block)
         self.slots = SessionSlots(gateway, connection, self.context, self.tasks)
         self.locks = SessionLocks(gateway, self.slots, self.lock_wait, self.block, self.tasks)
         self.block.participants = (self.inbox, self.locks)

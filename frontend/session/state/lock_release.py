@@ -55,17 +55,17 @@ class Release:
             self._loop.call_later(_GARBAGE_SECONDS, gc.collect)
 
 
-def release_locks(claims: LockTable, transaction: Transaction) -> None:
+def release_locks(row_locks: LockTable, transaction: Transaction) -> None:
     """Release the locks of an ended transaction, newest first. Hot path.
 
     A large number of locks is released over several event loop iterations, so their waiters wait slightly longer.
     """
     count = len(transaction.locked_keys)
     if count <= LOCKS_PER_ITERATION:
-        claims.release(transaction)
+        row_locks.release(transaction)
         return
-    claims.release(transaction, count - LOCKS_PER_ITERATION)
-    asyncio.get_running_loop().call_soon(release_locks, claims, transaction)
+    row_locks.release(transaction, count - LOCKS_PER_ITERATION)
+    asyncio.get_running_loop().call_soon(release_locks, row_locks, transaction)
 
 
 def free_temporary_rows(tables: Iterable[dict[bytes, Any]]) -> None:

@@ -591,12 +591,12 @@ class TransactionBlock:
         Args:
             deferred: Whether each constraint is deferred, by OID. The key None stands for all constraints.
         """
-        said = deferred if None in deferred else self.constraints_deferred | deferred
+        modes = deferred if None in deferred else self.constraints_deferred | deferred
         if self.deferred and not all(deferred.values()):
             pending = self.deferred[:]
             try:
                 yield from check_no_longer_deferred(
-                    self.current(), self.context, self.deferred, said, keep=bool(self.savepoints)
+                    self.current(), self.context, self.deferred, modes, keep=bool(self.savepoints)
                 )
             except LockConflict:
                 self.deferred[:] = pending
@@ -604,7 +604,7 @@ class TransactionBlock:
         self.restorers.setdefault(
             "constraints", partial(setattr, self, "constraints_deferred", self.constraints_deferred)
         )
-        self.constraints_deferred = said
+        self.constraints_deferred = modes
         self.is_used = True
 
     def join(self) -> None:
@@ -618,16 +618,16 @@ class TransactionBlock:
     def savepoint(self, name: str) -> None:
         """Create a savepoint. Names may repeat; the newest is used. This does not take the snapshot."""
         transaction = self.transaction
-        writes = claimed = 0
+        writes = lock_count = 0
         if transaction is not None:
-            writes, claimed = transaction.mark(), len(transaction.locked_keys)
+            writes, lock_count = transaction.mark(), len(transaction.locked_keys)
         draft = self.draft.mark() if self.draft is not None else None
         deferred = self.constraints_deferred, len(self.deferred)
         ranges = tuple(transaction.ranges) if transaction is not None and not self.serializable else ()
         others = self._mark_participants(), None if self.serializable else ranges
         self.is_used = True
         self.savepoints.append(
-            Savepoint(name, writes, self._settings.mark(), draft, self.read_only, *deferred, claimed, *others)
+            Savepoint(name, writes, self._settings.mark(), draft, self.read_only, *deferred, lock_count, *others)
         )
 
     def release(self, name: str, *, ends_read_only: bool = True) -> int:
@@ -686,11 +686,11 @@ class TransactionBlock:
 
     def _release_locks(self, count: int) -> None:
         """Release all but the first `count` locks, after the work that took them has been rolled back."""
-        transaction, claims = self.transaction, self._gateway.row_locks
+        transaction, row_locks = self.transaction, self._gateway.row_locks
         assert transaction is not None
         transaction.release_locks(count)
-        if claims.queues:
-            claims.weakened(transaction)
+        if row_locks.queues:
+            row_locks.weakened(transaction)
 
     def _mark_participants(self) -> tuple[int, ...]:
         return tuple([each.mark() for each in self.participants])

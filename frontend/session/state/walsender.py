@@ -139,8 +139,8 @@ class Sender:
         if kind == b"h":
             return
         if kind != b"r":
-            said = kind.decode(errors="replace")
-            raise messages.protocol_violation(f'unexpected message type "{said}"', severity="FATAL")
+            shown = kind.decode(errors="replace")
+            raise messages.protocol_violation(f'unexpected message type "{shown}"', severity="FATAL")
         if len(data) < _STATUS.size:
             raise messages.protocol_violation("insufficient data left in message")
         _, written, flushed, applied, _, wants_answer = _STATUS.unpack_from(data)
@@ -197,10 +197,10 @@ class Sender:
 
     async def _catch_up(self, follower: Follower) -> None:
         """Send the backlog from a forked worker, on another core, if the client is far behind."""
-        copies, send = self._gateway.workers, self._connection.send
+        workers, send = self._gateway.workers, self._connection.send
         self._is_catching_up = True
         try:
-            passed = await send_backlog(copies, self._tail, follower, self.sent_lsn, self._encode, send)
+            passed = await send_backlog(workers, self._tail, follower, self.sent_lsn, self._encode, send)
         finally:
             self._is_catching_up = False
         if passed is not None:

@@ -98,8 +98,8 @@ class SessionInformation:
         gateway = self._client.gateway
         if txid <= 0:
             return "unknown"  # not a valid transaction ID
-        if (copy := self._client.replies.worker_side) is not None:
-            answer: str = copy.ask("wait", "transaction_status", txid)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            answer: str = worker_side.ask("wait", "transaction_status", txid)
             return answer
         for session in gateway.sessions:
             transaction = session.block.transaction
@@ -117,8 +117,8 @@ class SessionInformation:
 
     def control(self) -> Control:
         """Return the system identifier and the latest LSN, commit time and timeline of this node's journal."""
-        if (copy := self._client.replies.worker_side) is not None:
-            control: Control = copy.ask("system", "control")
+        if (worker_side := self._client.replies.worker_side) is not None:
+            control: Control = worker_side.ask("system", "control")
             return control
         log = self._written_log()
         return Control(
@@ -130,8 +130,8 @@ class SessionInformation:
 
     def oldest_position(self) -> int:
         """Return the position of the oldest event that this node's journal retains."""
-        if (copy := self._client.replies.worker_side) is not None:
-            position: int = copy.ask("system", "oldest_position")
+        if (worker_side := self._client.replies.worker_side) is not None:
+            position: int = worker_side.ask("system", "oldest_position")
             return position
         return self._client.slots.tail.log.first_position
 
@@ -153,15 +153,15 @@ class SessionInformation:
 
     def author_of(self, txid: int, after: int, through: int) -> Generator[float, None, Provenance | None]:
         """Return the provenance of a transaction committed between two commit timestamps, or None."""
-        if (copy := self._client.replies.worker_side) is not None:
-            author: Provenance | None = copy.ask("wait", "author_of", txid, after, through)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            author: Provenance | None = worker_side.ask("wait", "author_of", txid, after, through)
             return author
         return (yield from author_of(self._written_log(), txid, (after, through)))
 
     def journal_span(self, wanted: JournalRange, snapshot: int) -> tuple[int, int]:
         """Return the first and last journal position that can match `wanted` and is visible at `snapshot`."""
-        if (copy := self._client.replies.worker_side) is not None:
-            span: tuple[int, int] = copy.ask("system", "journal_span", wanted, snapshot)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            span: tuple[int, int] = worker_side.ask("system", "journal_span", wanted, snapshot)
             return span
         times = wanted.times[0], min(wanted.times[1], snapshot)
         first, last = positions_between(self._written_log(), wanted.lsns, times)
@@ -173,8 +173,8 @@ class SessionInformation:
         A forked worker asks the node to read them, because the log keeps changing in the node, and the worker's copy
         may have been mid-update at the fork.
         """
-        if (copy := self._client.replies.worker_side) is not None:
-            records: list[Found] = copy.ask("system", "journal_records", position, place)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            records: list[Found] = worker_side.ask("system", "journal_records", position, place)
             return records
         return some_records(self._written_log(), position, place)
 
@@ -189,8 +189,8 @@ class SessionInformation:
     @_in_node
     def end_lsn(self) -> Generator[float, None, int]:
         """Return the LSN of the end of this node's journal."""
-        if (copy := self._client.replies.worker_side) is not None:
-            lsn: int = copy.ask("wait", "end_lsn")
+        if (worker_side := self._client.replies.worker_side) is not None:
+            lsn: int = worker_side.ask("wait", "end_lsn")
             return lsn
         return (yield from self._client.slots.end())
 
@@ -216,8 +216,8 @@ class SessionInformation:
                     "cannot execute pg_logical_emit_message() in a transaction that reads a historical snapshot",
                 )
             client.block.current().emit_message(self._message(prefix, content))
-        elif (copy := client.replies.worker_side) is not None:
-            copy.ask("wait", "emit_message", False, prefix, content)
+        elif (worker_side := client.replies.worker_side) is not None:
+            worker_side.ask("wait", "emit_message", False, prefix, content)
         else:
             yield from client.slots.wait_for_verdict(partial(self._commit_message, prefix, content))
         return (yield from self.end_lsn())
@@ -294,26 +294,26 @@ class SessionInformation:
         self, key: AdvisoryKey, is_shared: bool, in_transaction: bool, waits: bool
     ) -> Generator[float, None, bool]:
         """Acquire an advisory lock. Return False if `waits` is false and the lock is not available."""
-        if (copy := self._client.replies.worker_side) is not None:
-            answer: bool = copy.ask("wait", "take_lock", key, is_shared, in_transaction, waits)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            answer: bool = worker_side.ask("wait", "take_lock", key, is_shared, in_transaction, waits)
             return answer
         return (
             yield from self._client.locks.take(key, is_shared=is_shared, in_transaction=in_transaction, waits=waits)
         )
 
     @_in_node
-    def give_lock_back(self, key: AdvisoryKey, is_shared: bool) -> Generator[float, None, bool]:
+    def release_advisory_lock(self, key: AdvisoryKey, is_shared: bool) -> Generator[float, None, bool]:
         """Release one session-level acquisition of an advisory lock. Return False if there is none."""
-        if (copy := self._client.replies.worker_side) is not None:
-            answer: bool = copy.ask("wait", "give_lock_back", key, is_shared)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            answer: bool = worker_side.ask("wait", "release_advisory_lock", key, is_shared)
             return answer
         return (yield from self._client.locks.unlock(key, is_shared=is_shared))
 
     @_in_node
-    def give_locks_back(self) -> Generator[float, None, None]:
+    def release_advisory_locks(self) -> Generator[float, None, None]:
         """Release all session-level advisory locks."""
-        if (copy := self._client.replies.worker_side) is not None:
-            copy.ask("wait", "give_locks_back")
+        if (worker_side := self._client.replies.worker_side) is not None:
+            worker_side.ask("wait", "release_advisory_locks")
         else:
             yield from self._client.locks.unlock_all()
 
@@ -402,8 +402,8 @@ class SessionInformation:
     @_in_node
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
         """Wait for an index build job to end, as CREATE INDEX CONCURRENTLY does. Raise its error, if any."""
-        if (copy := self._client.replies.worker_side) is not None:
-            copy.ask("wait", "wait_for_job", job_id)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            worker_side.ask("wait", "wait_for_job", job_id)
             return
         jobs = self._client.gateway.index_builds.jobs
         yield from concurrent_index.wait_for(
@@ -429,8 +429,8 @@ class SessionInformation:
 
     def role_of(self, process_id: int) -> int | None:
         """Return the login role's OID for a session or HTTP stream on this node, or None if there is none."""
-        if (copy := self._client.replies.worker_side) is not None:
-            role: int | None = copy.ask("system", "role_of", process_id)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            role: int | None = worker_side.ask("system", "role_of", process_id)
             return role
         if (stream := self._client.gateway.http_streams.get(process_id)) is not None:
             return stream.row().session.role
@@ -439,8 +439,8 @@ class SessionInformation:
 
     def cancel(self, process_id: int) -> None:
         """Cancel the current statement of a session, or an HTTP stream, on this node (pg_cancel_backend)."""
-        if (copy := self._client.replies.worker_side) is not None:
-            copy.ask("system", "cancel", process_id)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            worker_side.ask("system", "cancel", process_id)
             return
         client = self._client_of(process_id)
         if client is self._client:
@@ -452,8 +452,8 @@ class SessionInformation:
 
     def terminate(self, process_id: int) -> None:
         """Terminate a session or HTTP stream on this node (pg_terminate_backend)."""
-        if (copy := self._client.replies.worker_side) is not None:
-            copy.ask("system", "terminate", process_id)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            worker_side.ask("system", "terminate", process_id)
             return
         client = self._client_of(process_id)
         if client is not None:
@@ -555,8 +555,8 @@ class SessionInformation:
 
     def reset_statements(self, role: int, database: int, number: int) -> None:
         """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""
-        if (copy := self._client.replies.worker_side) is not None:
-            copy.ask("system", "reset_statements", role, database, number)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            worker_side.ask("system", "reset_statements", role, database, number)
         self._client.gateway.statement_statistics.reset(role, database, number)
 
     def table_activity(self, table: Table) -> TableActivity:
@@ -599,8 +599,8 @@ class SessionInformation:
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         """Return the sequence's (last_value, is_called) as known on this node."""
         if is_temporary(sequence.oid):
-            if (copy := self._client.replies.worker_side) is not None:
-                position: tuple[int, bool] = copy.ask("system", "sequence_position", sequence)
+            if (worker_side := self._client.replies.worker_side) is not None:
+                position: tuple[int, bool] = worker_side.ask("system", "sequence_position", sequence)
                 return position
             return self._client.context.sequences.state(sequence).position[:2]
         return self._client.gateway.sequences.position(sequence)[:2]

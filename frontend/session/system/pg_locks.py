@@ -20,7 +20,7 @@ _OID_MAX = _XID_MASK = 0xFFFFFFFF
 def lock_rows(gateway: Gateway) -> Iterator[LockRow]:
     """Yield the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
     yield from advisory_rows(gateway.locks)
-    claims = gateway.row_locks
+    row_locks = gateway.row_locks
     open_clients = {id(client.block.transaction): client for client in clients_of(gateway) if client.block.transaction}
     waited_for = set()
     for client in open_clients.values():
@@ -30,7 +30,7 @@ def lock_rows(gateway: Gateway) -> Iterator[LockRow]:
         for key in dict.fromkeys(transaction.locked_keys):
             if isinstance(key, int) and key <= _OID_MAX:  # other keys are not relation OIDs
                 lock = transaction.table_locks.get(key) if transaction.table_locks else None
-                mode = _DEFINES if claims.held.get(key) is transaction else _WRITES
+                mode = _DEFINES if row_locks.held.get(key) is transaction else _WRITES
                 yield _relation(key, client, lock.mode if lock is not None else mode)
         if waiter is None:
             continue
@@ -38,7 +38,7 @@ def lock_rows(gateway: Gateway) -> Iterator[LockRow]:
             mode = _DEFINES if waiter.strength == UPDATE else _WRITES
             yield _relation(waiter.key, client, mode, waits_since=client.lock_wait.since_us)
             continue
-        for other in claims.blockers(waiter.key, transaction, waiter.strength):
+        for other in row_locks.blockers(waiter.key, transaction, waiter.strength):
             holder = open_clients.get(id(other))
             if holder is not None:
                 waited_for.add(holder)

@@ -59,7 +59,7 @@ def pg_advisory_unlock_shared(context: Context, first: int, second: int | None =
 
 
 def _unlock(context: Context, key: AdvisoryKey, *, is_shared: bool) -> Waiting:
-    is_released = yield from context.system.give_lock_back(key, is_shared)
+    is_released = yield from context.system.release_advisory_lock(key, is_shared)
     if not is_released:
         mode = "ShareLock" if is_shared else "ExclusiveLock"
         context.notice("01000", f"you don't own a lock of type {mode}", severity="WARNING")
@@ -68,5 +68,5 @@ def _unlock(context: Context, key: AdvisoryKey, *, is_shared: bool) -> Waiting:
 
 @scalar("pg_advisory_unlock_all()", context=True, blocking=True)
 def pg_advisory_unlock_all(context: Context) -> Generator[float, None, str]:
-    yield from context.system.give_locks_back()
+    yield from context.system.release_advisory_locks()
     return ""

@@ -688,7 +688,7 @@ class FakeAsOfContext(FakeContext):
             is_used=False,
             savepoints=[],
             has_unstarted_plan=lambda: False,
-            enter_past=lambda snapshot, is_past: self.entered.append(snapshot),
+            begin_at_snapshot=lambda snapshot, is_historical: self.entered.append(snapshot),
         )
         super().__init__()
         answers = iter(closed_us or [])

@@ -96,7 +96,7 @@ def test_permanent_objects_cannot_refer_to_temporary_ones(node: Server, statemen
         connection.execute("create temp table t (a int)")
         connection.execute("create temp sequence s")
         before = journal_end(connection)
-        with pytest.raises(errors.FeatureNotSupported, match="something temporary"):
+        with pytest.raises(errors.FeatureNotSupported, match="on a temporary object"):
             connection.execute(statement)
         assert journal_end(connection) == before
 
