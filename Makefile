@@ -1,12 +1,14 @@
-# `make run` and `make test` do all their own set-up on a machine that has Python 3.11, make and git.
-# The distribution's Python first: it is built with profile-guided optimization, which those of version managers often are not, and
-# does up to 1.2 times as many transactions (docs/performance.md).
+# `make run` and `make test` need only Python 3.11, make and git, and install everything else.
+# Prefer the distribution's Python. It is built with profile-guided optimization, unlike many builds from version
+# managers, and runs up to 1.2 times as many transactions per second (docs/performance.md).
 USABLE := import ensurepip, sys; sys.exit(sys.version_info < (3, 11))
-PYTHON ?= $(or $(shell for each in /usr/bin/python3 python3; do $$each -c '$(USABLE)' 2>/dev/null && echo $$each && break; done),python3)
+PYTHON ?= $(or $(shell for each in /usr/bin/python3 python3; do \
+	$$each -c '$(USABLE)' 2>/dev/null && echo $$each && break; done),python3)
 VENV := .venv
 BIN := $(VENV)/bin
 
-# Some environments keep Python from saving what it has compiled. The tests start some hundred processes, and each would compile all of it.
+# Some environments disable the bytecode cache. The tests start hundreds of processes, and without the cache each one
+# would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: run check test lint soak hosts clean
@@ -16,7 +18,7 @@ $(VENV)/.run-ready: pyproject.toml
 	$(BIN)/pip install -q -e .
 	touch $@
 
-# Without compiling all that is installed: the tests import a small part, which is compiled then.
+# --no-compile saves time: the tests import only a small part of the installed modules.
 $(VENV)/.test-ready: pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	$(BIN)/pip install -q --no-compile -e '.[test]'
@@ -31,19 +33,20 @@ lint: $(VENV)/.test-ready
 	$(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/mypy
 
-# For after every change: all tests of these folders but those marked `long`. What is slowest is shown at the end: if that is more than a
-# second, it wants the mark.
+# Run `make check` after every change. It runs the tests in these paths that are not marked `long`, and lists the
+# slowest ones at the end. Mark a test `long` if it takes more than a second.
 CHECKED := tests/journal tests/storage tests/frontend/types tests/frontend/sql tests/frontend/wire \
 	tests/compat/test_sql.py tests/compat/test_newer_functions.py
 
 check: lint
 	$(BIN)/python -m pytest -n 2 --dist loadgroup -m 'not long' --durations=5 --durations-min=1 $(CHECKED)
 
-# Tests of whole clusters of processes follow one another in one story, and want the machine for themselves.
-CLUSTERS := tests/cluster/test_three_regions.py tests/cluster/test_lock_waits.py tests/cluster/test_local_cluster.py tests/cluster/chaos
+# These multi-process cluster tests depend on their order and need the whole machine, so they run serially.
+CLUSTERS := tests/cluster/test_three_regions.py tests/cluster/test_lock_waits.py \
+	tests/cluster/test_local_cluster.py tests/cluster/chaos
 APART := $(CLUSTERS:%=--ignore=%) --ignore=tests/hosts
 
-# Three at once on two cores: a fifth of the time a test waits, for a disk or a node.
+# Use three workers on two cores, because a test spends a fifth of its time waiting for a disk or a node.
 test: lint
 	$(BIN)/python -m pytest -n 3 --dist loadgroup $(APART)
 	$(BIN)/python -m pytest $(CLUSTERS)
@@ -54,8 +57,8 @@ soak: $(VENV)/.test-ready
 	BOREAL_SOAK=1 $(BIN)/python -m pytest $(CLUSTERS)
 	$(BIN)/python -m pytest tests/hosts
 
-# Three hosts with systemd and sshd, from bare to upgraded and replaced (docs/operating.md). Needs root, and Debian's mmdebstrap, systemd-container,
-# iproute2 and openssh-client.
+# Test installation, upgrade and replacement on three hosts with systemd and sshd (docs/operating.md). This needs root
+# and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client.
 hosts: $(VENV)/.test-ready
 	$(BIN)/pip install -q --no-compile -e '.[soak]'
 	$(BIN)/python -m pytest tests/hosts

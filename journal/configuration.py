@@ -125,7 +125,7 @@ def decode_configuration(entry: bytes) -> Configuration:
     try:
         return _decode(memoryview(entry)[2:])
     except msgspec.MsgspecError as error:
-        raise CorruptData(f"membership entry of {len(entry)} bytes does not decode: {error}") from error
+        raise CorruptData(f"membership entry of {len(entry)} bytes could not be decoded: {error}") from error
 
 
 def changed(

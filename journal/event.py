@@ -327,7 +327,7 @@ def decode_proposal(data: bytes) -> Proposal:
     try:
         return _proposal_decoder.decode(data)
     except msgspec.MsgspecError as error:
-        raise CorruptData(f"proposal of {len(data)} bytes does not decode: {error}") from error
+        raise CorruptData(f"proposal of {len(data)} bytes could not be decoded: {error}") from error
 
 
 def encode_block(
@@ -362,12 +362,14 @@ def decode_entry(entry: bytes) -> Block | Fragment | None:
     if len(entry) < ENTRY_HEADER_BYTES or kind not in _OUR_KINDS:
         raise UnknownFormat(f"Raft entry of unknown kind {kind:#x}")
     if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and entry[1] in (_CHUNK_VERSION, _KEYS_VERSION)):
-        raise UnknownFormat(f"Raft entry of kind {kind:#x} has format version {entry[1]}, known is {FORMAT_VERSION}")
+        raise UnknownFormat(f"Raft entry of kind {kind:#x} has format version {entry[1]}, expected {FORMAT_VERSION}")
     try:
         body = memoryview(entry)[ENTRY_HEADER_BYTES:]
         return _fragment_decoder.decode(body) if kind == EntryKind.FRAGMENT else _block_decoder.decode(body)
     except msgspec.MsgspecError as error:
-        raise CorruptData(f"Raft entry of kind {kind:#x} and {len(entry)} bytes does not decode: {error}") from error
+        raise CorruptData(
+            f"Raft entry of kind {kind:#x} and {len(entry)} bytes could not be decoded: {error}"
+        ) from error
 
 
 def encode_writes(writes: list[Write]) -> bytes:
@@ -385,7 +387,7 @@ def decode_writes(packed: bytes) -> list[Write]:
     try:
         return _writes_decoder.decode(packed)
     except msgspec.MsgspecError as error:
-        raise CorruptData(f"packed writes of {len(packed)} bytes do not decode: {error}") from error
+        raise CorruptData(f"packed writes of {len(packed)} bytes could not be decoded: {error}") from error
 
 
 def encode_event_body(
@@ -435,7 +437,7 @@ def decode_event_head(body: bytes | memoryview) -> EventHead:
     try:
         return _decode_head(body)
     except msgspec.MsgspecError as error:
-        raise CorruptData(f"event of {len(body)} bytes does not decode: {error}") from error
+        raise CorruptData(f"event of {len(body)} bytes could not be decoded: {error}") from error
 
 
 def decode_event(body: bytes | memoryview, previous_hash: bytes, own_hash: bytes) -> Event:
@@ -443,7 +445,7 @@ def decode_event(body: bytes | memoryview, previous_hash: bytes, own_hash: bytes
     try:
         event = _event_decoder.decode(body)
     except msgspec.MsgspecError as error:
-        raise CorruptData(f"event of {len(body)} bytes does not decode: {error}") from error
+        raise CorruptData(f"event of {len(body)} bytes could not be decoded: {error}") from error
     event.previous_hash = previous_hash
     event.hash = own_hash
     return event

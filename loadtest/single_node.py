@@ -162,7 +162,9 @@ def measure(target: Target, rows: int, seconds: int) -> Figures:
         figures["point_read_large_us"], figures["point_read_small_us"] = point_reads(connection, rows)
         figures["aggregate_seconds"] = aggregate_seconds(connection, rows)
     figures["alone_p50_ms"], figures["alone_p99_ms"] = client_latencies(target, rows, seconds)
-    (figures["beside_p50_ms"], figures["beside_p99_ms"]), finished = latencies_during_aggregate(target, rows, seconds)
+    (figures["during_aggregate_p50_ms"], figures["during_aggregate_p99_ms"]), finished = latencies_during_aggregate(
+        target, rows, seconds
+    )
     figures["aggregates_finished"] = finished
     return figures
 
@@ -189,9 +191,9 @@ def report(rows: int, ours: Figures, theirs: Figures) -> str:
         f"{CLIENTS} clients reading, alone         p50 {ours['alone_p50_ms']:.2f} ms, p99 {ours['alone_p99_ms']:.2f} "
         "ms   "
         f"(PostgreSQL {theirs['alone_p50_ms']:.2f}, {theirs['alone_p99_ms']:.2f})",
-        f"  during an aggregate            p50 {ours['beside_p50_ms']:.2f} ms, p99 {ours['beside_p99_ms']:.2f} ms   "
+        f"  during an aggregate            p50 {ours['during_aggregate_p50_ms']:.2f} ms, p99 {ours['during_aggregate_p99_ms']:.2f} ms   "
         "(< 25; "
-        f"PostgreSQL {theirs['beside_p50_ms']:.2f}, {theirs['beside_p99_ms']:.2f}); "
+        f"PostgreSQL {theirs['during_aggregate_p50_ms']:.2f}, {theirs['during_aggregate_p99_ms']:.2f}); "
         f"{ours['aggregates_finished']:.0f} aggregates finished",
     ]
     return "\n".join(lines)

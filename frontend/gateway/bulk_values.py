@@ -56,7 +56,7 @@ def parameter_rows(
         given: The values of the parameters $1, $2, ...
     """
     rows = _rows(context, values, planned, given)
-    assert rows is not None, "its literals were read when it was prepared"
+    assert rows is not None, "the literals were already parsed when the statement was prepared"
     return rows
 
 

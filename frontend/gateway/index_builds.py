@@ -261,7 +261,7 @@ class IndexBuilds:
                 work.batch_rows_max = max(work.batch_rows_max // 4, 1)
                 continue  # keep the locks for the retry
             else:
-                logger.info("the index %s is built later: %s", job.name, verdict.reason or verdict.outcome.name)
+                logger.info("the build of index %s is postponed: %s", job.name, verdict.reason or verdict.outcome.name)
             self._release_transaction(work)
             if not verdict.committed:
                 yield UNAVAILABLE_SECONDS
@@ -359,7 +359,7 @@ class IndexBuilds:
             except (LockConflict, NodeFatal):
                 raise
             except Exception as error:  # unforeseen values fail the build, but must not stop the node
-                logger.exception("the index %s cannot be built", job.name)
+                logger.exception("could not build index %s", job.name)
                 return _abandon_index(draft, index, _failed(job, SqlError("XX000", f"{type(error).__name__}: {error}")))
         if is_done:
             draft.put(msgspec.structs.replace(index, valid=True))

@@ -91,7 +91,7 @@ def _invalid(message: str, hint: str | None = None) -> Refusal:
 
 def _choice(name: str, given: str, choices: Mapping[str, Choice]) -> Choice:
     if given not in choices:
-        raise _invalid(f'{name} is "{given}"', f"It can be {', '.join(choices)}.")
+        raise _invalid(f'{name} is "{given}"', f"Valid values are {', '.join(choices)}.")
     return choices[given]
 
 
@@ -115,7 +115,7 @@ def _timeline(query: Mapping[str, str]) -> int:
     if not _is_number(query.get("from", "")):
         raise _invalid("timeline applies only to a position in from", "A cursor or LSN identifies its timeline.")
     if not _is_number(text) or len(text) > 9 or not int(text):
-        raise _invalid(f'timeline is "{text}"', "It is a number from 1, as pg_control_checkpoint() reports it.")
+        raise _invalid(f'timeline is "{text}"', "Use the timeline number (1 or greater) from pg_control_checkpoint().")
     return int(text)
 
 
@@ -129,7 +129,7 @@ def _seconds(text: str | None) -> float:
     if not HEARTBEAT_SECONDS_MIN <= seconds <= HEARTBEAT_SECONDS_MAX:  # also rejects NaN
         raise _invalid(
             f'heartbeat is "{text}"',
-            f"It is a number of seconds, {HEARTBEAT_SECONDS_MIN:g} to {HEARTBEAT_SECONDS_MAX:g}.",
+            f"Use a number of seconds from {HEARTBEAT_SECONDS_MIN:g} to {HEARTBEAT_SECONDS_MAX:g}.",
         )
     return seconds
 
@@ -251,7 +251,7 @@ def _unix_us(text: str, now_us: int) -> int:
     except ValueError:
         raise _invalid(
             f'from is "{text}"',
-            "It can be now, beginning, a cursor, an LSN, a position or a time such as 2026-01-31T12:00:00Z.",
+            "Use now, beginning, a cursor, an LSN, a position or a time such as 2026-01-31T12:00:00Z.",
         ) from None
     if parsed.tzinfo is None:
         raise _invalid(f"from: {text} has no time zone", "Add one, such as Z or +02:00.")

@@ -38,12 +38,10 @@ def parse_tables(text: str) -> frozenset[TableName]:
         if parser.type != "EOF":
             raise parser.error()
     except SqlError as error:
-        raise SqlError(
-            "22023", f"tables: {error.message}", hint='It is a list such as account,sales."Order".'
-        ) from error
+        raise SqlError("22023", f"tables: {error.message}", hint='Use a list such as account,sales."Order".') from error
     for name in names:
         if len(name) > 2:
-            raise SqlError("22023", f"tables: {'.'.join(name)} has more than a schema and a name")
+            raise SqlError("22023", f"tables: {'.'.join(name)} has too many dotted names")
     return frozenset([("public", name[0]) if len(name) == 1 else (name[0], name[1]) for name in names])
 
 

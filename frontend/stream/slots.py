@@ -295,7 +295,7 @@ class Slots:
         if self.find(name) is not None:
             raise existing(name)
         if len(self.all()) + uncommitted_count >= SLOTS_MAX:
-            raise SqlError("53400", "all replication slots are in use", hint=f"There can be {SLOTS_MAX}. Drop one.")
+            raise SqlError("53400", "all replication slots are in use", hint=f"The limit is {SLOTS_MAX}. Drop a slot.")
 
     # ── Slot operations ──────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -387,7 +387,9 @@ class Slots:
         """
         if slot.definition:
             raise SqlError(
-                "55006", f'replication slot "{slot.name}" belongs to a webhook', hint="sys.drop_webhook drops both."
+                "55006",
+                f'replication slot "{slot.name}" belongs to a webhook',
+                hint="Use sys.drop_webhook to drop the webhook and its slot.",
             )
         if slot.node == self._node.node_id and self.held.get(slot.name, pid) != pid:
             raise in_use(slot)

@@ -137,10 +137,10 @@ def check_webhook(webhook: Webhook) -> None:
         )
     if webhook.form not in _FORMATS:
         raise SqlError(
-            "22023", f'there is no format "{webhook.form}"', hint=f"Valid formats are {', '.join(_FORMATS)}."
+            "22023", f'unrecognized format "{webhook.form}"', hint=f"Valid formats are {', '.join(_FORMATS)}."
         )
     if not 0 < webhook.attempts_max <= ATTEMPTS_MAX:
-        raise SqlError("22023", f"attempts is {webhook.attempts_max}", hint=f"It can be 1 to {ATTEMPTS_MAX}.")
+        raise SqlError("22023", f"attempts is {webhook.attempts_max}", hint=f"Use a value from 1 to {ATTEMPTS_MAX}.")
     try:
         key = _key(webhook.secret)
     except ValueError:

@@ -74,7 +74,7 @@ def verdict_error(
             "40003",
             "the outcome of the transaction is unknown",
             detail=f"Transaction {txid}: {verdict.reason or 'no verdict was received'}.",
-            hint=f"Before trying again, ask any node: SELECT sys.transaction_status({txid}).",
+            hint=f"Before you retry, run this on any node: SELECT sys.transaction_status({txid}).",
         )
     if outcome == Outcome.GIVEN_UP:
         return SqlError(

@@ -234,7 +234,7 @@ class ClientStart(asyncio.Protocol):
     def _begin_direct_tls(self) -> None:
         tls = self._listener.tls
         if tls is None or self._is_local():
-            logger.info("a connection began with TLS, which is not configured")
+            logger.info("received a direct TLS connection, but TLS is not configured")
             self._close()
             return
         self._direct = True

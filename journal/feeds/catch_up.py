@@ -254,9 +254,7 @@ class CatchUp:
         except StillVoter as error:
             if message.is_newest:
                 raise
-            raise FeedRefused(
-                f"{peer.name} may not know the newest configuration; as far as it knows, {error}"
-            ) from error
+            raise FeedRefused(f"{peer.name} may have an outdated configuration, according to which {error}") from error
         logger.info("caught up with %s at position %d, Raft entry %d", peer.name, events.position, message.raft_index)
 
 

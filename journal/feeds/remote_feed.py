@@ -237,7 +237,7 @@ class FeedServer:
         header = FeedHeader(refused, source.configuration, source.is_leader, begins_later, source.events.timelines)
         write_frame(writer, _encode(header))
         if refused:
-            logger.warning("refused %s a feed: %s", name, refused)
+            logger.warning("refused a feed request from %s: %s", name, refused)
             await writer.drain()
             return
         self._count += 1
@@ -250,7 +250,7 @@ class FeedServer:
             else:
                 await self._for_ever(out, request.position, request.parts_known)
         except (BorealError, IndexError) as error:  # the next events to send may have been removed
-            logger.info("the feed for %s ends: %s", name, error)
+            logger.info("the feed to %s ended: %s", name, error)
         finally:
             self._count -= 1
 
@@ -384,7 +384,7 @@ class FeedClient:
         except asyncio.IncompleteReadError as error:
             raise ConnectionError(f"the feed of {peer.name} ended") from error
         except (msgspec.MsgspecError, ValueError) as error:
-            raise CorruptData(f"the feed of {peer.name} does not decode: {error}") from error
+            raise CorruptData(f"the feed of {peer.name} could not be decoded: {error}") from error
         finally:
             writer.close()
 
@@ -438,7 +438,7 @@ async def follow_remote(
                     yield batch
                 on_closed(message.closed_us)
         except OSError as error:
-            logger.info("the feed of %s broke: %s", peer.name, error)
+            logger.info("the feed from %s was interrupted: %s", peer.name, error)
         except FeedRefused as error:
             refused += 1
             if refused > len(ring):

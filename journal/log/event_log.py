@@ -255,7 +255,7 @@ class EventLog:
 
     def _append_part(self, raft_index: int, event: Event, packed: bytes) -> None:
         if event.position != self.position + 1 or event.part != self._open_part:
-            raise NodeFatal(f"event log: part {event.part} of position {event.position} is not the next one")
+            raise NodeFatal(f"event log: part {event.part} of position {event.position} is out of sequence")
         body = encode_event_body(
             event.position,
             event.commit_ts,
@@ -310,7 +310,7 @@ class EventLog:
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 return False
-            raise NodeFatal(f"event log: cannot begin a segment in {self._directory}: {error}") from error
+            raise NodeFatal(f"event log: cannot create a segment in {self._directory}: {error}") from error
         return True
 
     def _make_spare(self) -> bool:
@@ -328,7 +328,7 @@ class EventLog:
                 self._disk.remove(self._spare)
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 return False
-            raise NodeFatal(f"event log: cannot make {self._spare}: {error}") from error
+            raise NodeFatal(f"event log: cannot create {self._spare}: {error}") from error
         self._has_spare = True
         return True
 
@@ -353,7 +353,7 @@ class EventLog:
         try:
             self._files.open(active).fsync()
         except OSError as error:
-            raise NodeFatal(f"event log: cannot synchronize {active.path}: {error}") from error
+            raise NodeFatal(f"event log: cannot fsync {active.path}: {error}") from error
         return raft_index
 
     def close(self) -> None:
@@ -626,7 +626,7 @@ class EventLog:
             try:
                 self._roll(len(stored) + OVERHEAD_BYTES)
             except OSError as error:
-                raise NodeFatal(f"event log: cannot begin a segment in {self._directory}: {error}") from error
+                raise NodeFatal(f"event log: cannot create a segment in {self._directory}: {error}") from error
             active = self._segments[-1]
         self._appends += 1
         record = encode_record(active.header.sequence, kind, 0, raft_index, position, stored)
@@ -645,7 +645,7 @@ class EventLog:
         try:
             self._files.open(active).fsync()
         except OSError as error:
-            raise NodeFatal(f"event log: cannot synchronize {active.path}: {error}") from error
+            raise NodeFatal(f"event log: cannot fsync {active.path}: {error}") from error
         self._files.save_index(active, self._files.active_index)
         self._create_segment(active.header.sequence + 1, size)
 

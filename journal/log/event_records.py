@@ -38,7 +38,7 @@ def bodies_of(path: str, record: Record) -> Iterator[tuple[bytes, bytes]]:
         body = offset + EVENT_PREFIX_BYTES
         following = body + int.from_bytes(payload[offset : offset + 4], "little")
         if following > end:
-            raise CorruptData(f"{path} at offset {record.offset}: an event reaches past the end of its record")
+            raise CorruptData(f"{path} at offset {record.offset}: an event extends past the end of its record")
         yield payload[offset + 4 : body], payload[body:following]
         offset = following
 
@@ -52,7 +52,7 @@ def count_events(path: str, record: Record) -> int:
         offset += EVENT_PREFIX_BYTES + int.from_bytes(payload[offset : offset + 4], "little")
         count += 1
     if offset > end:
-        raise CorruptData(f"{path} at offset {record.offset}: an event reaches past the end of its record")
+        raise CorruptData(f"{path} at offset {record.offset}: an event extends past the end of its record")
     return count
 
 

@@ -163,7 +163,7 @@ class EventSegments:
             try:
                 file = self._disk.open(segment.path)
             except FileNotFoundError as error:
-                raise IndexError(f"position {segment.header.next_position} is not retained any more") from error
+                raise IndexError(f"position {segment.header.next_position} is no longer retained") from error
             self._keep_open(segment, file)
         return file
 
@@ -269,7 +269,7 @@ def decode_header(path: str, payload: bytes) -> SegmentHeader:
     try:
         version = msgspec.msgpack.decode(payload)[0]
         if version != FORMAT_VERSION:
-            raise UnknownFormat(f"{path}: event log format {version}, known is {FORMAT_VERSION}")
+            raise UnknownFormat(f"{path}: event log format {version}, expected {FORMAT_VERSION}")
         return msgspec.msgpack.decode(payload, type=SegmentHeader)
     except (msgspec.MsgspecError, IndexError, TypeError) as error:
-        raise CorruptData(f"{path} at offset 0: the segment header does not decode: {error}") from error
+        raise CorruptData(f"{path} at offset 0: the segment header could not be decoded: {error}") from error

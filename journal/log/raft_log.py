@@ -351,7 +351,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 return False
-            raise NodeFatal(f"Raft log: cannot begin a segment in {self._directory}: {error}") from error
+            raise NodeFatal(f"Raft log: cannot create a segment in {self._directory}: {error}") from error
         return True
 
     def flush(self) -> bool:
@@ -388,7 +388,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             try:
                 self.file.fsync()
             except OSError as error:
-                raise NodeFatal(f"Raft log: cannot synchronize {self._segments[-1].path}: {error}") from error
+                raise NodeFatal(f"Raft log: cannot fsync {self._segments[-1].path}: {error}") from error
             self.mark_durable()
 
     def prepare(self) -> None:
@@ -455,7 +455,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         try:
             self._create_segment(old[-1].sequence + 1, index, 0, restarts_in=term)
         except OSError as error:
-            raise NodeFatal(f"Raft log: cannot begin a segment in {self._directory}: {error}") from error
+            raise NodeFatal(f"Raft log: cannot create a segment in {self._directory}: {error}") from error
         self.add(bytes([EntryKind.NO_OP]), index, term)
         self.fsync()
         for segment in old:
@@ -480,7 +480,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             try:
                 self._roll(len(payload))
             except OSError as error:
-                raise NodeFatal(f"Raft log: cannot begin a segment in {self._directory}: {error}") from error
+                raise NodeFatal(f"Raft log: cannot create a segment in {self._directory}: {error}") from error
             active = self._segments[-1]
         record = encode_record(active.sequence, kind, self._batch, index, term, payload)
         if kind == _KIND_ENTRY:
@@ -503,7 +503,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         try:
             active.file.fsync()
         except OSError as error:
-            raise NodeFatal(f"Raft log: cannot synchronize {active.path}: {error}") from error
+            raise NodeFatal(f"Raft log: cannot fsync {active.path}: {error}") from error
         self._create_segment(active.sequence + 1, self.last_index + 1, size)
 
     def _create_segment(self, sequence: int, first_index: int, size: int, *, restarts_in: int = -1) -> None:
@@ -616,10 +616,10 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._disk.remove(path)
             return
         if head.kind != _KIND_HEADER:
-            raise CorruptData(f"{path} at offset 0: record kind {head.kind} where the segment header belongs")
+            raise CorruptData(f"{path} at offset 0: record kind {head.kind} instead of a segment header")
         header = _decode_header(path, head.payload)
         if header.sequence != sequence:
-            raise CorruptData(f"{path} at offset 0: the header says segment {header.sequence}")
+            raise CorruptData(f"{path} at offset 0: the header belongs to segment {header.sequence}")
         if header.restarts_in >= 0:
             self._restarts_in = header.restarts_in
             for older in self._segments:
@@ -627,7 +627,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._segments, self._firsts, self.memberships, first = [], [], [], True
         if not first and header.first_index > self.last_index + 1:
             raise CorruptData(
-                f"{path}: begins at entry {header.first_index}, but the last one before is {self.last_index}"
+                f"{path}: begins at entry {header.first_index}, but the previous segment ends at entry {self.last_index}"
             )
         if first:
             self._first, self.last_index = header.first_index, header.first_index - 1
@@ -686,7 +686,7 @@ def _decode_header(path: str, payload: bytes) -> _SegmentHeader:
     try:
         version = msgspec.msgpack.decode(payload)[0]
         if version != FORMAT_VERSION:
-            raise UnknownFormat(f"{path}: Raft log format {version}, known is {FORMAT_VERSION}")
+            raise UnknownFormat(f"{path}: Raft log format {version}, expected {FORMAT_VERSION}")
         return msgspec.msgpack.decode(payload, type=_SegmentHeader)
     except (msgspec.MsgspecError, IndexError, TypeError) as error:
-        raise CorruptData(f"{path} at offset 0: the segment header does not decode: {error}") from error
+        raise CorruptData(f"{path} at offset 0: the segment header could not be decoded: {error}") from error

@@ -92,7 +92,7 @@ def read_record(file: DiskFile, path: str, seed: int, offset: int, length: int |
             raise CorruptData(f"{path} at offset {offset}: the file ends within a record header")
         length = int.from_bytes(header[4:8], "little")
         if length > PAYLOAD_BYTES_MAX:
-            raise CorruptData(f"{path} at offset {offset}: impossible record length {length}")
+            raise CorruptData(f"{path} at offset {offset}: invalid record length {length}")
     data = file.read(length + OVERHEAD_BYTES, offset)
     record, reason = _parse(memoryview(data), 0, seed, offset)
     if record is None:
@@ -256,7 +256,7 @@ def _raise_if_corrupt(
     if not _has_unwritten_sector(rest, offset, extent):
         raise CorruptData(message)
     if _follows_later_batch(rest, offset, seed, batch):
-        raise CorruptData(f"{message}, yet later synchronized records follow")
+        raise CorruptData(f"{message}, but it is followed by records that were fsynced later")
 
 
 def _has_unwritten_sector(rest: bytes, offset: int, extent: int) -> bool:

@@ -72,9 +72,9 @@ def load_snapshot(disk: Disk, directory: str) -> Snapshot:
     try:
         snapshot = msgspec.msgpack.decode(data, type=Snapshot)
     except msgspec.MsgspecError as error:
-        raise CorruptData(f"{path} at offset 0: does not decode: {error}") from error
+        raise CorruptData(f"{path} at offset 0: could not be decoded: {error}") from error
     if snapshot.version != FORMAT_VERSION:
-        raise CorruptData(f"{path}: format {snapshot.version}, known is {FORMAT_VERSION}")
+        raise CorruptData(f"{path}: format {snapshot.version}, expected {FORMAT_VERSION}")
     return snapshot
 
 

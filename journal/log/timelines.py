@@ -82,7 +82,9 @@ class Timelines(msgspec.Struct, array_like=True, frozen=True):
         drawn = int.from_bytes(hashlib.sha256(seed).digest()[:3], "big") << 32
         offset = self.offset + _GAP_BYTES_MIN + drawn
         if offset > _OFFSET_MAX:
-            raise TooManyTimelines(f"timeline {self.number} is the last: copy the data with pg_dump instead")
+            raise TooManyTimelines(
+                f"timeline {self.number} is the highest possible timeline: copy the data with pg_dump instead"
+            )
         return Timelines((*self.branches, Branch(end_lsn, offset)))
 
 

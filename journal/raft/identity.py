@@ -136,7 +136,7 @@ class Identities:
         try:
             return msgspec.msgpack.decode(data, type=_Known)
         except msgspec.MsgspecError as error:
-            raise CorruptData(f"{path} at offset 0: does not decode: {error}") from error
+            raise CorruptData(f"{path} at offset 0: could not be decoded: {error}") from error
 
     def _save(self) -> None:
         disk, path = self._disk, f"{self._directory}/{_NAME}"

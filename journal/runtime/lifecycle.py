@@ -88,9 +88,9 @@ class Lifetime:
         if self.failed.done():
             return
         if isinstance(error, RestartWanted):
-            logger.info("the node restarts: %s", error)
+            logger.info("restarting the node: %s", error)
         else:
-            logger.critical("the journal stops: %s", error, exc_info=error)
+            logger.critical("stopping the journal: %s", error, exc_info=error)
         self.failed.set_result(error)
         self.running = False
         self._on_failure(error)

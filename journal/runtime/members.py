@@ -256,7 +256,9 @@ class Members:
         # these voters knowing. A joining node, however, may have caught up before it is added.
         voters = self._consensus.voters
         if self._membership.is_member and sum(each in voters for each in self.turned_away_by) > len(voters) // 2:
-            self._lifetime.fail(MemberRemoved(f"{self._settings.name} was removed from the cluster while it was away"))
+            self._lifetime.fail(
+                MemberRemoved(f"{self._settings.name} was removed from the cluster while it was offline")
+            )
 
     @property
     def turned_away_by(self) -> list[str]:

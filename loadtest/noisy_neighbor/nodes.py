@@ -156,7 +156,7 @@ def node(kind: str) -> Iterator[Node]:
         with PostgresServer({"shared_buffers": "256MB", "max_wal_size": "4GB", "timezone": "UTC"}, port=port) as server:
             yield Reference(server, port)
     else:
-        with tempfile.TemporaryDirectory(prefix="boreal-neighbours-") as directory:
+        with tempfile.TemporaryDirectory(prefix="boreal-neighbors-") as directory:
             single = SingleNode(f"{directory}/data")
             try:
                 yield single

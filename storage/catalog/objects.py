@@ -174,7 +174,7 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
 
     Attributes:
         holds_rows: The index is a clustered primary key: the table's rows are stored under its keys (index id 0).
-        primary_beside: The index is a primary key that was added to existing rows and has its own entries. Earlier
+        primary_added_later: The index is a primary key that was added to existing rows and has its own entries. Earlier
             releases treat it as a unique index.
         table: OID of the table. `schema` is the table's schema.
         index_id: Second part of a storage key (u16), unique within the table's storage id. 0 denotes the table's rows.
@@ -195,7 +195,7 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     unique: bool = False
     nulls_not_distinct: bool = False
     holds_rows: bool = msgspec.field(default=False, name="primary")
-    primary_beside: bool = False
+    primary_added_later: bool = msgspec.field(default=False, name="primary_beside")  # vocabulary: allow (stored name)
     predicate: str | None = None
     valid: bool = True
     constraint: int = 0  # OID of the constraint that owns the index
@@ -206,7 +206,7 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     @property
     def primary(self) -> bool:
         """Check whether this is the index of the primary key."""
-        return self.holds_rows or self.primary_beside
+        return self.holds_rows or self.primary_added_later
 
     @property
     def is_maintained(self) -> bool:

@@ -243,7 +243,7 @@ def decode_history(lines: Iterable[bytes]) -> History:
         if isinstance(decoded, Header):
             header = decoded
             if header.version != FORMAT_VERSION:
-                raise MalformedHistory(f"format version {header.version}, known is {FORMAT_VERSION}")
+                raise MalformedHistory(f"format version {header.version}, expected {FORMAT_VERSION}")
         elif isinstance(decoded, Transaction):
             transactions.append(decoded)
         else:

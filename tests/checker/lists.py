@@ -78,7 +78,7 @@ def _check_elements(
             what = f"T{reader} read {value} twice in {key} = {show_elements(elements)}; it was appended once"
             findings.add(AnomalyKind.DUPLICATE_ELEMENT, what, [reader] if writer is None else [reader, writer], [key])
         elif writer is None:
-            what = f"T{reader} read {value} in {key}, which nobody has appended"
+            what = f"T{reader} read {value} in {key}, which no transaction appended"
             findings.add(AnomalyKind.GARBAGE_READ, what, [reader], [key])
         elif observations.aborted(writer):
             what = f"T{reader} read {value} in {key}, which T{writer} appended, but T{writer} aborted"

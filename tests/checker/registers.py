@@ -62,7 +62,7 @@ def _check_values(
         writer = of_key.writer_of.get(value)
         if writer is None:
             findings.add(
-                AnomalyKind.GARBAGE_READ, f"T{reader} read {key} = {value}, which nobody wrote", [reader], [key]
+                AnomalyKind.GARBAGE_READ, f"T{reader} read {key} = {value}, which no transaction wrote", [reader], [key]
             )
         elif observations.aborted(writer):
             what = f"T{reader} read {key} = {value}, which T{writer} wrote, but T{writer} aborted"

@@ -91,7 +91,7 @@ CASES: dict[str, tuple[str, list[Transaction], list[Transaction]]] = {
         [t("w x 10"), t("r x 10; w x 11"), t("r x 10; w x 12")],
         [t("w x 10"), t("r x 10; w x 11"), t("r x 11; w x 12")],
     ),
-    "lost update of a list that nobody reads again": (
+    "lost update of a list that is never read again": (
         "lost update",
         [t("r x []; a x 1"), t("r x []; a x 2")],
         [t("r x []; a x 1"), t("r x []; a x 2", outcome=ABORTED)],

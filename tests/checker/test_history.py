@@ -104,7 +104,7 @@ def test_lines_are_short_and_readable() -> None:
         ([], "empty"),
         ([b'{"line":"history","version":1}', b'{"line":"history","version":1}'], "line 2: .*one header"),
         ([b'{"line":"event","position":1,"commit_us":1,"txid":1}'], "line 1: .*one header"),
-        ([b'{"line":"history","version":2}'], "version 2, known is 1"),
+        ([b'{"line":"history","version":2}'], "version 2, expected 1"),
         ([b'{"line":"history","version":1}', b"", b'{"line":"transaction"}'], "line 3"),
         ([b'{"line":"history","version":1}', b"no json"], "line 2"),
     ],

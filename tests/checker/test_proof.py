@@ -50,7 +50,7 @@ CASES = {
         [ONE, t("a x 2", at=(0, 300), snapshot=100, txid=2)],
         [FIRST, event(2, 200, 2, x=(1, 2))],
     ),
-    "1: overlap with an event that nobody recorded": Case(
+    "1: overlap with an unrecorded event": Case(
         "overlapping writes",
         [t("w y 2", at=(0, 300), snapshot=99, txid=2)],
         [event(1, 100, 9, y=7), event(2, 200, 2, y=2)],

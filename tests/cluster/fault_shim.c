@@ -1,5 +1,5 @@
-/* LD_PRELOAD: fdatasync and fsync of files whose path contains $FAULT_PATH fail with EIO once the file $FAULT_TRIGGER exists.
-   io_uring is refused, so that every synchronization comes this way. */
+/* LD_PRELOAD: fdatasync and fsync of files whose path contains $FAULT_PATH fail with EIO once the file
+   $FAULT_TRIGGER exists. io_uring is disabled, so that every fsync goes through these functions. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>

@@ -134,11 +134,13 @@ def test_all_endpoints_deliver_the_same_transactions(cluster: LocalCluster) -> N
     assert pgbench(first, "-i", "-q", "-s", "1").wait() == 0
     value_of(first, "create publication everything for all tables; select 1")
     control = ReplicationClient(Target("", "127.0.0.1", first.pg_port))
-    control.command("CREATE_REPLICATION_SLOT doors LOGICAL pgoutput (SNAPSHOT 'nothing')")
+    control.command("CREATE_REPLICATION_SLOT endpoints LOGICAL pgoutput (SNAPSHOT 'nothing')")
     control.close()
     begin = str(value_of(first, "select confirmed_flush_lsn from pg_replication_slots"))
-    by_lines, by_events, by_socket, by_subscriber = doors = [Consumer(node) for node in (first, second, first, second)]
-    Subscriber(by_subscriber, "doors").start()
+    by_lines, by_events, by_socket, by_subscriber = consumers = [
+        Consumer(node) for node in (first, second, first, second)
+    ]
+    Subscriber(by_subscriber, "endpoints").start()
 
     async def follow() -> None:
         running = [
@@ -159,8 +161,8 @@ def test_all_endpoints_deliver_the_same_transactions(cluster: LocalCluster) -> N
             before = number(str(value_of(first, "select pg_current_wal_lsn()")))
             value_of(first, "insert into the_end values (1); select 1")
             watch = stopwatch()
-            while not all(door.lsns and number(door.lsns[-1]) > before for door in doors):
-                assert watch() < 60, [(len(door.lsns), door.lsns[-1:]) for door in doors]
+            while not all(each.lsns and number(each.lsns[-1]) > before for each in consumers):
+                assert watch() < 60, [(len(each.lsns), each.lsns[-1:]) for each in consumers]
                 await asyncio.sleep(0.1)
             for task in tasks:
                 task.cancel()

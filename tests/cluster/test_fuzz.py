@@ -124,7 +124,7 @@ CONVERSATIONS: tuple[list[bytes], ...] = (
     [struct.pack(">ii", 8, 80877104), START],
     [struct.pack(">iiii", 16, 80877102, 1234, 5678)],
     [b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(range(64))],
-    [startup("user", "nobody", "database", "nothing", "options", "-c geqo=off", "replication", "database")],
+    [startup("user", "absent", "database", "nothing", "options", "-c geqo=off", "replication", "database")],
 )
 
 REQUESTS: tuple[list[bytes], ...] = (

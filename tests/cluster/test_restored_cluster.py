@@ -91,11 +91,11 @@ def _listed(target: str) -> Any:
 
 @soak
 def test_new_cluster_starts_from_the_backup(backup: tuple[Path, str], tmp_path: Path) -> None:
-    target, moment = backup
+    target, timestamp = backup
     new = LocalCluster.make(tmp_path / "new")
     try:
         for name in NAMES:
-            done = restore(new, name, str(target), "--at", moment)
+            done = restore(new, name, str(target), "--at", timestamp)
             assert done.returncode == 0, done.stderr
             new.start(name)
         new.wait_until_ready(NAMES, SECONDS_MAX)

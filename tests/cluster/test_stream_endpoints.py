@@ -102,7 +102,7 @@ class Crowd(threading.Thread):
 def besieged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    directory: Path = tmp_path_factory.mktemp("doors")
+    directory: Path = tmp_path_factory.mktemp("endpoints")
     certificate, key = make_certificate(directory)
     server = Server(
         directory,

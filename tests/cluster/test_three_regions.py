@@ -302,11 +302,11 @@ def test_peer_port_sends_nothing_to_unauthenticated_connections(cluster: LocalCl
         with socket.create_connection(("127.0.0.1", node.peer_port), 5) as plain:
             plain.sendall(b"\x00\x00\x00\x10" + bytes(16))
             assert_no_answer(plain)
-        stranger = ssl.create_default_context(cafile=str(trusted))
+        anonymous = ssl.create_default_context(cafile=str(trusted))
         with socket.create_connection(("127.0.0.1", node.peer_port), 5) as connection:
             try:
                 # In TLS 1.3 the client completes its handshake before the server rejects it.
-                with stranger.wrap_socket(connection, server_hostname="127.0.0.1") as secured:
+                with anonymous.wrap_socket(connection, server_hostname="127.0.0.1") as secured:
                     secured.sendall(b"\x00\x00\x00\x10" + bytes(16))
                     assert_no_answer(secured)
             except ssl.SSLError as error:
@@ -365,7 +365,7 @@ def test_unknown_outcome_is_resolved_on_another_node(cluster: LocalCluster) -> N
     insert_until_committed(cluster, other, 600)
     with connect(cluster, other) as asker:
         said = [value(asker, f"SELECT sys.transaction_status({txid})") for txid in ids]
-    print(f"said of {half} COMMITs at the moment of the pause, and of {half} open transactions: {said}")
+    print(f"outcomes of {half} COMMITs in flight during the pause, and of {half} open transactions: {said}")
     assert set(said[:half]) <= {"committed", "aborted"}
     assert said[half:] == ["aborted"] * half
     cluster.resume(leader)

@@ -4,7 +4,7 @@ import java.sql.Statement;
 import org.postgresql.PGConnection;
 import org.postgresql.PGNotification;
 
-/** Listens by JDBC, and prints what another connection sends: java -cp DRIVER Listen.java PORT. */
+/** Listen with JDBC and print the notifications from another connection: java -cp DRIVER Listen.java PORT. */
 public class Listen {
     public static void main(String[] arguments) throws Exception {
         String url = "jdbc:postgresql://127.0.0.1:" + arguments[0] + "/postgres?user=postgres";

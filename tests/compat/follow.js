@@ -1,4 +1,4 @@
-// Follows a slot with pg-logical-replication until it has read so many rows, prints their values, and acknowledges them.
+// Read COUNT rows from a slot with pg-logical-replication, print their values, and acknowledge them.
 //   node follow.js PORT SLOT PUBLICATION COUNT
 const { LogicalReplicationService, PgoutputPlugin } = require('pg-logical-replication');
 

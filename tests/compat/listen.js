@@ -1,4 +1,4 @@
-// Listens with node-postgres, sends two notifications, prints what it hears, and ends.
+// Listen with node-postgres, send two notifications, print the received ones, and exit.
 //   node listen.js PORT
 const { Client } = require('pg');
 

@@ -22,7 +22,7 @@ ROLES = {
     "reader": "",  # The grantee.
     "member": "IN ROLE rm_reader",
     "setter": "NOINHERIT IN ROLE rm_reader",  # A member that does not inherit privileges.
-    "stranger": "",
+    "outsider": "",
     "all_reader": "IN ROLE pg_read_all_data",
     "all_writer": "IN ROLE pg_write_all_data",
     "monitor": "IN ROLE pg_monitor",
@@ -56,7 +56,7 @@ CREATE TYPE pair AS (x int, y int);
 REVOKE USAGE ON TYPE mood FROM PUBLIC;
 RESET ROLE;
 CREATE VIEW foreign_view AS SELECT a FROM t;
-ALTER VIEW foreign_view OWNER TO rm_stranger;
+ALTER VIEW foreign_view OWNER TO rm_outsider;
 GRANT SELECT ON foreign_view TO PUBLIC;
 CREATE PUBLICATION rm_some FOR TABLE t;
 ALTER PUBLICATION rm_some OWNER TO rm_owner;
@@ -171,7 +171,7 @@ CREATE SEQUENCE rm_empty.z
 CREATE INDEX ON t (c)
 CREATE INDEX ON v (a)
 CREATE SCHEMA rm_new
-CREATE SCHEMA AUTHORIZATION rm_stranger
+CREATE SCHEMA AUTHORIZATION rm_outsider
 CREATE SCHEMA rm_new CREATE TABLE inside (x int)
 ALTER TABLE t ADD COLUMN d int
 ALTER TABLE t DROP COLUMN c
@@ -180,7 +180,7 @@ ALTER TABLE t ADD CHECK (b > 0)
 ALTER TABLE child ADD FOREIGN KEY (n) REFERENCES t
 ALTER TABLE nothing ADD COLUMN d int
 ALTER TABLE IF EXISTS nothing ADD COLUMN d int
-ALTER TABLE lone OWNER TO rm_stranger
+ALTER TABLE lone OWNER TO rm_outsider
 ALTER TABLE lone OWNER TO rm_owner
 ALTER TABLE lone OWNER TO rm_reader
 ALTER TABLE t RENAME TO tt
@@ -217,7 +217,7 @@ ALTER PUBLICATION rm_some ADD TABLES IN SCHEMA rm
 ALTER PUBLICATION rm_some SET (publish = 'insert')
 ALTER PUBLICATION rm_schema DROP TABLES IN SCHEMA rm
 ALTER PUBLICATION rm_some RENAME TO rm_other
-ALTER PUBLICATION rm_some OWNER TO rm_stranger
+ALTER PUBLICATION rm_some OWNER TO rm_outsider
 ALTER PUBLICATION rm_some OWNER TO rm_reader
 ALTER PUBLICATION rm_all OWNER TO rm_owner
 ALTER PUBLICATION rm_schema OWNER TO rm_root
@@ -232,17 +232,17 @@ ALTER TYPE pair ADD ATTRIBUTE z int
 ALTER TYPE mood ADD VALUE 'fine'
 ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'
 ALTER TYPE mood RENAME TO humour
-ALTER TYPE mood OWNER TO rm_stranger
+ALTER TYPE mood OWNER TO rm_outsider
 ALTER TYPE mood OWNER TO rm_reader
 ALTER TYPE mood SET SCHEMA rm_empty
 CREATE TABLE rm_empty.new (x mood[])
 CREATE DOMAIN rm_empty.good AS mood
 CREATE DOMAIN rm_empty.small AS positive
 ALTER DOMAIN positive SET NOT NULL
-ALTER DOMAIN positive OWNER TO rm_stranger
+ALTER DOMAIN positive OWNER TO rm_outsider
 SELECT 'ok'::mood
 SELECT 1 / has_type_privilege('mood', 'USAGE')::int
-GRANT USAGE ON TYPE mood TO rm_stranger
+GRANT USAGE ON TYPE mood TO rm_outsider
 REVOKE USAGE ON TYPE mood FROM rm_reader
 COMMENT ON TYPE mood IS 'x'
 COMMENT ON DOMAIN positive IS 'x'
@@ -257,11 +257,11 @@ ALTER SEQUENCE s INCREMENT 5
 ALTER SEQUENCE s RENAME TO ss
 ALTER SEQUENCE t INCREMENT 5
 ALTER SCHEMA rm_empty RENAME TO rm_full
-ALTER SCHEMA rm_empty OWNER TO rm_stranger
+ALTER SCHEMA rm_empty OWNER TO rm_outsider
 ALTER SCHEMA rm_empty OWNER TO rm_owner
 ALTER DATABASE postgres SET work_mem = '8MB'
 ALTER DATABASE postgres CONNECTION LIMIT 50
-ALTER DATABASE postgres OWNER TO rm_stranger
+ALTER DATABASE postgres OWNER TO rm_outsider
 ALTER DATABASE postgres RENAME TO rm_new
 COMMENT ON DATABASE postgres IS 'x'
 DROP TABLE lone
@@ -282,36 +282,36 @@ COMMENT ON INDEX t_b IS 'x'
 COMMENT ON SCHEMA rm_empty IS 'x'
 COMMENT ON VIEW v IS 'x'
 COMMENT ON VIEW t IS 'x'
-COMMENT ON ROLE rm_stranger IS 'x'
-GRANT SELECT ON t TO rm_stranger
-GRANT SELECT, DELETE ON t TO rm_stranger
-GRANT SELECT (b) ON t TO rm_stranger
-GRANT ALL ON t TO rm_stranger WITH GRANT OPTION
-GRANT USAGE ON SEQUENCE s TO rm_stranger
-GRANT USAGE ON SCHEMA rm_empty TO rm_stranger
-GRANT CREATE ON DATABASE postgres TO rm_stranger
-GRANT SELECT ON ALL TABLES IN SCHEMA rm TO rm_stranger
-GRANT EXECUTE ON FUNCTION pg_ls_dir(text) TO rm_stranger
-GRANT SELECT ON pg_authid TO rm_stranger
+COMMENT ON ROLE rm_outsider IS 'x'
+GRANT SELECT ON t TO rm_outsider
+GRANT SELECT, DELETE ON t TO rm_outsider
+GRANT SELECT (b) ON t TO rm_outsider
+GRANT ALL ON t TO rm_outsider WITH GRANT OPTION
+GRANT USAGE ON SEQUENCE s TO rm_outsider
+GRANT USAGE ON SCHEMA rm_empty TO rm_outsider
+GRANT CREATE ON DATABASE postgres TO rm_outsider
+GRANT SELECT ON ALL TABLES IN SCHEMA rm TO rm_outsider
+GRANT EXECUTE ON FUNCTION pg_ls_dir(text) TO rm_outsider
+GRANT SELECT ON pg_authid TO rm_outsider
 GRANT SELECT ON t TO PUBLIC WITH GRANT OPTION
-GRANT USAGE ON t TO rm_stranger
-GRANT SELECT ON SCHEMA rm TO rm_stranger
-GRANT SELECT ON t TO rm_nobody
-GRANT SELECT ON t TO rm_stranger GRANTED BY rm_owner
+GRANT USAGE ON t TO rm_outsider
+GRANT SELECT ON SCHEMA rm TO rm_outsider
+GRANT SELECT ON t TO rm_missing
+GRANT SELECT ON t TO rm_outsider GRANTED BY rm_owner
 REVOKE SELECT ON t FROM rm_reader
-REVOKE ALL ON t FROM rm_stranger
+REVOKE ALL ON t FROM rm_outsider
 REVOKE SELECT (b) ON t FROM rm_reader
 REVOKE GRANT OPTION FOR SELECT ON t FROM rm_reader
-ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO rm_stranger
-ALTER DEFAULT PRIVILEGES FOR ROLE rm_owner GRANT SELECT ON TABLES TO rm_stranger
-ALTER DEFAULT PRIVILEGES FOR ROLE rm_reader IN SCHEMA rm REVOKE SELECT ON TABLES FROM rm_stranger
-GRANT rm_reader TO rm_stranger
+ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO rm_outsider
+ALTER DEFAULT PRIVILEGES FOR ROLE rm_owner GRANT SELECT ON TABLES TO rm_outsider
+ALTER DEFAULT PRIVILEGES FOR ROLE rm_reader IN SCHEMA rm REVOKE SELECT ON TABLES FROM rm_outsider
+GRANT rm_reader TO rm_outsider
 REVOKE rm_reader FROM rm_member
-REASSIGN OWNED BY rm_stranger TO rm_owner
-DROP OWNED BY rm_stranger
+REASSIGN OWNED BY rm_outsider TO rm_owner
+DROP OWNED BY rm_outsider
 CREATE ROLE rm_other
 DROP ROLE rm_creator
-ALTER ROLE rm_stranger CREATEDB
+ALTER ROLE rm_outsider CREATEDB
 ALTER ROLE rm_reader SET work_mem = '8MB'
 SELECT rolpassword FROM pg_authid
 SELECT passwd FROM pg_shadow
@@ -381,12 +381,12 @@ def cases() -> Iterator[Case]:
     yield from [Case("reader", (_grant(what, "rm_reader"),)) for what in GRANTS]
     everything = ("GRANT ALL ON ALL TABLES IN SCHEMA rm TO rm_reader", "GRANT ALL ON SCHEMA rm_empty TO rm_reader")
     yield from [Case(role, everything) for role in ("member", "setter")]
-    yield Case("stranger", ("GRANT SELECT, UPDATE ON t TO PUBLIC",))
+    yield Case("outsider", ("GRANT SELECT, UPDATE ON t TO PUBLIC",))
     yield Case("owner", ("REVOKE ALL ON t FROM rm_owner",))
     yield Case("owner", ("REVOKE ALL ON SCHEMA rm_empty FROM rm_owner",))
     yield Case("reader", ("GRANT ALL ON ALL TABLES IN SCHEMA rm TO rm_reader", "REVOKE USAGE ON SCHEMA rm FROM PUBLIC"))
     yield Case(
-        "stranger", ("REVOKE CREATE, TEMP ON DATABASE postgres FROM PUBLIC", "REVOKE USAGE ON SCHEMA rm FROM PUBLIC")
+        "outsider", ("REVOKE CREATE, TEMP ON DATABASE postgres FROM PUBLIC", "REVOKE USAGE ON SCHEMA rm FROM PUBLIC")
     )
     yield Case("reader", ("GRANT ALL ON t TO rm_reader", "REVOKE SELECT ON t FROM rm_reader"))
 

@@ -26,7 +26,7 @@ PLAYS = {
     "for the transaction": """
         a: BEGIN | a: SELECT pg_advisory_xact_lock(3) | b: SELECT pg_try_advisory_xact_lock(3) | a: SELECT pg_advisory_unlock(3) | a: COMMIT
         b: SELECT pg_try_advisory_xact_lock(3) | a: SELECT pg_try_advisory_xact_lock(3) | locks""",
-    "both at once": """
+    "session and transaction lock on one key": """
         a: BEGIN | a: SELECT pg_advisory_xact_lock(4), pg_advisory_lock(4), pg_advisory_lock(4) | locks | a: COMMIT | locks
         a: SELECT pg_advisory_unlock(4) | locks | a: SELECT pg_advisory_unlock(4) | a: SELECT pg_advisory_unlock(4) | locks""",
     "an error ends those of the transaction": """
@@ -54,7 +54,7 @@ PLAYS = {
         a: CREATE TABLE IF NOT EXISTS advisory_counter (n int) | a: TRUNCATE advisory_counter | a: BEGIN | a: SELECT pg_advisory_xact_lock(14)
         b: BEGIN | b! SELECT pg_advisory_xact_lock(14) | a: INSERT INTO advisory_counter VALUES (1) | a: COMMIT | b.
         b: SELECT n FROM advisory_counter | b: COMMIT | a: DROP TABLE advisory_counter""",
-    "whoever has gone": """
+    "disconnected session": """
         a: SELECT pg_advisory_lock(15) | b! SELECT pg_advisory_lock(15) | a- | b. | locks""",
     "lock_timeout": """
         a: SELECT pg_advisory_lock(16) | b: SET lock_timeout = '50ms' | b: SELECT pg_advisory_lock(16) | locks | b: SET lock_timeout = 0

@@ -166,7 +166,7 @@ EXPRESSIONS: dict[str, tuple[str, Row, str]] = {
         lambda i: f"({i}, CURRENT_TIMESTAMP = now(), CURRENT_DATE)",
         " RETURNING *",
     ),
-    "NULL beside values beside an expression": (
+    "NULLs, values and an expression mixed": (
         "INSERT INTO t (n, w, ok, d, s) VALUES",
         lambda i: (
             f"( {-i if i % 3 else 'NULL'} , {'null' if i % 2 else chr(39) + 'a' + chr(39)},"

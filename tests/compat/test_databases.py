@@ -124,7 +124,7 @@ PLAYS = {
         postgres: CREATE DATABASE db1
         postgres: CREATE DATABASE db1
         postgres: CREATE DATABASE db2 TEMPLATE nothing
-        postgres: CREATE DATABASE db2 OWNER nobody
+        postgres: CREATE DATABASE db2 OWNER absent
         postgres: CREATE DATABASE db2 ENCODING 'nonsense'
         postgres: CREATE DATABASE db2 CONNECTION LIMIT -2
         postgres: CREATE DATABASE db2 TABLESPACE nowhere
@@ -147,7 +147,7 @@ PLAYS = {
         postgres: ALTER DATABASE postgres ALLOW_CONNECTIONS false
         postgres: ALTER DATABASE db1 TABLESPACE pg_default CONNECTION LIMIT 1
         postgres: ALTER DATABASE db1 SET TABLESPACE nowhere
-        postgres: ALTER DATABASE db1 OWNER TO nobody
+        postgres: ALTER DATABASE db1 OWNER TO absent
         postgres: GRANT CONNECT ON DATABASE nothing TO PUBLIC
         postgres: COMMENT ON DATABASE nothing IS 'x'
         postgres: ALTER ROLE postgres IN DATABASE nothing SET work_mem = '8MB'
@@ -162,7 +162,7 @@ PLAYS = {
         postgres: SELECT 1; DROP DATABASE db1
         nothing: SELECT 1
         template0: SELECT 1""",
-    "somebody is there": """
+    "database in use": """
         postgres: CREATE DATABASE db1
         db1: SELECT 1
         postgres: DROP DATABASE db1
@@ -215,7 +215,7 @@ PLAYS = {
         db1-
         postgres: ALTER DATABASE db1 IS_TEMPLATE false
         postgres: DROP DATABASE db1""",
-    "rights": """
+    "privileges": """
         postgres: CREATE ROLE dbr1 LOGIN
         postgres: CREATE ROLE dbr2 LOGIN CREATEDB
         postgres/dbr1: CREATE DATABASE db1

@@ -233,7 +233,7 @@ def test_citext_is_case_insensitive(session: Connection) -> None:
     with pytest.raises(psycopg.errors.UniqueViolation):
         session.execute("INSERT INTO u VALUES ('joe@x.org')")
     with pytest.raises(psycopg.errors.ForeignKeyViolation):
-        session.execute("INSERT INTO c VALUES ('nobody')")
+        session.execute("INSERT INTO c VALUES ('absent')")
     session.execute("INSERT INTO u VALUES ('ZED') ON CONFLICT (email) DO UPDATE SET n = u.n + 1")
     assert "Index Scan using u_pkey" in str(session.execute("EXPLAIN SELECT * FROM u WHERE email = 'ZED'").fetchall())
     for query, rows in {

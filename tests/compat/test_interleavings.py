@@ -140,7 +140,7 @@ class _Stage:
         """Wait until every statement has finished or is blocked by a wait that will not end by itself."""
         deadline = time.monotonic() + _STABLE_SECONDS_MAX
         while True:
-            assert time.monotonic() < deadline, f"a statement neither ends nor waits for anybody: {self._blocked()}"
+            assert time.monotonic() < deadline, f"a statement neither ends nor waits for a lock: {self._blocked()}"
             time.sleep(0.001)
             # Query before polling, so that a blocked statement that finishes in between is seen as finished.
             blocked = self._blocked()

@@ -37,7 +37,7 @@ def test_login_restrictions_match_postgresql(boreal: Server, oracle: Oracle) -> 
                 administrator.execute(statement)
             answers = [
                 attempt(stack, dsn, role)
-                for role in ("logins_two",) * 3 + ("logins_super", "logins_none", "logins_nobody", "logins_any")
+                for role in ("logins_two",) * 3 + ("logins_super", "logins_none", "logins_absent", "logins_any")
             ]
             administrator.execute("ALTER ROLE logins_two CONNECTION LIMIT 3")
             answers.append(attempt(stack, dsn, "logins_two"))

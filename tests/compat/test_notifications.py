@@ -59,7 +59,7 @@ PLAYS = {
         "a: BEGIN READ ONLY | a: LISTEN x | a: COMMIT | b: BEGIN READ ONLY | b: NOTIFY x, 'read only' | b: COMMIT | a?"
     ),
     "a failed transaction": "a: LISTEN x | b: BEGIN | b: NOTIFY x | b: SELECT 1 / 0 | b: NOTIFY x | b: COMMIT | a?",
-    "several statements at once": "a: LISTEN x; NOTIFY x, '1'; NOTIFY x, '2' | a?",
+    "several statements in one query": "a: LISTEN x; NOTIFY x, '1'; NOTIFY x, '2' | a?",
     "what cannot be sent": """
         a: SELECT pg_notify('', 'x') | a: SELECT pg_notify(NULL, 'x') | a: SELECT pg_notify(repeat('c', 64), 'x') | a: SELECT pg_notify(repeat('c', 63), 'x')
         a: SELECT pg_notify('x', repeat('p', 8000)) | a: SELECT length(pg_notify('x', repeat('p', 7999))::text) | a: NOTIFY x, 1 | a: LISTEN *

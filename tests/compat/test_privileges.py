@@ -32,8 +32,8 @@ MISSING = {
     "SELECT pg_ls_dir('.')": "reads the server's files",
     "SELECT pg_read_file('PG_VERSION')": "reads the server's files",
     "SELECT pg_reload_conf()": "settings are read at start",
-    "UPDATE pg_class SET relname = 'x' WHERE oid = 1": "the catalogue is not written to, by a superuser neither",
-    "DELETE FROM pg_authid": "the catalogue is not written to, by a superuser neither",
+    "UPDATE pg_class SET relname = 'x' WHERE oid = 1": "system catalogs are read-only, even for superusers",
+    "DELETE FROM pg_authid": "system catalogs are read-only, even for superusers",
 }
 """Statements that Boreal rejects even for roles that may run them in PostgreSQL, with the reason."""
 

@@ -20,7 +20,7 @@ PUBLICLY_READABLE = {
     "sys.journal": "changes of tables that the role may read",
     "sys.jobs": "what others have asked for without its details",
     "sys.settings": "a role's own settings, without those that pg_settings hides",
-    "sys.storage": "names and sizes, which pg_class and pg_relation_size show everybody, too",
+    "sys.storage": "names and sizes, which pg_class and pg_relation_size show every role, too",
     "sys.webhooks": "has rows for superusers only",
     "sys.webhook_failures": "the same",
 }
@@ -29,16 +29,16 @@ PUBLICLY_READABLE = {
 def sqlstates(dsn: str, relations: list[str]) -> dict[str, str | None]:
     """Return the SQLSTATE that an unprivileged role gets from each relation, or None if it can read it."""
     with psycopg.connect(dsn, autocommit=True) as administrator:
-        administrator.execute("CREATE ROLE visibility_nobody LOGIN")
+        administrator.execute("CREATE ROLE visibility_outsider LOGIN")
         found: dict[str, str | None] = {}
-        with psycopg.connect(dsn, autocommit=True, user="visibility_nobody") as connection:
+        with psycopg.connect(dsn, autocommit=True, user="visibility_outsider") as connection:
             for relation in relations:
                 try:
                     connection.execute(f"SELECT * FROM {relation}".encode())
                     found[relation] = None
                 except psycopg.Error as error:
                     found[relation] = error.sqlstate
-        administrator.execute("DROP ROLE visibility_nobody")
+        administrator.execute("DROP ROLE visibility_outsider")
     return found
 
 
@@ -56,7 +56,7 @@ CREATE SCHEMA visibility;
 CREATE ROLE visibility_owner LOGIN;
 CREATE ROLE visibility_writer LOGIN;
 CREATE ROLE visibility_reader LOGIN;
-CREATE ROLE visibility_nobody LOGIN;
+CREATE ROLE visibility_outsider LOGIN;
 GRANT USAGE, CREATE ON SCHEMA visibility TO visibility_owner;
 SET ROLE visibility_owner;
 CREATE TABLE visibility.parent (id int PRIMARY KEY, size int NOT NULL CHECK (size > 0), tags text[]);
@@ -68,7 +68,7 @@ GRANT SELECT (id), UPDATE (size) ON visibility.parent TO visibility_reader;
 GRANT SELECT ON visibility.sizes, visibility.numbers TO visibility_reader;
 RESET ROLE
 """
-ROLES = ("postgres", "visibility_owner", "visibility_writer", "visibility_reader", "visibility_nobody")
+ROLES = ("postgres", "visibility_owner", "visibility_writer", "visibility_reader", "visibility_outsider")
 
 
 PRIVILEGE_VIEWS = {
@@ -99,7 +99,7 @@ def names_seen(dsn: str, relations: dict[str, list[str]]) -> dict[tuple[str, str
                         tuple([re.sub(r"^\d+_\d+_", "", str(value)) for value in row]) for row in rows
                     )
         administrator.execute("DROP SCHEMA visibility CASCADE")
-        administrator.execute("DROP ROLE visibility_owner, visibility_writer, visibility_reader, visibility_nobody")
+        administrator.execute("DROP ROLE visibility_owner, visibility_writer, visibility_reader, visibility_outsider")
     return found
 
 

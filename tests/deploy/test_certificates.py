@@ -72,10 +72,10 @@ def test_untrusted_peers_are_rejected(directory: Path) -> None:
     server, client = contexts(directory / "ours", "n1")
     foreign_server, foreign_client = contexts(directory / "theirs", "n2")
     foreign_client.load_verify_locations(directory / "ours" / "ca.pem")
-    nobody = ssl.create_default_context(cafile=str(directory / "ours" / "ca.pem"))
-    for stranger in (foreign_client, nobody):
+    anonymous = ssl.create_default_context(cafile=str(directory / "ours" / "ca.pem"))
+    for untrusted in (foreign_client, anonymous):
         with pytest.raises(ssl.SSLError, match=r"(?i)certificate"):
-            handshake(server, stranger, "127.0.0.1")
+            handshake(server, untrusted, "127.0.0.1")
     with pytest.raises(ssl.SSLError, match="CERTIFICATE_VERIFY_FAILED"):
         handshake(foreign_server, client, "127.0.0.1")
     with pytest.raises(ssl.SSLError, match="CERTIFICATE_VERIFY_FAILED"):

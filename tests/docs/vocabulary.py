@@ -16,13 +16,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-SUFFIXES = {".py", ".md", ".toml", ".yml", ".yaml", ".conf", ".service", ".socket", ".timer", ""}
+SUFFIXES = {".py", ".md", ".toml", ".yml", ".yaml", ".conf", ".service", ".socket", ".timer", ".sql", ".mjs", ""}
 ALLOW = "vocabulary: allow"
 
 REPLACEMENTS = {
     r"who(so)?ever|nobody|somebody|anybody|everybody": "name the subject: the session, the caller, no client",
     r"errands?": "background job",
-    r"carriages?": "offloadable task",
+    r"carriages?(?![ -]return)": "offloadable task",
     r"couriers?": "webhook sender",
     r"leisure(ly)?": "background pacing",
     r"outstay(s|ed|ing)?": "exceed its time slice",
@@ -77,7 +77,7 @@ def main() -> int:
     """Print the findings for the given files, or for all files in Git. Return 1 if there are any."""
     listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard", *sys.argv[1:]]
     paths = map(Path, subprocess.run(listing, cwd=ROOT, check=True, capture_output=True, text=True).stdout.splitlines())
-    exempt = {Path("LICENSE"), Path(__file__).relative_to(ROOT)}
+    exempt = {Path("LICENSE"), Path("tests/docs/vocabulary.py"), Path("tests/docs/test_vocabulary.py")}
     checked = [path for path in paths if path.suffix in SUFFIXES and path not in exempt and (ROOT / path).is_file()]
     messages = [message for path in checked for message in findings(path)]
     print("\n".join(messages) or f"No rejected words in {len(checked)} files.")

@@ -115,7 +115,7 @@ def test_garbage_raises_only_node_fatal(data: bytes) -> None:
 
 def test_truncated_batch_is_corrupt() -> None:
     entry = encode_block(1, 1, [encode_proposal(Proposal(1, 1))], [])
-    with pytest.raises(CorruptData, match="does not decode"):
+    with pytest.raises(CorruptData, match="could not be decoded"):
         decode_entry(entry[:-1])
 
 

@@ -43,15 +43,15 @@ def test_background_share_of_time_is_limited_under_load(
     others_seconds: float, share_min: float, share_max: float
 ) -> None:
     loop = _Loop()
-    leisure = BackgroundPacer(loop, lambda: loop.now)  # type: ignore[arg-type]
+    pacer = BackgroundPacer(loop, lambda: loop.now)  # type: ignore[arg-type]
     steps: list[float] = []
 
     def step() -> None:
         loop.now += 0.002
         steps.append(loop.now)
-        leisure.soon(step)
+        pacer.soon(step)
 
-    leisure.soon(step)
+    pacer.soon(step)
     began = loop.now
     loop.run(others_seconds, 10_000)
     assert share_min <= 0.002 * len(steps) / (loop.now - began) <= share_max
@@ -62,16 +62,16 @@ def test_steps_run_in_order_despite_exceptions() -> None:
         loop = asyncio.get_running_loop()
         errors: list[str] = []
         loop.set_exception_handler(lambda loop, context: errors.append(str(context["exception"])))
-        leisure = BackgroundPacer(loop, lambda: 0.0)
+        pacer = BackgroundPacer(loop, lambda: 0.0)
         done: list[str] = []
 
         def fails() -> None:
             raise ValueError("a step")
 
         for name in "ab":
-            leisure.soon(lambda name=name: done.append(name))  # type: ignore[misc]
-            leisure.soon(fails)
-        leisure.soon(lambda: done.append("first"), is_first=True)
+            pacer.soon(lambda name=name: done.append(name))  # type: ignore[misc]
+            pacer.soon(fails)
+        pacer.soon(lambda: done.append("first"), is_first=True)
         for _ in range(10):
             await asyncio.sleep(0)
         return done + errors

@@ -42,37 +42,37 @@ def loop() -> Iterator[Loop]:
 
 def test_longest_idle_connection_of_the_busiest_address_is_evicted(loop: Loop) -> None:
     async def work() -> None:
-        strangers = PendingConnections(count_max=4, address_count_max=9, seconds_max=60)
+        pending = PendingConnections(count_max=4, address_count_max=9, seconds_max=60)
         alone, first, second, third, newcomer = (FakeConnection() for _ in range(5))
-        strangers.enter(alone, "10.0.0.1")
+        pending.enter(alone, "10.0.0.1")
         for each in (first, second, third):
-            strangers.enter(each, "10.0.0.2")
-        strangers.advance(first)
-        strangers.enter(newcomer, "10.0.0.1")
+            pending.enter(each, "10.0.0.2")
+        pending.advance(first)
+        pending.enter(newcomer, "10.0.0.1")
         assert [each.ended for each in (alone, first, second, third, newcomer)] == [False, False, True, False, False]
-        strangers.leave(newcomer)
-        strangers.leave(newcomer)
-        assert len(strangers) == 3
-        strangers.close()
+        pending.leave(newcomer)
+        pending.leave(newcomer)
+        assert len(pending) == 3
+        pending.close()
         assert alone.ended
         assert first.ended
-        assert len(strangers) == 0
+        assert len(pending) == 0
 
     loop.run_until_complete(work())
 
 
 def test_address_limit_applies_after_the_grace_period_and_timeout_evicts_all(loop: Loop) -> None:
     async def work() -> None:
-        strangers = PendingConnections(count_max=100, address_count_max=2, seconds_max=60)
+        pending = PendingConnections(count_max=100, address_count_max=2, seconds_max=60)
         many = [FakeConnection() for _ in range(5)]
         for each in many:
-            strangers.enter(each, "2001:db8::1" if each is many[0] else "2001:db8::ffff:0:2")
+            pending.enter(each, "2001:db8::1" if each is many[0] else "2001:db8::ffff:0:2")
         other = FakeConnection()
-        strangers.enter(other, None)
+        pending.enter(other, None)
         for seconds, left in ((GRACE_SECONDS - 1, 6), (2, 3), (60, 0)):
             loop.ahead += seconds
-            strangers._expire_idle()
-            assert len(strangers) == left
+            pending._expire_idle()
+            assert len(pending) == left
         assert all(each.ended for each in (*many, other))
 
     loop.run_until_complete(work())

@@ -129,7 +129,7 @@ def test_builds_without_chunk_support_reject_chunked_fragments(monkeypatch: pyte
     assert decode_entry(encode_fragment(piece)) == piece
     monkeypatch.setattr("journal.event._CHUNK_VERSION", 1)
     assert decode_entry(encode_fragment(small)) == small
-    with pytest.raises(UnknownFormat, match="format version 2, known is 1"):
+    with pytest.raises(UnknownFormat, match="format version 2, expected 1"):
         decode_entry(encode_fragment(piece))
 
 

@@ -95,7 +95,7 @@ def main() -> None:
     tasks = ask("SELECT state::text, count(*)::int, max(try_number)::int FROM task_instance GROUP BY state")
     assert tasks == [("success", 12 * RUNS, 1)], tasks
     assert ask("SELECT value #>> '{}' FROM xcom WHERE task_id = 'total'") == [("90",)] * RUNS
-    print(f"migrated; {RUNS} runs at once of a DAG of 12 tasks, every task right at its first try")
+    print(f"migrated; {RUNS} concurrent runs of a DAG of 12 tasks, every task right at its first try")
 
 
 if __name__ == "__main__":

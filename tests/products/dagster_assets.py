@@ -59,7 +59,7 @@ def main() -> None:
         assert latest.asset_materialization.metadata["rows"].value in (5, 6)
         instance.delete_run(runs[0].run_id)
         assert instance.get_runs_count() == len(PARTITIONS) - 1
-    print(f"two assets of {len(PARTITIONS)} partitions materialize in four processes at once")
+    print(f"two assets of {len(PARTITIONS)} partitions materialize in four concurrent processes")
 
 
 if __name__ == "__main__":

@@ -106,7 +106,7 @@ def main() -> None:
     dbt("docs", "generate")
     print(
         "built four times: seed, view, tables, incremental by delete and by MERGE, materialized view, snapshot, "
-        "tests; catalogue read"
+        "tests; catalog read"
     )
 
 

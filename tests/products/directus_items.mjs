@@ -1,4 +1,4 @@
-// Directus: bootstraps its database, serves a collection made through its API, and takes 64 edits of one item at once.
+// Directus: bootstrap its database, create a collection through its API, and edit one item 64 times concurrently.
 import assert from 'node:assert/strict'
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -51,5 +51,5 @@ try {
   server.kill()
   await once(server, 'exit')
 }
-console.log('bootstrapped; a collection made, 64 edits of one item at once all kept as revisions')
+console.log('bootstrapped; a collection made, 64 edits of one item concurrently all kept as revisions')
 process.exit(0)

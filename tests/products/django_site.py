@@ -99,14 +99,14 @@ class Books(TransactionTestCase):
     reset_sequences = True
 
     def test_committed(self):
-        author = Author.objects.create(name="Somebody")
+        author = Author.objects.create(name="First")
         with transaction.atomic():
             Book.objects.create(author=author, title="t", price=1, published=timezone.now())
         assert Book.objects.get().pk == 1
 
     def test_emptied(self):
         assert not Author.objects.exists()
-        assert Author.objects.create(name="Nobody").pk == 1
+        assert Author.objects.create(name="Second").pk == 1
 
 
 class Others(TestCase):
@@ -300,7 +300,7 @@ def main() -> None:
     call_command("flush", interactive=False)
     call_command("migrate", "shop", "zero", verbosity=0)
     print(
-        f"two migrations; tests in databases of their own; {EDITORS} editors at once create users, log in and edit "
+        f"two migrations; tests in databases of their own; {EDITORS} concurrent editors create users, log in and edit "
         f"{EDITORS * ROUNDS} books in the admin"
     )
 

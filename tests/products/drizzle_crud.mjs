@@ -1,4 +1,4 @@
-// Drizzle: drizzle-kit writes and applies a migration, then pushes a changed schema; eight clients use the tables at once.
+// Drizzle: write and apply a migration with drizzle-kit, push a changed schema, and run eight concurrent clients.
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'

@@ -1,4 +1,4 @@
-// Knex and Objection: three processes' worth of migrations at once, back and forth; graphs of rows; a queue with SKIP LOCKED.
+// Knex and Objection: three concurrent migration runs, up and down; object graphs; a queue with SKIP LOCKED.
 import assert from 'node:assert/strict'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import knex from 'knex'
@@ -35,7 +35,7 @@ const open = () => knex({ client: 'pg', connection: process.env.DATABASE_URL, po
 const database = open()
 await database.migrate.latest()
 await database.migrate.rollback(undefined, true)
-// Knex has a lock of its own for those who migrate at once: one does it, and the others are told.
+// Knex has its own migration lock: one concurrent run migrates, and the others get an error.
 const deployers = [open(), open(), open()]
 const outcomes = await Promise.allSettled(deployers.map((deployer) => deployer.migrate.latest()))
 for (const { reason } of outcomes) assert.ok(!reason || reason.name === 'MigrationLocked' || reason.message.includes('already locked'), reason)
@@ -69,4 +69,4 @@ const taken = await times(4, () => database.transaction(async (transaction) => {
 assert.equal(new Set(taken).size, 4)
 await database.migrate.rollback(undefined, true)
 await database.destroy()
-console.log('migrations back and forth, and by three at once; 40 transactions at once on one row; a queue')
+console.log('migrations back and forth, and by three concurrently; 40 transactions concurrently on one row; a queue')

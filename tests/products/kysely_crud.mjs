@@ -1,4 +1,4 @@
-// Kysely: its migrator, its introspection and its query builder, for eight clients at once.
+// Kysely: its migrator, its introspection, and its query builder with eight concurrent clients.
 import assert from 'node:assert/strict'
 import { Kysely, Migrator, PostgresDialect, sql } from 'kysely'
 import pg from 'pg'
@@ -41,7 +41,7 @@ const migrations = {
 const done = ({ error, results }) => { if (error) throw error; return results.length }
 const migrator = (db) => new Migrator({ db, provider: { getMigrations: async () => migrations } })
 
-// Three deployers migrate at once: one does, the others wait for it.
+// Three migrators start concurrently: one migrates, and the others wait for it.
 const deployers = [open(), open(), open()]
 const counts = await Promise.all(deployers.map(async (db) => done(await migrator(db).migrateToLatest())))
 assert.deepEqual(counts.sort(), [0, 0, 2])
@@ -74,4 +74,4 @@ assert.equal((await db.deleteFrom('person').executeTakeFirst()).numDeletedRows, 
 assert.equal((await db.selectFrom('pet').selectAll().execute()).length, 0)
 assert.equal(done(await migrator(db).migrateDown()), 1)
 await db.destroy()
-console.log('three deployers migrate at once; introspection; 8 clients insert, upsert and count 80 rows')
+console.log('three deployers migrate concurrently; introspection; 8 clients insert, upsert and count 80 rows')

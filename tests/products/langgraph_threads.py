@@ -56,7 +56,7 @@ def main() -> None:
         assert len(store.list_namespaces(prefix=("documents",))) == 5
         saver.delete_thread("1")
         assert not application.get_state({"configurable": {"thread_id": "1"}}).values
-    print(f"{THREADS} conversations of {TURNS} turns, eight at once, and a store that they share")
+    print(f"{THREADS} conversations of {TURNS} turns, eight at a time, and a store that they share")
 
 
 if __name__ == "__main__":

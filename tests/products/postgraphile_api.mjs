@@ -1,4 +1,5 @@
-// PostGraphile: it reads the catalog, and serves queries over relations and a view, and mutations of eight clients at once.
+// PostGraphile: read the catalog, then serve queries over relations and a view, and mutations from eight concurrent
+// clients.
 import assert from 'node:assert/strict'
 import { createServer } from 'node:http'
 import pg from 'pg'
@@ -11,7 +12,7 @@ await pool.query(`
   CREATE TABLE pet (id serial PRIMARY KEY, owner_id int NOT NULL REFERENCES person, kind kind, facts jsonb);
   CREATE INDEX ON pet (owner_id DESC);
   CREATE VIEW dog AS SELECT id, owner_id FROM pet WHERE kind = 'dog';
-  COMMENT ON TABLE person IS 'Somebody with pets'`)
+  COMMENT ON TABLE person IS 'someone with pets'`)
 
 const server = createServer(postgraphile(pool, 'public', { ignoreIndexes: false, ignoreRBAC: false, disableQueryLog: true }))
 await new Promise((resolve) => server.listen(0, '127.0.0.1', resolve))
@@ -43,7 +44,7 @@ assert.deepEqual(allPeople, {
   nodes: [{ name: 'p7', tags: ['new'], petsByOwnerId: { nodes: [{ kind: 'DOG' }, { kind: 'CAT' }] } }],
 })
 assert.equal(allDogs.totalCount, 8)
-assert.equal(__type.description, 'Somebody with pets')
+assert.equal(__type.description, 'someone with pets')
 const { deletePetById } = await ask('mutation { deletePetById(input: {id: 1}) { pet { id } } }')
 assert.equal(deletePetById.pet.id, 1)
 

@@ -1,6 +1,6 @@
-// Prisma: two migrations that `migrate diff` writes are applied; eight clients upsert, nest and count at once.
-// `migrate deploy` and `db push` are left out: their native engine comes from no registry, and the package's own, of WebAssembly, fails on PostgreSQL
-// ("Column type 'name' could not be deserialized").
+// Prisma: apply two migrations from `migrate diff`, then run upserts, nested writes and counts from eight clients.
+// `migrate deploy` and `db push` are not tested. Their native engine is not in a package registry, and the bundled
+// WebAssembly engine fails on PostgreSQL too ("Column type 'name' could not be deserialized").
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'

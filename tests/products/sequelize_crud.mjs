@@ -1,4 +1,4 @@
-// Sequelize: synchronizes its models, enums included, and alters them twice; forty transactions at once on one row.
+// Sequelize: synchronize models with enums, alter them twice, and run forty concurrent transactions on one row.
 import assert from 'node:assert/strict'
 import { DataTypes, Op, Sequelize } from 'sequelize'
 
@@ -43,4 +43,4 @@ await found.destroy()
 assert.equal(await Customer.count(), 5)
 await sequelize.drop({})
 await sequelize.close()
-console.log('models synchronized and altered twice; 40 transactions at once on one row')
+console.log('models synchronized and altered twice; 40 transactions concurrently on one row')

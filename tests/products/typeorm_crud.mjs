@@ -1,4 +1,4 @@
-// TypeORM: synchronizes its entities, changes them, finds nothing left to change; eight clients use repositories at once.
+// TypeORM: synchronize entities, change them, check that no difference remains, and run eight concurrent clients.
 import 'reflect-metadata'
 import assert from 'node:assert/strict'
 import { DataSource, EntitySchema } from 'typeorm'

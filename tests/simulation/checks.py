@@ -101,7 +101,7 @@ def _check_presence(found: list[Transaction], history: History) -> Iterator[str]
         if attempt is None and transaction.given_up:
             continue
         if attempt is None:
-            yield f"event {transaction.position} is of transaction {transaction.txid}, which nobody proposed"
+            yield f"event {transaction.position} is of transaction {transaction.txid}, which was never proposed"
         elif transaction.writes != attempt.writes or (not transaction.bulk and transaction.locks != attempt.locks):
             yield f"event {transaction.position} does not hold what transaction {transaction.txid} proposed"
     for txid, attempt in history.attempts.items():

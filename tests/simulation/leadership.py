@@ -50,14 +50,14 @@ def _silence(nemesis: Nemesis, cluster: Cluster, node: SimulatedNode, seconds: f
     """Block all outgoing messages of `node`, which still receives messages."""
     if not nemesis.healed:
         ways = [(node.name, other.name) for other in cluster.nodes if other is not node]
-        nemesis.block(cluster, ways, f"nobody hears {node.name}", seconds=seconds)
+        nemesis.block(cluster, ways, f"{node.name} cannot send", seconds=seconds)
 
 
 def _deafen(nemesis: Nemesis, cluster: Cluster, node: SimulatedNode, seconds: float) -> None:
     """Block all incoming messages of `node`, which can still send messages."""
     if not nemesis.healed:
         ways = [(other.name, node.name) for other in cluster.nodes if other is not node]
-        nemesis.block(cluster, ways, f"{node.name} hears nobody", seconds=seconds, cut=False)
+        nemesis.block(cluster, ways, f"{node.name} cannot receive", seconds=seconds, cut=False)
 
 
 def ambush(nemesis: Nemesis, cluster: Cluster) -> bool:

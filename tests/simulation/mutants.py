@@ -444,7 +444,7 @@ MUTANTS: dict[str, Mutant] = {
     "vote_twice": Mutant(
         "a vote is given to every candidate of a term", Consensus, "_SyncObj__onMessageReceived", _vote_twice
     ),
-    "vote_for_anybody": Mutant(
+    "vote_for_any_candidate": Mutant(
         "voters do not compare logs", Consensus, "_SyncObj__onMessageReceived", _vote_without_comparing_logs
     ),
     "commit_alone": Mutant("a leader commits what only it has", Consensus, "_tick_leading", _commit_alone),
@@ -469,7 +469,9 @@ MUTANTS: dict[str, Mutant] = {
         100,
         AMBUSHES,
     ),
-    "lead_is_lease": Mutant("whoever believes to lead reads strongly", Consensus, "may_answer", _lead_is_lease),
+    "lead_is_lease": Mutant(
+        "any node that considers itself the leader serves strong reads", Consensus, "may_answer", _lead_is_lease
+    ),
     "lease_without_own_entry": Mutant(
         "a new leader reads before it knows what is committed",
         Consensus,

@@ -155,7 +155,7 @@ class Stage:
                 node for node in self.others(other_than) if node.up and node.replica and node.replica.report().has_lease
             ]
 
-        await self._until(lambda: bool(leaders()), "nobody leads")
+        await self._until(lambda: bool(leaders()), "no leader")
         return leaders()[0]
 
     async def quiet(self) -> None:

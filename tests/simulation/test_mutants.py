@@ -25,7 +25,7 @@ SLOW = {
     "reserve_from_memory",
     "sequence_row_kept",
     "vote_twice",
-    "vote_for_anybody",
+    "vote_for_any_candidate",
     "read_too_new",
     "conflicting_entries_stay",
     "ignore_window",

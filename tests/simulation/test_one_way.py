@@ -43,14 +43,14 @@ def test_leader_that_receives_no_messages_is_replaced(seed: int, nodes_count: in
 
         async def main() -> float:
             cluster.start()
-            await cluster.wait_for(lambda: leader() != "", 10.0, "nobody leads")
+            await cluster.wait_for(lambda: leader() != "", 10.0, "no leader")
             await asyncio.sleep(chance.random())
             deaf = leader()
             for node in cluster.nodes:
                 if node.name != deaf:
                     cluster.network.block(node.name, deaf)
             began = loop.time()
-            await cluster.wait_for(lambda: leader(other_than=deaf) != "", 30.0, f"nobody leads instead of {deaf}")
+            await cluster.wait_for(lambda: leader(other_than=deaf) != "", 30.0, f"no leader other than {deaf}")
             cluster.finished = True
             return loop.time() - began
 

@@ -267,7 +267,7 @@ class StatementBinding:
     def need_literals(self) -> None:
         """Raise 42P02 if literals were lifted, so that the caller binds the original statement instead."""
         if self.lifted:
-            raise SqlError("42P02", "the meaning depends on literals")
+            raise SqlError("42P02", "the meaning of the statement depends on its literals")
 
     def parameter(self, node: syntax.Parameter) -> logical.ParameterRef:
         """Bind a reference to $n, with its type if that is already known."""

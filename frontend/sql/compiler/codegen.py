@@ -113,7 +113,9 @@ class Module:
             code = (_compile_once if len(source) <= KEPT_SOURCE_MAX else _compile)(source, title)
         except (SyntaxError, RecursionError, MemoryError) as error:
             # Python limits nested parentheses, nested blocks and the depth of the parser's stack.
-            raise SqlError("54001", "statement too complex", detail=f"The plan is nested too deep: {error}.") from error
+            raise SqlError(
+                "54001", "statement too complex", detail=f"The plan is nested too deeply: {error}."
+            ) from error
         exec(code, namespace)
         return namespace
 

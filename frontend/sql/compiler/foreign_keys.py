@@ -143,7 +143,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     parents = None if is_as_written else Parents()
     for place, (links, key, old, new) in enumerate(queue, 1):  # Actions append to the queue.
         if place > DEPTH_MAX:
-            raise SqlError("54001", "foreign-key actions reach too many rows in one statement")
+            raise SqlError("54001", "foreign-key actions affect too many rows in one statement")
         if old is not None:
             for table, constraint in links.referencing:
                 values = _take(old, constraint.foreign_columns)

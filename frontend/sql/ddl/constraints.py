@@ -205,7 +205,7 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: syntax_command
     if primary and found.nulls_not_distinct:
         raise SqlError("42P16", "primary keys cannot use NULLS NOT DISTINCT indexes")
     constraint_oid = environment.draft.new_oid(table.oid)
-    index = msgspec.structs.replace(found, name=name, constraint=constraint_oid, primary_beside=primary)
+    index = msgspec.structs.replace(found, name=name, constraint=constraint_oid, primary_added_later=primary)
     changed = with_constraint(table, _key_constraint(index, node))
     environment.draft.put(_not_null(changed, index) if primary else changed, index)
     if primary:

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access import acl as access_lists
-from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, default_acl
+from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, default_acl, granted, merged, revoked
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.sql.ddl import names, privileges
@@ -43,7 +42,7 @@ def initial_acl(catalog: Catalog, kind: ObjectKind, owner: int, schema: int = 0)
     if everywhere is None and here is None:
         return None
     default = default_acl(_ACL_KINDS[kind], owner)
-    acl = access_lists.merged(default if everywhere is None else everywhere, here or ())
+    acl = merged(default if everywhere is None else everywhere, here or ())
     return None if set(acl) == set(default) else acl
 
 
@@ -98,9 +97,9 @@ def _changed(
 
     for grantee in grantees:
         if action.grant:
-            acl = access_lists.granted(access, role, grantee, letters, action.grant_option, held)
+            acl = granted(access, role, grantee, letters, action.grant_option, held)
         else:
-            acl = access_lists.revoked(access, role, grantee, letters, action.grant_option, action.cascade, held)
+            acl = revoked(access, role, grantee, letters, action.grant_option, action.cascade, held)
         access = access._replace(acl=acl)
     return access.acl
 

@@ -220,7 +220,7 @@ class IdentifierAllocator:
         These ids cannot be reused, because the storage id alone determines which table a row belongs to.
         """
         if self._last_temporary_storage_id == LAST_TEMPORARY_STORAGE_ID:
-            raise SqlError("54000", "this node has no more identifiers for temporary tables until it is restarted")
+            raise SqlError("54000", "this node has run out of identifiers for temporary tables and must be restarted")
         self._last_temporary_storage_id += 1
         return self._last_temporary_storage_id
 

@@ -180,7 +180,7 @@ def index_record(
         include=tuple(included),
         unique=unique,
         nulls_not_distinct=nulls_not_distinct,
-        primary_beside=primary,
+        primary_added_later=primary,
         predicate=where,
         constraint=constraint,
         options=options or {},

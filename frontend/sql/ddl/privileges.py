@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from frontend.access import acl as access_lists
 from frontend.access import memberships
 from frontend.access.acl import (
     ALL_PRIVILEGES,
@@ -23,10 +22,13 @@ from frontend.access.acl import (
     Access,
     Acl,
     AclKind,
+    Held,
     access_of,
     format_privileges,
+    granted,
     options,
     parse_privileges,
+    revoked,
 )
 from frontend.access.privileges import BuiltinKind, Principal, builtin_access, denied, object_kind
 from frontend.builtin.procs import procs_by_name
@@ -183,11 +185,9 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
     for grantee in change.grantees:
         now = access._replace(acl=acl)
         if change.grant:
-            acl = access_lists.granted(now, grantor, grantee, possible, change.with_option, _held_by(principal))
+            acl = granted(now, grantor, grantee, possible, change.with_option, _held_by(principal))
         else:
-            acl = access_lists.revoked(
-                now, grantor, grantee, possible, change.with_option, change.cascade, _held_by(principal)
-            )
+            acl = revoked(now, grantor, grantee, possible, change.with_option, change.cascade, _held_by(principal))
     if acl != access.acl:
         target.store(acl)
 
@@ -201,7 +201,7 @@ def _with_options(letters: str) -> frozenset[str]:
     return options(letters).union(letters)
 
 
-def _held_by(principal: Principal) -> access_lists.Held:
+def _held_by(principal: Principal) -> Held:
     return lambda role, access: Principal(principal.catalog, role).held(access)
 
 

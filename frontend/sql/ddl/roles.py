@@ -169,7 +169,7 @@ def _verifier(environment: DdlEnvironment, password: str | list[str] | None) -> 
     if verifier is not None:
         return password
     if len(password) == 35 and password.startswith("md5") and set(password[3:]) <= set("0123456789abcdef"):
-        raise unsupported("MD5 password", hint="Give the password itself, or its SCRAM-SHA-256 verifier.")
+        raise unsupported("MD5 password", hint="Specify the plaintext password or its SCRAM-SHA-256 verifier.")
     return str(make_verifier(password))
 
 

@@ -63,4 +63,4 @@ def _text(value: syntax.Expression) -> str:
         return value.name + value.right.value
     if isinstance(value, syntax.Cast) and isinstance(value.operand, syntax.Constant):
         return f"INTERVAL '{value.operand.value}'"
-    raise SqlError("42601", "SET takes constants only", position=value.position or None)
+    raise SqlError("42601", "SET accepts only constants", position=value.position or None)

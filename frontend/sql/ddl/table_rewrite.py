@@ -79,7 +79,7 @@ class RowSink:
 def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, bytes]]]:
     """Yield all rows of the table in chunks of (key, encoded row). Concurrent writes conflict at COMMIT."""
     transaction = environment.transaction
-    assert not transaction.write_only, "the statement has written rows that it said it would not read"
+    assert not transaction.write_only, "a write-only statement tried to read its own writes"
     low = keys.prefix(table.storage, 0)
     high = keys.successor(low)
     if (low, high) not in transaction.ranges:
@@ -254,7 +254,7 @@ def under_primary_key(environment: DdlEnvironment, table: Table) -> tuple[Table]
     index = environment.draft.catalog.index(table.primary_key.index)
     return (
         msgspec.structs.replace(table, row_key=table.primary_key.columns),
-        msgspec.structs.replace(index, index_id=0, holds_rows=True, primary_beside=False),
+        msgspec.structs.replace(index, index_id=0, holds_rows=True, primary_added_later=False),
     )
 
 

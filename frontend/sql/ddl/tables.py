@@ -278,7 +278,7 @@ def _copy_index(
         table=table.oid,
         index_id=0 if index.primary else table.next_index_id,
         holds_rows=index.primary,
-        primary_beside=False,
+        primary_added_later=False,
         key=tuple(parts),
         include=tuple(mapping[number] for number in index.include),
         constraint=constraint_oid,

@@ -130,7 +130,7 @@ class TemporaryFile:
                 if len(data) < (size if size_min is None else size_min):
                     raise SqlError("58030", f"could not read a temporary file: read only {len(data)} of {size} bytes")
                 return data
-        raise AssertionError("nothing was written there")
+        raise AssertionError("no data was written at this offset")
 
     def store(self, value: object) -> Place:
         """Pickle and append `value`, and return the location to pass to `load`."""

@@ -245,9 +245,7 @@ class _Run:
                 if " boreal: the node stopped" in line or " deploy.sandbox.faults: " in line:
                     stopped = "the node stopped" in line  # a starting node first logs its injected faults
                 elif " ERROR asyncio: " in line and not stopped:
-                    problems.append(
-                        f"{node.name}: an exception that nobody caught, in {cluster.log(node.name)}: {line}"
-                    )
+                    problems.append(f"{node.name}: uncaught exception in {cluster.log(node.name)}: {line}")
         return problems
 
     def _report(

@@ -161,5 +161,5 @@ def test_unexpected_errors_and_unknown_outcomes_are_recorded() -> None:
 
 
 def test_unknown_faults_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="kill everybody"):
-        run(Plan(1, 1.0, kinds=("kill everybody",), directory=tmp_path / "d"))
+    with pytest.raises(ValueError, match="unknown fault"):
+        run(Plan(1, 1.0, kinds=("unknown fault",), directory=tmp_path / "d"))

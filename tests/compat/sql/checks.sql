@@ -1,4 +1,4 @@
--- An UPDATE tests CHECK again, unless what was made sure of cannot have changed.
+-- An UPDATE evaluates a CHECK constraint again unless its result cannot have changed.
 CREATE TABLE ck (a int, b int, c text);
 INSERT INTO ck VALUES (5, 4, NULL);
 ALTER TABLE ck ADD CONSTRAINT x CHECK (a < b) NOT VALID;
@@ -13,7 +13,7 @@ UPDATE bound_by_setting SET a = 2;
 RESET timezone;
 UPDATE bound_by_setting SET a = 2;
 
--- tables named with their schema in their own expressions, and renamed afterwards
+-- Tables that are schema-qualified in their own expressions and then renamed
 create table qualified (n int, check ((qualified.n, 1) > (0, 0)));
 create table other (n int, check (checks.other.n < 100));
 create index on other (checks.other.n);

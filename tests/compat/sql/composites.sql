@@ -62,7 +62,7 @@ CREATE TABLE uses_alone (p alone);
 ALTER TYPE alone ALTER ATTRIBUTE a TYPE text;
 DROP TABLE uses_alone;
 DROP TYPE alone;
--- diverges: it is a type, but not a composite one
+-- diverges: the name is a type, but not a composite type
 ALTER TYPE colour ADD ATTRIBUTE x int;
 SELECT attname, format_type(atttypid, atttypmod), attnum FROM pg_attribute WHERE attrelid = 'mark'::regclass ORDER BY attnum;
 SELECT relname, relkind, relnatts, reltype::regtype FROM pg_class WHERE relkind = 'c' AND relnamespace = 'composites'::regnamespace ORDER BY 1;
@@ -87,9 +87,9 @@ SELECT * FROM spot ORDER BY id;
 CREATE TYPE pair AS (a int, b float8, c int);
 CREATE DOMAIN rising AS pair CHECK ((VALUE).a < (VALUE).b);
 CREATE TYPE pairs AS (many pair[], top rising);
--- diverges: refused with another code
+-- diverges: rejected with a different SQLSTATE
 ALTER TYPE pair DROP ATTRIBUTE a;
--- diverges: refused with another code
+-- diverges: rejected with a different SQLSTATE
 ALTER TYPE pair ALTER ATTRIBUTE b TYPE text;
 SELECT ROW(1, 2, 3)::rising;
 ALTER TYPE pair ALTER ATTRIBUTE c TYPE text;

@@ -1,4 +1,4 @@
--- Constants take their type from their sign, and from what they stand beside.
+-- The type of a constant depends on its sign and on the other operand.
 CREATE TABLE t(b text[], n int[], v varchar[]); INSERT INTO t VALUES ('{x}','{1}','{v}');
 UPDATE t SET b = b || '{y}', n = n || '{2}', v = v || '{w}';
 UPDATE t SET b = b || 'z';
@@ -53,7 +53,7 @@ SELECT b, n FROM t LIMIT -1;
 SELECT b, n FROM t LIMIT -(-1);
 SELECT -'1', pg_typeof(-'1'), -'1.5'::int;
 SELECT pg_typeof(array[-2147483648]), pg_typeof(-2147483648 + 1), -2147483648 IN (-2147483648);
--- An exponent is no negative scale.
+-- An exponent does not produce a negative scale.
 DROP TABLE t;
 SELECT scale(1e2), 1e2*0.1, 1e2*1.50, scale(1.5e1), scale(1.50e1), scale(1e-3), -1e2 * 0.1, 1E2, 0e5, 0.0e5, 0e-3;
 CREATE TABLE t(a numeric, b numeric(10,2), c int, d float8); INSERT INTO t VALUES (1e2,1e2,1e2,1e2);

@@ -1,4 +1,4 @@
--- COPY of whole columns at once: values of all usual types, NULLs, what has to be escaped, rows from before a column was added.
+-- Column-wise COPY: all common types, NULLs, characters that need escaping, and rows that predate an added column.
 create table c (id int, b bigint, s smallint, n numeric, m numeric(8, 2), v varchar(5), ch char(4), t text, ok boolean, d date, ts timestamp, tz timestamptz, f float8, r real, u uuid, j jsonb, a text[], y bytea, i interval, o oid);
 copy c from stdin;
 1	2	3	4.50	5.555	abc	x	text	t	2024-02-29	2024-02-29 10:11:12.5	2024-02-29 10:11:12+02	1.5	2.5	00000000-0000-0000-0000-000000000001	{"a": 1}	{a,b}	\\x0102	1 day	5

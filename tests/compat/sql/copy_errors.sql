@@ -1,4 +1,4 @@
--- Where COPY says that it failed: the column, the row with its text, or the row's line alone.
+-- The context of a COPY error: the column, the line number with the row's text, or only the line number.
 CREATE TABLE c (id int PRIMARY KEY, t text, d date DEFAULT '2020-02-02', CHECK (id > 0));
 COPY c FROM STDIN;
 -1	x	2021-01-01
@@ -41,7 +41,7 @@ COPY g (u, s) FROM STDIN;
 1	b
 1	c
 \.
--- A table without columns has rows.
+-- A table without columns can have rows.
 CREATE TABLE e0(); INSERT INTO e0 DEFAULT VALUES;
 COPY e0 TO STDOUT;
 COPY e0 FROM STDIN;
@@ -56,7 +56,7 @@ COPY e0 TO STDOUT (FORMAT binary);
 COPY (TABLE e0) TO STDOUT;
 COPY (SELECT FROM e0) TO STDOUT (FORMAT csv, HEADER);
 SELECT * FROM e0;
--- Á has a byte that Windows-1252 does not know; what is wrong before it is told first.
+-- Á contains a byte that is undefined in Windows-1252. An earlier error in the data is reported first.
 CREATE TABLE foreign_text (t text, n int);
 COPY foreign_text FROM STDIN (ENCODING 'win1252');
 é	1
@@ -82,7 +82,7 @@ COPY foreign_text FROM STDIN (ENCODING 'win1252');
 é	1
 \.
 SELECT * FROM foreign_text;
--- A blank inside a number is an error, also where a whole column is read at once.
+-- A space inside a number is an error, also when a whole column is parsed in one call.
 CREATE TABLE amounts (n numeric);
 COPY amounts FROM STDIN;
 1

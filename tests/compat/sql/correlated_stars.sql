@@ -1,4 +1,4 @@
--- A star in a view or a policy is written out as the binder resolved it, whatever the queries around it are.
+-- A star in a view or a policy is expanded as the binder resolved it, regardless of the enclosing queries.
 CREATE TYPE point2 AS (x int, y int);
 CREATE TABLE folder (id int PRIMARY KEY, parent int);
 CREATE TABLE doc (folder int, at point2);

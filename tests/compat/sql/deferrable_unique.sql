@@ -61,7 +61,7 @@ INSERT INTO twice VALUES (5, 2);
 ALTER TABLE twice ALTER b TYPE int USING b / 2;
 ALTER TABLE twice ALTER b TYPE int USING b / 3;
 CREATE TABLE names_it (b int REFERENCES twice (b));
--- A savepoint brings back what SET CONSTRAINTS has said, and the checks that were waiting.
+-- ROLLBACK TO restores the SET CONSTRAINTS state and the pending checks.
 BEGIN;
 SET CONSTRAINTS song_place DEFERRED;
 UPDATE song SET place = 2 WHERE id IN (2, 3);

@@ -1,4 +1,4 @@
--- A DO outside of a block is a transaction of several statements: each sees what those before it have done.
+-- A DO outside a transaction block is a multi-statement transaction: each statement sees the effects of earlier ones.
 CREATE TABLE big (i int, j int, k int);
 INSERT INTO big SELECT g, g, g FROM generate_series(1, 3000) g;
 CREATE TABLE log (n bigint);
@@ -15,7 +15,7 @@ DO $$ BEGIN ALTER TABLE big ADD UNIQUE (j); CREATE TABLE below (j int REFERENCES
 DO $$ BEGIN CREATE INDEX big_k ON big (k); RAISE 'undone'; EXCEPTION WHEN OTHERS THEN DELETE FROM big WHERE k = 9; END $$;
 DO $$ BEGIN ALTER TABLE big ADD PRIMARY KEY (k); CLUSTER big USING big_pkey; INSERT INTO log SELECT count(*) FROM big; END $$;
 SELECT n FROM log ORDER BY n;
--- What needs a block has one, and what must be alone is not.
+-- Statements that require a transaction block succeed, and statements that cannot run in one fail.
 CREATE TABLE parent (id int PRIMARY KEY);
 CREATE TABLE child (id int REFERENCES parent DEFERRABLE);
 DO $$ BEGIN LOCK log; LOCK parent IN ROW EXCLUSIVE MODE; INSERT INTO log VALUES (0); END $$;

@@ -15,7 +15,7 @@ EXCEPTION
  WHEN duplicate_object THEN null;
 END $$;
 INSERT INTO u VALUES (1);
--- what an error has undone, and what stays
+-- which changes an error rolls back
 DO $$ BEGIN
   INSERT INTO t VALUES (1, 'a');
   BEGIN
@@ -63,7 +63,7 @@ END
 $$;
 SELECT * FROM t ORDER BY id;
 DO LANGUAGE plpgsql $$ BEGIN EXECUTE 'SELECT 1'; EXECUTE NULL::text; END; $$;
--- what is wrong
+-- errors
 DO $$ BEGIN SELECT 1; END $$;
 DO $$ BEGIN INSERT INTO t VALUES (9, 'a') RETURNING id; END $$;
 DO $$ BEGIN INSERT INTO t VALUES (10, 'a'); SELEC 1; END $$;

@@ -1,4 +1,4 @@
--- A domain's length or precision holds for values of its base type, too.
+-- A domain's length or precision also applies to values of its base type.
 CREATE DOMAIN tenths AS numeric(3,1);
 CREATE DOMAIN short AS varchar(2);
 CREATE DOMAIN padded AS char(3);

@@ -40,7 +40,7 @@ INSERT INTO item VALUES (3, NULL);
 INSERT INTO item VALUES (3, 'x');
 INSERT INTO item VALUES (3, 'abcdefgh');
 INSERT INTO item (id, cost) VALUES (3, 0);
-INSERT INTO item (id, mail) VALUES (3, 'nobody');
+INSERT INTO item (id, mail) VALUES (3, 'no_one');
 INSERT INTO item (id, many) VALUES (3, '{0}');
 INSERT INTO item (id, at) VALUES (3, ARRAY[1]);
 UPDATE item SET id = id - 1;
@@ -59,7 +59,7 @@ COPY item (id, name) FROM STDIN;
 COPY item (id, name) FROM STDIN;
 5	x
 \.
--- diverges: the context tells the line
+-- diverges: the error context includes the line number
 COPY item (id, name) FROM STDIN;
 5	\N
 \.

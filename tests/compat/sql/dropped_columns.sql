@@ -1,4 +1,4 @@
--- A column that was dropped in the middle is missing nowhere and seen nowhere.
+-- Dropping a middle column hides it everywhere and does not affect the other columns.
 CREATE TABLE p(a int, b text, c int);
 ALTER TABLE p DROP b;
 SELECT * FROM jsonb_populate_record(null::p, '{"a":1,"c":2}');

@@ -23,7 +23,7 @@ select x+1 from s where (x*1.0)::text = 'a' or (x*1.00)::text = '3.00' group by 
 select (select x*1.00) from s group by (select x*1.0);
 select x + 'NaN'::numeric from s group by x + 'NaN'::numeric;
 select f + 'NaN'::float8 from s group by f + 'NaN'::float8;
--- An expression index answers only its own expression.
+-- An expression index matches only its own expression.
 create table scaled(n numeric);
 create index on scaled (((n*1.0)::text));
 insert into scaled select g from generate_series(1, 1500) g;

@@ -61,7 +61,7 @@ SELECT * FROM full_pair ORDER BY x;
 SELECT * FROM column_pair;
 CREATE TABLE deferred (id int PRIMARY KEY, p int REFERENCES p DEFERRABLE INITIALLY DEFERRED);
 CREATE TABLE deferrable (id int PRIMARY KEY, p int CONSTRAINT may_defer REFERENCES p DEFERRABLE);
--- diverges extended: success is told after the commit, not before
+-- diverges extended: success is reported after the commit, not before
 INSERT INTO deferred VALUES (1, 500);
 BEGIN;
 INSERT INTO deferred VALUES (1, 500);

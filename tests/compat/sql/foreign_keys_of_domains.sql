@@ -1,4 +1,4 @@
--- Actions of foreign keys write a child's column as any assignment does, also where types are the user's own.
+-- Foreign-key actions write a child column like any assignment, also for user-defined types.
 CREATE DOMAIN id AS int;
 CREATE DOMAIN small AS int NOT NULL CHECK (VALUE < 10);
 CREATE DOMAIN code AS varchar(3) CHECK (VALUE <> 'no');
@@ -72,7 +72,7 @@ SELECT k::text FROM c;
 DELETE FROM p;
 SELECT k::text FROM c;
 DROP TABLE c, p;
--- The child refuses what the action writes.
+-- The child table rejects the value that the action writes.
 CREATE TABLE p (k mood PRIMARY KEY);
 CREATE TABLE c (k mood NOT NULL CHECK (k <> 'glad'::mood) REFERENCES p ON UPDATE CASCADE ON DELETE SET NULL);
 INSERT INTO p VALUES ('sad');
@@ -109,7 +109,7 @@ UPDATE p SET k = 3;
 DELETE FROM p;
 SELECT k::text FROM c;
 DROP TABLE c, p;
--- Children without an index, of a type that no built-in one has the values of.
+-- Child tables without an index, with a key type whose values match no built-in type.
 CREATE TYPE floats AS RANGE (subtype = float8);
 CREATE TABLE p (k floats PRIMARY KEY);
 CREATE TABLE c (k floats REFERENCES p ON UPDATE CASCADE);
@@ -119,7 +119,7 @@ UPDATE p SET k = '[1,3)' WHERE k = '[1,2)';
 DELETE FROM p WHERE k = '[5,6)';
 DELETE FROM p;
 DROP TABLE c, p;
--- A domain's length counts also for a value that has its base type already.
+-- A domain's length also applies to a value that already has the base type.
 CREATE TABLE p (k varchar(10) PRIMARY KEY);
 CREATE TABLE c (k code REFERENCES p ON UPDATE CASCADE);
 INSERT INTO p VALUES ('a');

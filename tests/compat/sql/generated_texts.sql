@@ -1,4 +1,4 @@
--- What generated columns and indexes may make texts of.
+-- Which conversions to text are allowed in generated columns and indexes.
 CREATE TABLE o(id int, st text, l text GENERATED ALWAYS AS (st||'-'||id) STORED);
 CREATE TABLE p(id int, st text); CREATE INDEX ON p ((st||'-'||id));
 CREATE TABLE o2(id int, st text, l text GENERATED ALWAYS AS (id||'-'||st) STORED, m text GENERATED ALWAYS AS ('a' || 1.5 || true) STORED);

@@ -1,4 +1,5 @@
--- Numbers of more digits than any type has, in every place where text becomes a number: Python's `int` refuses them in its own way.
+-- Numbers with too many digits for any type, wherever text is parsed as a number. Python's `int` raises its own error
+-- for them.
 
 -- literals
 select 111111111111111111111111111111111111111111;
@@ -15,7 +16,7 @@ create table hostile_numbers (a varchar(99999999999));
 create table hostile_numbers (a numeric(99999999999));
 create sequence hostile_numbers start 99999999999999999999999999;
 
--- dates and times: PostgreSQL has room for so many characters, whatever is between the fields
+-- dates and times: PostgreSQL limits the total length of the fields, regardless of the separators
 select repeat('1', 5000)::timestamptz;
 select repeat('1', 5000)::date;
 select repeat('1', 100)::timestamptz;

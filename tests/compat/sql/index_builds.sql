@@ -1,4 +1,4 @@
--- CREATE INDEX CONCURRENTLY and what is left of one that has failed.
+-- CREATE INDEX CONCURRENTLY, and the invalid index that a failed build leaves behind.
 CREATE TABLE t (id int PRIMARY KEY, a int, b text NOT NULL);
 INSERT INTO t SELECT i, i % 10, 'x' || i FROM generate_series(1, 100) i;
 CREATE INDEX CONCURRENTLY ON t (a);
@@ -22,7 +22,7 @@ CREATE INDEX CONCURRENTLY t_block ON t (a);
 ROLLBACK;
 SELECT 1; CREATE INDEX CONCURRENTLY t_several ON t (a);
 DO $$ BEGIN CREATE INDEX CONCURRENTLY t_do ON t (a); END $$;
--- an old duplicate
+-- an existing duplicate
 DELETE FROM t WHERE id > 11;
 CREATE UNIQUE INDEX CONCURRENTLY t_unique ON t (a, (id % 2));
 SELECT indexrelid::regclass::text, indisvalid, indisready, indislive FROM pg_index WHERE indrelid = 't'::regclass ORDER BY 1;
@@ -38,7 +38,7 @@ REINDEX INDEX CONCURRENTLY t_unique;
 SELECT indisvalid FROM pg_index WHERE indexrelid = 't_unique'::regclass;
 INSERT INTO t VALUES (6, 1, 'x') ON CONFLICT (a, (id % 2)) DO NOTHING;
 INSERT INTO t VALUES (7, 1, 'x');
--- what an index that is not valid is no good for
+-- operations that cannot use an invalid index
 CREATE TABLE twice (a int NOT NULL, b int NOT NULL);
 INSERT INTO twice VALUES (1, 1), (1, 2);
 CREATE UNIQUE INDEX CONCURRENTLY twice_a ON twice (a);
@@ -63,7 +63,7 @@ CREATE UNIQUE INDEX CONCURRENTLY twice_a ON twice (a);
 TRUNCATE twice;
 SELECT indisvalid FROM pg_index WHERE indexrelid = 'twice_a'::regclass;
 INSERT INTO twice VALUES (1, 3), (1, 4);
--- an index that was never complete, and changes for which nothing is built anew in PostgreSQL
+-- an index that was never completed, and changes for which PostgreSQL rebuilds nothing
 CREATE TABLE unfinished (id int PRIMARY KEY, u int, n int NOT NULL);
 INSERT INTO unfinished VALUES (1, 1, 1), (2, 1, 2), (3, NULL, 3);
 CREATE UNIQUE INDEX CONCURRENTLY unfinished_u ON unfinished (u);
@@ -77,7 +77,7 @@ INSERT INTO unfinished VALUES (1, 4);
 DELETE FROM unfinished WHERE n IN (2, 4);
 REINDEX INDEX unfinished_u;
 INSERT INTO unfinished VALUES (1, 4);
--- temporary tables have nobody else
+-- temporary tables have no concurrent writers
 CREATE TEMP TABLE own AS SELECT i AS a FROM generate_series(1, 10) i;
 CREATE UNIQUE INDEX CONCURRENTLY own_a ON own (a);
 SELECT indisvalid FROM pg_index WHERE indexrelid = 'own_a'::regclass;

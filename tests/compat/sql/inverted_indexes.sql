@@ -1,4 +1,4 @@
--- USING gin: the same rows with an index as without, whatever is written meanwhile, and an EXPLAIN that tells of it.
+-- USING gin: queries return the same rows with and without the index, also after writes, and EXPLAIN shows the index.
 CREATE TABLE g (id int PRIMARY KEY, j jsonb, a int[], ta text[]);
 INSERT INTO g SELECT i, jsonb_build_object('n', i % 100, 'tags', jsonb_build_array('t' || i % 7, i % 5), 'deep', jsonb_build_object('x', i % 50)), ARRAY[i % 10, i % 13], ARRAY['a' || i % 9, NULL] FROM generate_series(1, 3000) i;
 INSERT INTO g VALUES (0, NULL, NULL, NULL), (-1, '{}', '{}', '{}'), (-2, '[]', '{NULL}', '{NULL}'), (-3, '"t1"', '{1}', '{x}'), (-4, '{"a": {}}', '{1,1}', '{x}'), (-5, '[1.0, "t1", null, true]', '{{1,2},{3,4}}', '{}'), (-6, '{"n": 5.00, "t1": null}', '{3,2,1}', '{a1,a2}');
@@ -39,7 +39,7 @@ SELECT id FROM g WHERE a = '{NULL}' ORDER BY id;
 SELECT id FROM g WHERE a = '{1,1}' ORDER BY id;
 SELECT count(*), min(id) FROM g WHERE ta @> '{a3}' AND a && '{4}';
 SELECT count(*) FROM g x JOIN g y ON y.a @> x.a WHERE x.id = -6;
--- what is written is found at once, and what is gone is not
+-- inserts and deletes are visible immediately
 BEGIN;
 UPDATE g SET j = j || '{"n": 777}' WHERE id BETWEEN 10 AND 12;
 UPDATE g SET id = 5000, a = '{99}' WHERE id = 11;
@@ -60,7 +60,7 @@ ALTER TABLE g ALTER COLUMN a TYPE bigint[];
 SELECT id, a FROM g WHERE a @> '{98,99}' ORDER BY id;
 MERGE INTO g USING (VALUES (5000), (7000)) v (id) ON g.id = v.id WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT (id, a) VALUES (v.id, '{99}');
 SELECT id, a FROM g WHERE a && '{99}' ORDER BY id;
--- what is refused
+-- errors
 CREATE INDEX ON g USING gin (id);
 CREATE UNIQUE INDEX ON g USING gin (a);
 CREATE INDEX ON g USING gin (a DESC);

@@ -1,4 +1,4 @@
--- A primary key that is added to a table with rows is an index beside them. Nobody can tell.
+-- A primary key that is added to a non-empty table is stored as a separate index. Clients see no difference.
 create table k (id int, a text, b int);
 insert into k values (3, 'c', 1), (1, 'a', null), (2, 'b', 2), (2, 'again', 3), (null, 'none', 4);
 alter table k add primary key (id);
@@ -26,7 +26,7 @@ update k set id = 3 where id = 2;
 alter table k alter column id drop not null;
 drop index k_pkey;
 
--- A row is found where it is now, wherever it was when it was asked for last.
+-- A lookup finds a row at its current location, even if it has moved since the last lookup.
 update k set id = 20 where id = 2;
 select * from k where id = 2;
 select * from k where id = 20;
@@ -43,7 +43,7 @@ with gone as (delete from k where id = 1 returning id) select * from gone join k
 insert into k values (1, 'new');
 select * from k where id = 1 for update;
 
--- Others refer to it.
+-- Foreign keys reference the primary key.
 create table child (id int, k int references k on update cascade on delete cascade, later int references k deferrable initially deferred);
 insert into child values (1, 1, 3), (2, 20, 3);
 alter table child add primary key (id);
@@ -58,7 +58,7 @@ create table alike (like k including all);
 insert into alike select * from k;
 insert into alike values (1);
 
--- CLUSTER and TRUNCATE put the rows under the key.
+-- CLUSTER and TRUNCATE make the table store its rows by the primary key.
 cluster k using k_pkey;
 select * from k;
 insert into k values (1, 'twice');
@@ -69,7 +69,7 @@ truncate child;
 insert into child values (1, 3, 3), (1, 3, 3);
 select indexrelid::regclass::text, indisprimary, indisclustered from pg_index where indrelid in ('k'::regclass, 'child'::regclass) order by 1;
 
--- Without stopping anybody: from int to bigint, as migrations do it.
+-- An online migration of the key from int to bigint.
 create table m (id int, wide bigint, note text);
 insert into m values (2, 2, 'b'), (1, 1, 'a'), (3, null, 'c');
 alter table m add primary key (id);
@@ -97,7 +97,7 @@ alter table single add primary key (id);
 select * from single where id = 7;
 select * from single where id = 7;
 
--- Rows are counted right where one transaction rewrites a table and then changes its rows.
+-- Row counts are correct when one transaction rewrites a table and then changes its rows.
 create table counted (id int, v int);
 insert into counted select generate_series(1, 10), 0;
 alter table counted add primary key (id);

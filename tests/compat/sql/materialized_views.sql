@@ -1,4 +1,4 @@
--- Materialized views: what they hold, when it is renewed, who may read, change and drop what.
+-- Materialized views: contents, refresh, and the privileges to read, change and drop them.
 CREATE TABLE t (a int PRIMARY KEY, b text);
 INSERT INTO t VALUES (1, 'one'), (2, 'two'), (3, 'three');
 CREATE MATERIALIZED VIEW m AS SELECT a, upper(b) AS u FROM t WHERE a > 1;
@@ -37,7 +37,7 @@ INSERT INTO dup VALUES (2);
 REFRESH MATERIALIZED VIEW CONCURRENTLY over_dup;
 REFRESH MATERIALIZED VIEW over_dup;
 SELECT * FROM over_dup ORDER BY a;
--- what cannot be done
+-- errors
 INSERT INTO m VALUES (1, 'x');
 UPDATE m SET u = 'x';
 DELETE FROM m;
@@ -84,7 +84,7 @@ REFRESH MATERIALIZED VIEW s.n;
 SELECT * FROM s.n WHERE a = 2;
 ROLLBACK;
 SELECT * FROM s.n WHERE a = 2;
--- rights
+-- privileges
 CREATE ROLE matview_reader;
 CREATE ROLE matview_owner;
 GRANT USAGE ON SCHEMA s TO matview_reader, matview_owner;
@@ -102,7 +102,7 @@ REFRESH MATERIALIZED VIEW s.n;
 SET ROLE matview_reader;
 DROP MATERIALIZED VIEW s.n;
 RESET ROLE;
--- the catalogues
+-- system catalogs
 SELECT table_name FROM information_schema.tables WHERE table_schema = 's';
 SELECT tablename FROM pg_tables WHERE schemaname = 's';
 SELECT tablename, indexname FROM pg_indexes WHERE schemaname = 's' ORDER BY 2;

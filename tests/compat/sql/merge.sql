@@ -1,4 +1,5 @@
--- MERGE: what is inserted, updated, deleted and left; conditions, defaults, constraints, errors, rights and row security.
+-- MERGE: inserted, updated, deleted and skipped rows; conditions, defaults, constraints, errors, privileges and row
+-- security.
 CREATE TABLE target (id int PRIMARY KEY, n int DEFAULT 5, name text, twice int GENERATED ALWAYS AS (n * 2) STORED);
 CREATE TABLE source (id int, n int, name text);
 INSERT INTO target (id, n, name) VALUES (1, 10, 'a'), (2, 20, 'b'), (3, 30, 'c');
@@ -22,7 +23,7 @@ MERGE INTO target t USING (VALUES (1, 1), (1, 2)) v (id, n) ON t.id = v.id WHEN 
 MERGE INTO target t USING (VALUES (1, 1), (1, 2)) v (id, n) ON t.id = v.id WHEN MATCHED AND v.n = 2 THEN UPDATE SET n = -1 WHEN MATCHED THEN DO NOTHING;
 MERGE INTO target t USING (VALUES (77), (77)) v (id) ON t.id = v.id WHEN NOT MATCHED THEN INSERT (id) VALUES (v.id);
 SELECT * FROM target ORDER BY id;
--- what is refused
+-- errors
 MERGE INTO target t USING source s ON t.id = s.id WHEN MATCHED THEN UPDATE SET twice = 1;
 MERGE INTO target t USING source s ON t.id = s.id WHEN MATCHED THEN DELETE WHEN MATCHED THEN DO NOTHING;
 MERGE INTO target t USING source t ON t.id = t.id WHEN MATCHED THEN DELETE;
@@ -63,7 +64,7 @@ MERGE INTO numbered USING (VALUES (7, 'x')) v (id, a) ON numbered.id = v.id WHEN
 MERGE INTO numbered USING (VALUES (7, 'x')) v (id, a) ON numbered.id = v.id WHEN NOT MATCHED THEN INSERT (id, a) OVERRIDING SYSTEM VALUE VALUES (v.id, v.a);
 MERGE INTO numbered USING (VALUES (8, 'z')) v (id, a) ON numbered.id = v.id WHEN NOT MATCHED THEN INSERT (id, a) OVERRIDING USER VALUE VALUES (v.id, v.a);
 SELECT * FROM numbered ORDER BY 1;
--- rights and row security
+-- privileges and row security
 CREATE ROLE merge_writer;
 GRANT SELECT ON source TO merge_writer;
 GRANT SELECT (id), UPDATE (n) ON target TO merge_writer;

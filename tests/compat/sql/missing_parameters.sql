@@ -1,4 +1,4 @@
--- Parameters that nobody gave a value.
+-- Parameters without a value.
 EXPLAIN ANALYZE SELECT $1::int;
 EXPLAIN SELECT $1::int;
 CREATE TABLE t(a int PRIMARY KEY);

@@ -87,7 +87,7 @@ UPDATE wide SET arr[3][1] = 30;
 UPDATE wide SET arr = NULL;
 UPDATE wide SET arr[1] = 5 RETURNING arr;
 UPDATE wide SET arr[2:3] = NULL RETURNING arr;
--- diverges: arrays begin at 1
+-- diverges: the lower bound of an array is always 1
 UPDATE wide SET arr[0] = 5 RETURNING arr;
 INSERT INTO wide (id, arr[1], arr[3]) VALUES (2, 10, 30) RETURNING arr;
 CREATE TABLE parts (id int, j jsonb, a int[]);
@@ -106,7 +106,7 @@ update ar set (pk, f1) = row(v.*) from (values (21, '{5}'::int[])) as v(i, j) wh
 update ar set (pk, f1) = (v.*) from (values (22, '{5}'::int[])) as v(i, j) where ar.pk < v.i;
 update ar set (pk, f1) = row(v) from (values (22, '{5}'::int[])) as v(i, j) where ar.pk < v.i;
 drop table ar;
--- How upserts tell new rows from old ones.
+-- How upserts distinguish inserted rows from updated ones.
 CREATE TABLE upserted (id int PRIMARY KEY, a int);
 INSERT INTO upserted VALUES (1) ON CONFLICT (id) DO UPDATE SET a = 1 RETURNING xmax = 0 AS inserted, tableoid::regclass::text;
 INSERT INTO upserted VALUES (1) ON CONFLICT (id) DO UPDATE SET a = 1 RETURNING xmax = 0 AS inserted, tableoid::regclass::text;

@@ -1,4 +1,5 @@
--- OR over several indexes: each row once, the same ones as without an index, also those that the transaction has just written.
+-- OR over several indexes returns each row once, and the same rows as without an index, including the transaction's own
+-- writes.
 CREATE TABLE o (id int PRIMARY KEY, a int, b int, c text, d int[]);
 INSERT INTO o SELECT i, i % 100, (i * 7) % 97, 'x' || i % 50, ARRAY[i % 10, i % 13] FROM generate_series(1, 3000) i;
 INSERT INTO o VALUES (0, NULL, NULL, NULL, NULL), (-1, 5, 7, 'x3', '{}');

@@ -1,4 +1,5 @@
--- A parameter in ON CONFLICT … WHERE: which partial index is meant shows when the statement runs. SQLAlchemy's index_where does so.
+-- With a parameter in ON CONFLICT … WHERE, the partial index is chosen at execution time. SQLAlchemy's index_where
+-- generates such statements.
 CREATE TABLE t (id int, name varchar, kind varchar, n int DEFAULT 0);
 CREATE UNIQUE INDEX t_name ON t (name) WHERE kind = 'main';
 CREATE UNIQUE INDEX t_id ON t (id) WHERE n = 0 AND kind IS NOT NULL;

@@ -66,7 +66,7 @@ create role plan_reader;
 grant usage on schema plan_independence to plan_reader;
 create table folder(id int primary key, parent int, owner text);
 create table doc(id int primary key, folder int);
-insert into folder values (1,null,'plan_reader'),(2,null,'somebody else');
+insert into folder values (1,null,'plan_reader'),(2,null,'someone else');
 insert into doc values (1,1),(2,2);
 grant select on folder,doc to plan_reader;
 alter table doc enable row level security;

@@ -41,7 +41,7 @@ select array_agg(k) = array_agg(k order by k desc) from (select b.id, nextval('s
 select count(*), count(l) from (select rank() over w r, lead(g) over w l from big window w as (order by g)) z where r<=1;
 select min(l) from (select rank() over w r, count(*) over w l from big window w as (order by g rows between current row and 2 following)) z where r<=1;
 
--- Volatile calls are neither skipped nor made ahead.
+-- Volatile calls are neither skipped nor evaluated early.
 select setval('s',100);
 select count(*) from (select sum(nextval('s')) from a) z;
 select currval('s');
@@ -70,7 +70,7 @@ fetch 2 from numbers;
 select currval('s');
 rollback;
 
--- A row that nobody asks for does not fail.
+-- A row that is never fetched raises no error.
 select 1/(3-k) from generate_series(1,5) k union all select 0 limit 1;
 select 1/(3-k) from generate_series(1,5) k union all select 0 limit 3;
 with c as materialized (select 1/(3-k) q from generate_series(1,5) k) select (select q from c limit 1), (select q from c limit 1 offset 1);
@@ -104,7 +104,7 @@ select z::text, count(z) over (), to_json(z) from a left join (select v from a w
 with c as (select null::int x) select c::text, count(*) from a left join c on a.id=1 group by c order by 1;
 select j::text from a left join (a b join a c using (id)) j on a.id=j.id and a.id=1 order by a.id;
 
--- The keys that an OR has collected are read to the end, also if they go beyond work_mem just then.
+-- The keys that an OR has collected are all read, even if the last one exceeds work_mem.
 create table wide(id text primary key, k int unique);
 insert into wide select lpad(i::text,200), i from generate_series(1,1500) i;
 analyze wide;
@@ -179,13 +179,13 @@ insert into to_odd values ('NaN','NaN');
 update odd set a=a+0, f=f+0;
 select * from to_odd;
 
--- A WITH query that writes runs when it is first read, not because something names it.
+-- A data-modifying WITH query runs when it is first read, not merely because it is referenced.
 with u as (update a set v=300 returning *) update a set v=400 where id=2 returning id, (select count(*) from u);
 select * from a order by 1;
 with u as (update a set v=500 returning *), unread as (select * from u) update a set v=600 where id=2;
 select * from a order by 1;
 
--- FOR UPDATE reaches the tables of a view, with all that follows: its restrictions, READ ONLY, UPDATE policies.
+-- FOR UPDATE applies to the tables of a view, including its restrictions, READ ONLY and UPDATE policies.
 create view plain as select * from a where exists (select from big);
 create view counted as select count(*) from a;
 create view united as select id from a union all select id from empty;

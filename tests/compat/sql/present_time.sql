@@ -1,20 +1,20 @@
--- A literal that stands for the present time is read with each statement, however often its text comes.
-CREATE TABLE moments (n int, at timestamp(3), zoned timestamptz, clock time);
-INSERT INTO moments VALUES (1, 'now', 'now', 'now');
+-- A literal for the current time is evaluated for each statement, even if the statement text repeats.
+CREATE TABLE times (n int, at timestamp(3), zoned timestamptz, clock time);
+INSERT INTO times VALUES (1, 'now', 'now', 'now');
 SELECT pg_sleep(0.02);
-INSERT INTO moments VALUES (1, 'now', 'now', 'now');
+INSERT INTO times VALUES (1, 'now', 'now', 'now');
 SELECT pg_sleep(0.02);
-INSERT INTO moments VALUES (1, 'now', 'now', 'now');
-INSERT INTO moments VALUES (2, timestamp(3) 'now', timestamptz 'now', time 'now');
+INSERT INTO times VALUES (1, 'now', 'now', 'now');
+INSERT INTO times VALUES (2, timestamp(3) 'now', timestamptz 'now', time 'now');
 SELECT pg_sleep(0.02);
-INSERT INTO moments VALUES (2, timestamp(3) 'now', timestamptz 'now', time 'now');
+INSERT INTO times VALUES (2, timestamp(3) 'now', timestamptz 'now', time 'now');
 SELECT pg_sleep(0.02);
-INSERT INTO moments VALUES (2, timestamp(3) 'now', timestamptz 'now', time 'now');
-SELECT n, count(DISTINCT at), count(DISTINCT zoned), count(DISTINCT clock) FROM moments GROUP BY n ORDER BY n;
-SELECT count(*) FROM moments WHERE zoned > timestamptz 'now';
+INSERT INTO times VALUES (2, timestamp(3) 'now', timestamptz 'now', time 'now');
+SELECT n, count(DISTINCT at), count(DISTINCT zoned), count(DISTINCT clock) FROM times GROUP BY n ORDER BY n;
+SELECT count(*) FROM times WHERE zoned > timestamptz 'now';
 BEGIN;
 SELECT now() = timestamptz 'now', now()::timestamp(2) = timestamp(2) 'now';
 SELECT pg_sleep(0.02);
 SELECT now() = timestamptz 'now', now()::timestamp(2) = timestamp(2) 'now';
 COMMIT;
-DROP TABLE moments;
+DROP TABLE times;

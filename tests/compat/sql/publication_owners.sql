@@ -1,4 +1,4 @@
--- Who owns publications: REASSIGN OWNED, DROP OWNED, DROP ROLE; and what pg_depend says of them.
+-- Ownership of publications: REASSIGN OWNED, DROP OWNED, DROP ROLE and pg_depend.
 create role po_a createrole;
 create role po_b;
 create table t (a int);

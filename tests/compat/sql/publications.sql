@@ -1,4 +1,4 @@
--- Publications: their statements, what they refuse, and what the catalogue says of them.
+-- Publications: their statements, errors and system catalog entries.
 create schema pub1;
 create schema pub2;
 set search_path = pub1;
@@ -28,7 +28,7 @@ select * from pg_get_publication_tables('nope');
 select * from pg_get_publication_tables('p1', null);
 select pg_relation_is_publishable('a'), pg_relation_is_publishable('w'), pg_relation_is_publishable('b_x'), pg_relation_is_publishable('pg_class'), pg_relation_is_publishable(1);
 
--- what is refused
+-- errors
 create publication e for table nope;
 create publication e for table pub3.nope;
 create publication e for tables in schema nope;
@@ -139,7 +139,7 @@ comment on publication nope is 'first';
 select obj_description(oid, 'pg_publication') from pg_publication where pubname in ('p1', 'p2') order by 1;
 comment on publication p1 is null;
 
--- what becomes of them when tables change
+-- effects of table changes on publications
 alter table a rename column n to m;
 alter table a rename to aa;
 select * from pg_publication_tables where pubname = 'p3' order by 1, 2, 3;

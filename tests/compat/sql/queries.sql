@@ -148,7 +148,7 @@ SELECT EXISTS (SELECT 1 FROM emp b WHERE b.boss = emp.id) AS leads, count(*) FRO
 SELECT (SELECT max(b.id) FROM emp b WHERE b.boss = emp.id), count(*) FROM emp GROUP BY (SELECT min(b.id) FROM emp b WHERE b.boss = emp.id);
 SELECT DISTINCT (SELECT count(*) FROM emp b WHERE b.boss = emp.id) AS n FROM emp ORDER BY (SELECT count(*) FROM emp b WHERE b.boss = emp.id);
 SELECT DISTINCT ON ((SELECT min(b.id) FROM emp b WHERE b.dept = emp.dept)) id FROM emp ORDER BY (SELECT min(b.id) FROM emp b WHERE b.dept = emp.dept), id DESC;
--- What JDBC asks for keys.
+-- JDBC's metadata query for keys.
 SELECT information_schema._pg_expandarray(ARRAY['a', 'b']);
 SELECT (information_schema._pg_expandarray(ARRAY[7, 8, 9]::int2[])).n, (information_schema._pg_expandarray(ARRAY[7, 8, 9]::int2[])).*;
 SELECT k.x, k.n, a.attname FROM pg_index i, information_schema._pg_expandarray(i.indkey) k, pg_attribute a WHERE i.indrelid = 'emp'::regclass AND i.indisprimary AND a.attrelid = i.indrelid AND a.attnum = k.x;

@@ -57,9 +57,9 @@ SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'open'::reg
 CREATE VIEW seen AS SELECT day, f * floatrange(0, 2) AS part FROM open;
 ALTER TYPE floatrange RENAME TO realrange;
 SELECT * FROM seen ORDER BY day;
--- diverges: the function that makes ranges has the name of their type, also when that gets another one
+-- diverges: the constructor function is renamed together with its range type
 SELECT '[1,2]'::realrange, realrange(1, 2);
--- diverges: the same
+-- diverges: the constructor function is renamed together with its range type
 SELECT floatrange(1, 2);
 INSERT INTO open (day, hours) VALUES (9, 'empty') RETURNING s;
 SELECT t.typname, t.typtype, t.typcategory, r.rngsubtype::regtype, m.typname, c.opcname, r.rngsubdiff FROM pg_range r JOIN pg_type t ON t.oid = rngtypid JOIN pg_type m ON m.oid = rngmultitypid JOIN pg_opclass c ON c.oid = rngsubopc WHERE t.typname IN ('realrange', 'timerange', 'textrange', 'plain') ORDER BY 1;

@@ -1,4 +1,4 @@
--- REPLICA IDENTITY in all its forms, what becomes of it, and what a publication keeps from changing.
+-- REPLICA IDENTITY: all forms, the effects of later DDL, and the changes that a publication forbids.
 create table t (a int primary key, b int not null, c text, d int, e int);
 create publication q1 for table t (a, b, c), pg_catalog.pg_class;
 create publication q1 for table t (a, b, c);

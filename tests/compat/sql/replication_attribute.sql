@@ -1,4 +1,4 @@
--- The role attribute REPLICATION: who may give and take it.
+-- The role attribute REPLICATION: which roles may grant and revoke it.
 create role rp_maker createrole;
 create role rp_full createrole replication login;
 create role rp_plain replication;

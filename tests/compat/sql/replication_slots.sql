@@ -1,4 +1,5 @@
--- Replication slots by SQL: functions, what they refuse, and what the catalogue says of them. LSNs, which differ, are only compared with each other.
+-- SQL functions for replication slots, their errors and the system views. LSNs differ between the servers, so they are
+-- only compared with each other.
 create schema slots1;
 set search_path = slots1;
 create table t (id int primary key, v text);
@@ -9,7 +10,7 @@ select * from pg_create_logical_replication_slot('slots_b', 'pgoutput');
 select * from pg_create_logical_replication_slot('Slots-b', 'pgoutput');
 select * from pg_create_logical_replication_slot('', 'pgoutput');
 select * from pg_create_logical_replication_slot('slots_c', null);
--- diverges: a hint says which plugin there is
+-- diverges: a hint names the available plugin
 select * from pg_create_logical_replication_slot('slots_c', 'test_decoding');
 -- diverges: two-phase commit
 select slot_name from pg_create_logical_replication_slot('slots_two_phase', 'pgoutput', false, true);
@@ -20,7 +21,7 @@ select pg_drop_replication_slot(repeat('x', 63));
 select pg_drop_replication_slot('slots_none');
 select slot_name, plugin, slot_type, database, temporary, active, active_pid, xmin, restart_lsn <= confirmed_flush_lsn as in_order, wal_status, two_phase, conflicting from pg_replication_slots where slot_name like 'slots%' order by 1;
 select slot_name, spill_txns, spill_count, spill_bytes, stream_txns, stream_count, stream_bytes, total_txns, total_bytes, stats_reset from pg_stat_replication_slots where slot_name = 'slots_b';
--- a temporary slot ends with the first error
+-- the first error drops a temporary slot
 select slot_name from pg_create_logical_replication_slot('slots_c', 'pgoutput', true);
 select temporary, active, active_pid = pg_backend_pid() as is_mine from pg_replication_slots where slot_name = 'slots_c';
 select 1 / 0;
@@ -82,10 +83,10 @@ select pg_export_snapshot() similar to '[0-9A-F]{8}-[0-9A-F]{8}-1' as is_snapsho
 savepoint a;
 select pg_export_snapshot();
 rollback;
--- rights
-create role slots_nobody;
+-- privileges
+create role slots_outsider;
 create role slots_follower replication;
-set role slots_nobody;
+set role slots_outsider;
 select pg_create_logical_replication_slot('slots_d', 'pgoutput');
 select pg_drop_replication_slot('slots_a');
 select pg_replication_slot_advance('slots_a', '0/1');
@@ -96,7 +97,7 @@ set role slots_follower;
 select slot_name from pg_create_logical_replication_slot('slots_d', 'pgoutput');
 select pg_drop_replication_slot('slots_d');
 reset role;
-drop role slots_nobody, slots_follower;
+drop role slots_outsider, slots_follower;
 select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name like 'slots%';
 drop publication slots1;
 drop schema slots1 cascade;

@@ -1,4 +1,4 @@
--- Who may make, change, drop and become which role.
+-- Which roles may create, alter, drop and switch to which other roles.
 CREATE ROLE roles_admin LOGIN CREATEROLE;
 CREATE ROLE roles_plain LOGIN;
 CREATE ROLE roles_super SUPERUSER;
@@ -30,7 +30,7 @@ ALTER ROLE ALL SET work_mem = '8MB';
 ALTER ROLE roles_group RENAME TO roles_group_two;
 DROP ROLE roles_group;
 SET ROLE roles_group;
-SET ROLE nobody;
+SET ROLE absent;
 SET ROLE roles_plain;
 SHOW role;
 RESET ROLE;
@@ -70,8 +70,8 @@ ALTER ROLE roles_renamed RENAME TO roles_made;
 DROP ROLE roles_super;
 DROP ROLE roles_group;
 DROP ROLE roles_admin;
-DROP ROLE IF EXISTS roles_nobody;
-DROP ROLE roles_nobody;
+DROP ROLE IF EXISTS roles_missing;
+DROP ROLE roles_missing;
 DROP ROLE current_user;
 -- connection plain
 SET ROLE roles_made;
@@ -92,7 +92,7 @@ GRANT roles_group TO roles_group;
 GRANT roles_group TO roles_plain;
 GRANT roles_plain TO roles_group;
 GRANT pg_database_owner TO roles_plain;
--- SET ROLE obeys transactions.
+-- SET ROLE is transactional.
 -- connection plain
 BEGIN;
 SET ROLE roles_group;
@@ -137,7 +137,7 @@ SELECT current_user, session_user, current_setting('is_superuser');
 SET ROLE roles_plain;
 SHOW is_superuser;
 RESET ROLE;
--- What a role's sessions begin with.
+-- Per-role defaults for session settings.
 ALTER ROLE roles_plain SET work_mem = '9MB';
 ALTER ROLE roles_plain IN DATABASE postgres SET statement_timeout = '7s';
 ALTER ROLE roles_plain SET application_name = 'by role';
@@ -162,7 +162,7 @@ DROP ROLE roles_admin;
 SELECT current_user;
 -- connection one
 DROP ROLE roles_plain;
--- A session whose role was dropped goes on, with PUBLIC's rights.
+-- A session whose role was dropped continues with the privileges of PUBLIC.
 -- connection plain
 SELECT 1;
 -- diverges: the message has the role's OID

@@ -1,4 +1,4 @@
--- Comparisons of rows where an index gives a bound, conditions that only say NOT NULL, and how EXPLAIN writes expressions.
+-- Row comparisons as index bounds, conditions that reduce to NOT NULL, and how EXPLAIN prints expressions.
 create table k (a int, b int, c text, primary key (a, b));
 create index on k (c, a);
 insert into k select a, b, nullif(chr(97 + (a + b) % 4), 'b') from generate_series(1, 4) a, generate_series(1, 3) b;

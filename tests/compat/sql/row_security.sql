@@ -1,4 +1,4 @@
--- Who sees and writes which rows.
+-- Row-level security: which rows each role can read and write.
 CREATE ROLE rls_alice LOGIN;
 CREATE ROLE rls_bob LOGIN;
 CREATE ROLE rls_group NOLOGIN;
@@ -8,7 +8,7 @@ GRANT rls_group TO rls_bob;
 GRANT ALL ON SCHEMA row_security TO PUBLIC;
 CREATE TABLE note (id int PRIMARY KEY, owner name, body text, level int DEFAULT 0, twice int GENERATED ALWAYS AS (id * 2) STORED);
 ALTER TABLE note OWNER TO rls_owner;
-INSERT INTO note (id, owner, body, level) VALUES (1, 'rls_alice', 'a1', 0), (2, 'rls_alice', 'a2', 1), (3, 'rls_bob', 'b1', 0), (4, 'rls_bob', 'b2', 2), (5, 'nobody', 'n', 0);
+INSERT INTO note (id, owner, body, level) VALUES (1, 'rls_alice', 'a1', 0), (2, 'rls_alice', 'a2', 1), (3, 'rls_bob', 'b1', 0), (4, 'rls_bob', 'b2', 2), (5, 'no_one', 'n', 0);
 GRANT ALL ON note TO PUBLIC;
 SELECT row_security_active('note');
 -- connection alice as rls_alice
@@ -38,13 +38,13 @@ CREATE POLICY bad ON note USING (id);
 CREATE POLICY bad ON note USING (count(*) > 1);
 CREATE POLICY bad ON note USING (row_number() OVER () = 1);
 CREATE POLICY bad ON note USING (nope = 1);
-CREATE POLICY bad ON note TO rls_nobody USING (true);
+CREATE POLICY bad ON note TO rls_missing USING (true);
 CREATE POLICY bad ON nothere USING (true);
 CREATE POLICY bad ON note AS SOMETHING USING (true);
-CREATE POLICY public_notes ON note FOR SELECT TO PUBLIC, rls_bob USING (owner = 'nobody');
+CREATE POLICY public_notes ON note FOR SELECT TO PUBLIC, rls_bob USING (owner = 'no_one');
 CREATE POLICY levels ON note AS RESTRICTIVE FOR ALL TO rls_group USING (level < 2);
 SELECT * FROM pg_policies WHERE schemaname = 'row_security' ORDER BY policyname;
-SELECT polname, polcmd, polpermissive, polroles = '{0}' AS everybody, pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid) FROM pg_policy WHERE polrelid = 'note'::regclass ORDER BY 1;
+SELECT polname, polcmd, polpermissive, polroles = '{0}' AS all_roles, pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid) FROM pg_policy WHERE polrelid = 'note'::regclass ORDER BY 1;
 -- connection alice
 SELECT id, owner, body FROM note ORDER BY id;
 SELECT count(*), max(id) FROM note;
@@ -94,7 +94,7 @@ TRUNCATE note;
 SELECT id, owner, level FROM note ORDER BY id;
 INSERT INTO note VALUES (30, 'rls_bob', 'b', 5);
 INSERT INTO note VALUES (30, 'rls_bob', 'b', 1);
-INSERT INTO note VALUES (31, 'nobody', 'b', 5);
+INSERT INTO note VALUES (31, 'no_one', 'b', 5);
 UPDATE note SET level = 7 WHERE id = 30;
 -- Changes of policies, and what depends on them.
 -- connection owner
@@ -130,7 +130,7 @@ SELECT policyname FROM pg_policies WHERE schemaname = 'row_security' ORDER BY po
 ALTER TABLE note DISABLE ROW LEVEL SECURITY;
 -- connection alice
 SELECT count(*) FROM note;
--- Subqueries in policies: as whom they read, and whether they end.
+-- Subqueries in policies: which role they run as, and infinite recursion.
 -- connection one
 CREATE TABLE level (who name PRIMARY KEY, allowed int);
 INSERT INTO level VALUES ('rls_alice', 1), ('rls_bob', 2);
@@ -201,7 +201,7 @@ INSERT INTO by_invoker VALUES (50, 'rls_bob');
 INSERT INTO by_invoker VALUES (51, 'rls_alice') RETURNING *;
 -- unordered
 DELETE FROM by_owner RETURNING *;
--- Foreign keys look at all rows.
+-- Foreign-key checks see all rows.
 -- connection one
 CREATE TABLE child (id int PRIMARY KEY, item int REFERENCES item ON DELETE CASCADE);
 GRANT ALL ON child TO PUBLIC;
@@ -215,7 +215,7 @@ SELECT * FROM child;
 DELETE FROM item WHERE id = 200;
 -- connection one
 SELECT * FROM child;
--- What a statement asks is asked after the policies.
+-- A statement's own conditions are evaluated after the policies.
 CREATE TABLE secret (id int PRIMARY KEY, owner name, word text);
 INSERT INTO secret VALUES (1, 'rls_alice', '1'), (2, 'rls_bob', 'hidden');
 GRANT ALL ON secret TO PUBLIC;
@@ -252,7 +252,7 @@ SELECT count(*) FROM above;
 DROP TABLE word CASCADE;
 REVOKE ALL ON SCHEMA row_security FROM PUBLIC;
 DROP ROLE rls_reader;
--- Roles that policies are for.
+-- The roles that a policy applies to.
 CREATE ROLE rls_one;
 CREATE ROLE rls_two;
 CREATE TABLE few (id int);
@@ -264,7 +264,7 @@ SELECT policyname, roles FROM pg_policies WHERE tablename = 'few';
 DROP ROLE rls_one;
 DROP TABLE few;
 DROP ROLE rls_two;
--- policies that read several tables of a schema which gets another name
+-- Policies that read several tables of a schema that is then renamed.
 CREATE SCHEMA h1;
 CREATE TABLE h1.other (id int PRIMARY KEY);
 CREATE TABLE h1.a (id int PRIMARY KEY);
@@ -274,7 +274,7 @@ ALTER SCHEMA h1 RENAME TO h2;
 ALTER TABLE h2.other RENAME TO another;
 SELECT schemaname, tablename, policyname FROM pg_policies WHERE schemaname = 'h2' ORDER BY 3;
 DROP SCHEMA h2 CASCADE;
--- MERGE reads its table, so that it cannot make rows that its role could not read.
+-- MERGE reads its target table, so it cannot create rows that its role cannot read.
 CREATE SCHEMA merged;
 CREATE ROLE rls_merger LOGIN;
 GRANT ALL ON SCHEMA merged TO rls_merger;

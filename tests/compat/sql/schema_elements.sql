@@ -1,4 +1,4 @@
--- What CREATE SCHEMA makes at once finds each other.
+-- The objects in one CREATE SCHEMA statement can reference each other.
 CREATE SCHEMA elements_a CREATE TABLE tt(a int) CREATE VIEW vv AS SELECT * FROM tt;
 CREATE SCHEMA elements_b CREATE VIEW vv AS SELECT * FROM tt CREATE INDEX ON tt (a) CREATE TABLE tt(a int DEFAULT nextval('s') PRIMARY KEY) CREATE SEQUENCE s GRANT SELECT ON tt TO PUBLIC;
 INSERT INTO elements_b.tt DEFAULT VALUES RETURNING *;

@@ -1,4 +1,4 @@
--- What is for superusers, for pg_monitor's and pg_signal_backend's members, and for everybody.
+-- Access for superusers, for members of pg_monitor and pg_signal_backend, and for all other roles.
 CREATE ROLE secrets_plain LOGIN;
 CREATE ROLE secrets_other LOGIN PASSWORD 'secret';
 CREATE ROLE secrets_monitor LOGIN IN ROLE pg_monitor, pg_signal_backend;

@@ -88,12 +88,12 @@ SET jit = off;
 SET server_version = '17';
 SET datestyle = iso;
 SHOW datestyle;
--- diverges: there are no triggers to switch off
+-- diverges: there are no triggers to disable
 SET session_replication_role = 'replica';
 RESET session_replication_role;
 SET ROLE postgres;
 RESET ROLE;
-SET ROLE nobody_at_all;
+SET ROLE unknown_role;
 SET SESSION AUTHORIZATION DEFAULT;
 SHOW is_superuser;
 -- diverges: each server has its own number

@@ -1,4 +1,4 @@
--- What is left of SET and SET LOCAL after COMMIT, ROLLBACK and ROLLBACK TO, in any order.
+-- The effects of SET and SET LOCAL after COMMIT, ROLLBACK and ROLLBACK TO, in any order.
 SELECT set_config('my.a', 'base', false);
 BEGIN;
 SET my.a = 1;

@@ -1,4 +1,4 @@
--- Dates, times and relations in definitions mean what they meant when the definition was made, whatever the settings are later.
+-- Date, time and relation literals in a definition are resolved when it is created. Later settings do not affect them.
 create table t (n int, d date, check ((d, 1) > ('01/02/2020', 0)), s timestamp default '01/02/2020');
 set datestyle = 'German, DMY';
 create table u (n int, d date, check ((d, 1) > ('01/02/2020', 0)));

@@ -1,4 +1,5 @@
--- What subscribers ask of the catalogue before they follow a publication: PostgreSQL 14 to 18, Debezium, PowerSync, Supabase ETL.
+-- The catalog queries that subscribers run before they stream a publication: PostgreSQL 14 to 18, Debezium, PowerSync
+-- and Supabase ETL.
 create table a (id int primary key, v text, gone int, n int, g int generated always as (n + 1) stored);
 alter table a drop column gone;
 create table b (x int, y text);

@@ -1,4 +1,4 @@
--- Temporary tables, views and sequences: who sees them, how long, and what COMMIT and ROLLBACK do to them.
+-- Temporary tables, views and sequences: visibility, lifetime, and the effects of COMMIT and ROLLBACK.
 CREATE TABLE shared (a int PRIMARY KEY, b text);
 INSERT INTO shared VALUES (1, 'one'), (2, 'two');
 SELECT pg_my_temp_schema() = 0;
@@ -21,7 +21,7 @@ SELECT 't'::regclass::text, 'pg_temp.t'::regclass::text, to_regclass('public.t')
 SELECT pg_table_is_visible('t'::regclass), pg_is_other_temp_schema(pg_my_temp_schema());
 SELECT current_schema(), current_schemas(false);
 SELECT cardinality(current_schemas(true));
--- a name of its own, in front of the shared one
+-- a temporary table hides a permanent table of the same name
 CREATE TEMP TABLE shared (a int, mine text);
 INSERT INTO shared VALUES (1, 'mine');
 SELECT * FROM shared;
@@ -90,7 +90,7 @@ BEGIN;
 CREATE TEMP TABLE parent (a int PRIMARY KEY) ON COMMIT DELETE ROWS;
 CREATE TEMP TABLE child (a int REFERENCES parent);
 COMMIT;
--- where it may be
+-- allowed schemas and references
 CREATE TEMP TABLE public.wrong (a int);
 CREATE TABLE pg_temp.right_place (a int);
 SELECT relpersistence FROM pg_class WHERE relname = 'right_place';
@@ -99,7 +99,7 @@ CREATE TABLE wrong (a int REFERENCES t);
 CREATE TEMP TABLE wrong (a int REFERENCES public.shared);
 CREATE TEMP TABLE referring (a int REFERENCES t ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED);
 INSERT INTO referring VALUES (1);
--- diverges extended: the success of a statement outside of a block is told after its commit
+-- diverges extended: outside a transaction block, success is reported after the commit
 INSERT INTO referring VALUES (1000);
 BEGIN;
 INSERT INTO referring VALUES (77);
@@ -207,7 +207,7 @@ RESET search_path;
 SELECT * FROM by_path;
 DROP TABLE by_path;
 DROP TABLE by_path;
--- the end
+-- cleanup
 DISCARD TEMP;
 SELECT * FROM made;
 SELECT nextval('s');

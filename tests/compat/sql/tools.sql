@@ -1,4 +1,4 @@
--- What administration tools, metrics exporters, API servers and other products have asked, reduced.
+-- Reduced queries from administration tools, metrics exporters, API servers and other products.
 -- The functions behind the system views.
 SELECT set_config('bytea_output', 'hex', false) FROM pg_show_all_settings() WHERE name = 'bytea_output';
 SELECT name, default_version FROM pg_available_extensions() WHERE name = 'plpgsql';
@@ -75,7 +75,7 @@ WITH added AS (INSERT INTO t VALUES (unnest((SELECT array_agg(a + 100) FROM t WH
 CREATE TABLE numbered (id serial, n int);
 INSERT INTO numbered VALUES (DEFAULT, generate_series(1, 1000));
 SELECT count(DISTINCT id), sum(n) FROM numbered;
--- diverges: both refuse it with 0A000, in other words
+-- diverges: both reject it with 0A000, but the messages differ
 MERGE INTO t USING (SELECT 50 AS a) s ON s.a = t.a WHEN NOT MATCHED THEN INSERT VALUES (generate_series(50, 51), 0);
 VALUES (generate_series(1, 2));
 -- EXCLUDE is not reserved.
@@ -94,7 +94,7 @@ CREATE TABLE properties AS SELECT unnest('{asc,DESC,nulls_first,nulls_last,order
 SELECT i, n, array_agg(pg_index_column_has_property(i::regclass, n, p) ORDER BY p) FROM unnest('{by_btree,by_hash,by_gin,t_pkey,indexed}'::text[]) i, generate_series(0, 4) n, properties GROUP BY 1, 2 ORDER BY 1, 2;
 SELECT i, array_agg(pg_index_has_property(i::regclass, p) ORDER BY p) FROM unnest('{by_btree,by_hash,by_gin,indexed}'::text[]) i, properties GROUP BY 1 ORDER BY 1;
 SELECT amname, array_agg(pg_indexam_has_property(oid, p) ORDER BY p) FROM pg_am, properties GROUP BY 1 ORDER BY 1;
--- pg_rewrite.ev_action tells where the columns of a view come from.
+-- pg_rewrite.ev_action gives the origin of a view's columns.
 CREATE VIEW v AS SELECT a FROM t;
 SELECT left(ev_action::text, 7), ev_action::text LIKE '%:resorigtbl ' || 't'::regclass::oid || ' :resorigcol 1 %' FROM pg_rewrite WHERE ev_class = 'v'::regclass;
 CREATE VIEW origins AS SELECT t.b AS "the {b}", 1 AS "1", v.a, s.n FROM t, v, (SELECT 1 AS other, c AS n FROM names) s;

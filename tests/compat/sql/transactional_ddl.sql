@@ -88,7 +88,7 @@ BEGIN;
 CREATE ROLE transactional_role;
 ROLLBACK;
 DROP ROLE transactional_role;
--- a column that is there for one transaction only, and what others have in its place
+-- a column that exists in only one transaction, and the column that later takes its position
 CREATE TABLE passing (a int PRIMARY KEY, b text);
 INSERT INTO passing SELECT i, 'b' || i FROM generate_series(1, 1000) i;
 SELECT count(b) FROM passing;

@@ -1,4 +1,4 @@
--- Whoever makes a column needs USAGE on its type.
+-- Creating a column requires USAGE on its type.
 CREATE ROLE types_user LOGIN;
 CREATE SCHEMA types_home AUTHORIZATION types_user;
 REVOKE USAGE ON TYPE int8 FROM PUBLIC;
@@ -20,7 +20,7 @@ REVOKE USAGE ON TYPE int8 FROM types_user;
 GRANT USAGE ON TYPE int8 TO PUBLIC;
 DROP SCHEMA types_home CASCADE;
 DROP ROLE types_user;
--- Whatever makes a relation with columns of a type needs USAGE on it.
+-- Every statement that creates a relation requires USAGE on the column types.
 CREATE SCHEMA typed;
 CREATE ROLE type_user LOGIN;
 GRANT ALL ON SCHEMA typed TO type_user;

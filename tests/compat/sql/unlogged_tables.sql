@@ -1,4 +1,4 @@
--- UNLOGGED is kept and shown. That such a table is in the journal like any other is not to be seen here.
+-- UNLOGGED is stored and displayed. Such a table is still written to the journal, which this script cannot observe.
 CREATE UNLOGGED TABLE u (a serial PRIMARY KEY, b int UNIQUE);
 CREATE TABLE p (a int PRIMARY KEY);
 SELECT relname, relpersistence FROM pg_class WHERE relnamespace = 'unlogged_tables'::regnamespace ORDER BY relname COLLATE "C";

@@ -18,7 +18,7 @@ alter table i8 alter column f1 set default 5, alter column f1 drop default;
 alter table i8 add primary key (f1), alter column f1 set default 9;
 insert into i8 default values;
 table i8;
--- columns below that have other names since
+-- base table columns that were renamed later
 create table acc (id int primary key, amount int, x int, y int);
 insert into acc values (1, 10, 1, 2), (2, 20, 3, 4);
 create view accv as select id, amount, x, y from acc;

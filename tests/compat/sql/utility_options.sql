@@ -1,4 +1,4 @@
--- Options of VACUUM, ANALYZE, EXPLAIN, and of constraints and tables: wrong ones and combinations are refused.
+-- Options of VACUUM, ANALYZE, EXPLAIN, constraints and tables: invalid options and combinations are rejected.
 CREATE TABLE t(a int, b text);
 VACUUM (foo) t;
 VACUUM (full, freeze, verbose off, ANALYZE, disable_page_skipping, skip_locked, index_cleanup auto, process_main, process_toast, truncate, parallel 2, skip_database_stats, only_database_stats off, buffer_usage_limit '256kB') t;

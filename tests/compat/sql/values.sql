@@ -33,7 +33,7 @@ SELECT string_to_array('a,b,,c', ','), string_to_array('abc', NULL), array_to_st
 SELECT '\x00ff'::bytea, 'a\\b'::bytea, encode('\x00ff', 'base64'), decode('AP8=', 'base64'), length('\x00ff'::bytea), convert_from('\xc3a9', 'UTF8'), get_byte('\x00ff', 1), sha256('x'::bytea), '\x0102'::bytea || '\x03';
 SELECT '\xzz'::bytea;
 SELECT ARRAY[1, 2, 3], ARRAY[[1, 2], [3, 4]], '{1,NULL,3}'::int[], '{"a b",c,"d\"e",NULL,"NULL"}'::text[], ARRAY[]::int[];
--- diverges: arrays begin at 1
+-- diverges: the lower bound of an array is always 1
 SELECT '[2:4]={1,2,3}'::int[];
 SELECT (ARRAY[1, 2, 3])[2], (ARRAY[1, 2, 3])[5], (ARRAY[1, 2, 3])[2:3], (ARRAY[[1, 2], [3, 4]])[2][1], (ARRAY[[1, 2], [3, 4]])[1:1][2:2];
 SELECT ARRAY[1, 2] || 3, 0 || ARRAY[1], ARRAY[1] || ARRAY[2, 3], array_append(ARRAY[1], 2), array_cat(ARRAY[1], ARRAY[2]), array_length(ARRAY[1, 2], 1), cardinality(ARRAY[[1, 2], [3, 4]]), array_dims(ARRAY[[1, 2], [3, 4]]), array_upper(ARRAY[1, 2], 1), array_position(ARRAY['a', 'b'], 'b'), array_remove(ARRAY[1, 2, 1], 1), array_replace(ARRAY[1, 2], 2, 9), array_fill(0, ARRAY[2, 2]);
@@ -44,9 +44,9 @@ SELECT ARRAY[1, 'x'];
 SELECT ARRAY[[1, 2], [3]];
 SELECT '{"a": 1, "b": [1, 2, {"c": null}]}'::jsonb, '{"b":1, "a":2, "b":3}'::json, '{"b":1, "a":2, "b":3}'::jsonb, '"text"'::jsonb, 'null'::jsonb, '1.10'::jsonb;
 SELECT j -> 'a', j ->> 'a', j -> 'b' -> 0, j #> '{b,1}', j #>> '{b,2,c}', j ? 'a', j ?| ARRAY['x', 'a'], j ?& ARRAY['a', 'x'], j @> '{"a": 1}', j - 'a', j || '{"z": 0}', j #- '{b,0}', jsonb_typeof(j -> 'b'), jsonb_array_length(j -> 'b') FROM (VALUES ('{"a": 1, "b": [1, 2, {"c": null}]}'::jsonb)) v (j);
--- diverges: errors in JSON come without the lines around them (CONTEXT)
+-- diverges: JSON errors have no CONTEXT with the surrounding input
 SELECT '{"a": }'::json;
--- diverges: errors in JSON come without the lines around them (CONTEXT)
+-- diverges: JSON errors have no CONTEXT with the surrounding input
 SELECT '{a: 1}'::jsonb;
 SELECT * FROM jsonb_each('{"a": 1, "b": "x"}'), jsonb_array_elements_text('["p", "q"]');
 SELECT key, value FROM json_each_text('{"a": 1, "b": "x"}');

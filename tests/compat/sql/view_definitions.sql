@@ -30,7 +30,7 @@ CREATE INDEX ON conditions (a) WHERE coalesce(a, true) AND b > 1;
 CREATE INDEX ON conditions (a, b) WHERE coalesce(a, true);
 SELECT pg_get_indexdef(indexrelid), pg_get_expr(indpred, indrelid) FROM pg_index WHERE indrelid = 'conditions'::regclass ORDER BY indexrelid;
 DROP TABLE conditions;
--- Views that read each other in a circle: nobody can ask them, and they can be locked and dropped.
+-- Views with a circular dependency cannot be queried, but they can be locked and dropped.
 CREATE TABLE circle_t (a int);
 CREATE VIEW circle_one AS SELECT * FROM circle_t;
 CREATE VIEW circle_two AS SELECT * FROM circle_one;

@@ -43,7 +43,7 @@ CREATE VIEW bad AS SELECT 1 AS a, 2 AS a;
 CREATE RECURSIVE VIEW counted (n) AS VALUES (1) UNION ALL SELECT n + 1 FROM counted WHERE n < 4;
 SELECT * FROM counted;
 CREATE VIEW windowed AS SELECT id, row_number() OVER (PARTITION BY v ORDER BY id DESC) AS rn, CASE WHEN id > 1 THEN 'x' ELSE NULL END AS c, v LIKE 'a%' AS l, ARRAY[id, 2] AS arr, id::text || 'z' AS t, (SELECT max(id) FROM base) AS m FROM base WHERE v IN ('a', 'b') AND id BETWEEN 1 AND 5 OR NOT hidden = 3 GROUP BY id, v, hidden HAVING count(*) > 0 ORDER BY id LIMIT 5;
--- diverges: expressions of view definitions are as they were written
+-- diverges: view definitions keep their expressions as written
 SELECT pg_get_viewdef('windowed');
 SELECT * FROM windowed;
 CREATE TABLE uses_star AS SELECT * FROM windowed;

@@ -1,4 +1,4 @@
--- Views of whole rows need the table, and none of its columns; views that group by a key need the key.
+-- A whole-row view depends on the table but not on its columns. A view that groups by a key depends on the key.
 CREATE TABLE p(a int PRIMARY KEY, b int, c text); INSERT INTO p VALUES (1, 2, 'x');
 CREATE VIEW pw AS SELECT p FROM p;
 CREATE VIEW pv AS SELECT b FROM p;

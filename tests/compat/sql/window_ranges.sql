@@ -19,7 +19,7 @@ DROP TABLE nums;
 select x, last_value(x) over (order by x::smallint range between current row and 2147450884 following) from generate_series(32764, 32766) x;
 select x, last_value(x) over (order by x range between current row and 4 following), first_value(x) over (order by x range between 4 following and 5 following) from generate_series(2147483644, 2147483646) x;
 select x, last_value(x) over (order by x desc range between current row and 5 following), first_value(x) over (order by x range between 5 preceding and 1 preceding) from generate_series(-2147483646, -2147483644) x;
--- Every type that a frame can be measured in, up to its bounds, and over a change of the clock.
+-- Every type that a RANGE frame supports, at its limits and across a daylight saving time change.
 CREATE TABLE moving(ts timestamptz, d date, s timestamp, i interval, tm time, tz timetz, n numeric, f float8, k int2);
 INSERT INTO moving SELECT '2026-03-28 12:00+01'::timestamptz + g * interval '12 hours', '2026-03-28'::date + g, '2026-03-28 12:00'::timestamp + g * interval '12 hours', g * interval '1 day', '00:00'::time + g * interval '2 hours', '00:00+01'::timetz + g * interval '2 hours', g, g, g FROM generate_series(0, 9) g;
 INSERT INTO moving VALUES ('infinity', 'infinity', '-infinity', null, '24:00', null, 'NaN', 'inf', null);

@@ -126,22 +126,22 @@ def test_restore_to_a_position(history: History, tmp_path: Path, position: int) 
 
 @pytest.mark.parametrize("before_us", [0, 1])
 def test_restore_to_a_time_includes_commits_up_to_that_time(history: History, tmp_path: Path, before_us: int) -> None:
-    moment = parse_restore_point(exact_time(history.commit_ts[30] - before_us))
-    found = restored(history.backup, tmp_path / "data", moment, is_recent=True)
+    point = parse_restore_point(exact_time(history.commit_ts[30] - before_us))
+    found = restored(history.backup, tmp_path / "data", point, is_recent=True)
     assert found.hash == history.hashes[30 - before_us]
     assert found.first > 1
 
 
 def test_restore_point_outside_the_backup_is_rejected(history: History, tmp_path: Path) -> None:
     last = max(history.commit_ts)
-    for moment, message in (
+    for point, message in (
         (RestorePoint(position=last + 1), f"the backup ends at position {last}"),
         (RestorePoint(commit_ts=history.commit_ts[last] + 1), "it may be missing commits between"),
         (RestorePoint(commit_ts=history.commit_ts[1] - 1), "the restore point is before the start of the backup"),
         (RestorePoint(position=0), "the restore point is before the start of the backup"),
     ):
         with pytest.raises(BackupError, match=message):
-            restored(history.backup, tmp_path / "data", moment)
+            restored(history.backup, tmp_path / "data", point)
     for text in ("yesterday", "2026-01-31T12:00:00"):
         with pytest.raises(BackupError, match="2026-01-31T12:00:00Z"):
             parse_restore_point(text)

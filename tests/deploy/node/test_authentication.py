@@ -205,7 +205,7 @@ def encoded(data: bytes) -> str:
 
 FAILED = "password authentication failed"
 CLOSED: dict[str, tuple[str, LoginOptions, str]] = {
-    "nobody": ("nobody", lambda keys: {"password": "right"}, FAILED),
+    "unknown role": ("absent", lambda keys: {"password": "right"}, FAILED),
     "wrong password": ("paul", lambda keys: {"password": "wrong"}, FAILED),
     "token in place of a password": ("paul", lambda keys: {"password": sign(keys.old, "paul", "boreal", 900)}, FAILED),
     "password in place of a token": ("app", lambda keys: {"password": "right"}, FAILED),
@@ -232,7 +232,7 @@ CLOSED: dict[str, tuple[str, LoginOptions, str]] = {
     "forged token": ("app", lambda keys: token(keys.forger), FAILED),
     "altered token": ("app", altered, FAILED),
     "unsigned token": ("app", unsigned, FAILED),
-    "token signed by what everybody knows": ("app", signed_by_secret, FAILED),
+    "token signed by a publicly known secret": ("app", signed_by_secret, FAILED),
     "token without TLS": (
         "app",
         lambda keys: {**token(keys.old), "sslmode": "disable"},

@@ -23,7 +23,7 @@ def caused(error: BaseException, cause: BaseException) -> BaseException:
 
 
 CASES = {
-    "failed fsync": (caused(NodeFatal("cannot synchronize"), OSError(errno.EIO, "")), EXIT_JOURNAL),
+    "failed fsync": (caused(NodeFatal("cannot fsync"), OSError(errno.EIO, "")), EXIT_JOURNAL),
     "full disk": (caused(NodeFatal("cannot write"), OSError(errno.ENOSPC, "")), EXIT_JOURNAL),
     "damaged file": (CorruptData("checksum mismatch"), EXIT_JOURNAL),
     "unknown format": (UnknownFormat("event"), EXIT_JOURNAL),
@@ -33,7 +33,7 @@ CASES = {
     "damaged view": (DamagedView("view"), EXIT_VIEW),
     "damaged view, met in the journal": (caused(NodeFatal("journal"), DamagedView("view")), EXIT_VIEW),
     "view that cannot be written": (caused(NodeFatal("view"), Exception("IO error")), EXIT_FAILURE),
-    "no descriptor": (caused(NodeFatal("cannot begin a segment"), OSError(errno.EMFILE, "")), EXIT_FAILURE),
+    "no descriptor": (caused(NodeFatal("cannot create a segment"), OSError(errno.EMFILE, "")), EXIT_FAILURE),
     "no memory": (caused(NodeFatal("journal: MemoryError"), MemoryError()), EXIT_FAILURE),
     "fault of the program": (caused(NodeFatal("journal: TypeError"), TypeError()), EXIT_FAILURE),
     "fault in a task of the node's": (ValueError(), EXIT_FAILURE),

@@ -89,24 +89,26 @@ class Superuser(NoRoles):
 
 
 def test_peer_authentication_maps_os_users_to_roles() -> None:
-    somebody = next(user for user in pwd.getpwall() if user.pw_uid not in (0, os.geteuid()))
+    other_user = next(user for user in pwd.getpwall() if user.pw_uid not in (0, os.geteuid()))
     nameless = max(user.pw_uid for user in pwd.getpwall() if user.pw_uid < 2**31 - 1) + 1
 
     def comes_in(user_id: int, role: str, rule: str = "local all all peer", *, is_superuser: bool = False) -> bool:
-        mappings = [each for each in parse_mappings(f"m {somebody.pw_name} postgres") if isinstance(each, NameMapping)]
+        mappings = [
+            each for each in parse_mappings(f"m {other_user.pw_name} postgres") if isinstance(each, NameMapping)
+        ]
         access = Access.of(rule)._replace(mappings=mappings)
         admission = Admission(access, Superuser() if is_superuser else NoRoles())
         return admission.is_peer(access.rules[0], user_id, role)
 
     assert comes_in(0, "postgres", is_superuser=True)
     assert comes_in(os.geteuid(), "postgres", is_superuser=True)
-    assert not comes_in(somebody.pw_uid, somebody.pw_name, is_superuser=True)
-    assert comes_in(somebody.pw_uid, somebody.pw_name)
-    assert not comes_in(somebody.pw_uid, "postgres")
+    assert not comes_in(other_user.pw_uid, other_user.pw_name, is_superuser=True)
+    assert comes_in(other_user.pw_uid, other_user.pw_name)
+    assert not comes_in(other_user.pw_uid, "postgres")
     assert not comes_in(nameless, "postgres")
     mapped = "local all all peer map=m"
-    assert comes_in(somebody.pw_uid, "postgres", mapped, is_superuser=True)
-    assert not comes_in(somebody.pw_uid, somebody.pw_name, mapped)
+    assert comes_in(other_user.pw_uid, "postgres", mapped, is_superuser=True)
+    assert not comes_in(other_user.pw_uid, other_user.pw_name, mapped)
 
 
 def test_peer_user_id_comes_from_the_kernel() -> None:

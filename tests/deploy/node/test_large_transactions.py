@@ -78,7 +78,7 @@ def test_others_commits_do_not_wait_for_a_large_one(server: Server) -> None:
             ended.set()
             client.join()
         shares[name] = max(waits) / whole
-        print(f"{name}: {whole:.2f} s, longest wait {max(waits) * 1e3:.0f} ms, {len(waits)} commits beside it")
+        print(f"{name}: {whole:.2f} s, longest wait {max(waits) * 1e3:.0f} ms, {len(waits)} concurrent commits")
     assert max(shares.values()) < SHARE_MAX, shares
 
 

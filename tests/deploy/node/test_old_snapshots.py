@@ -58,7 +58,7 @@ def test_long_copy_with_a_concurrent_writer(server: Server) -> None:
         assert connection.execute("select count(*) from loaded").fetchone() == (ROWS,)
 
 
-@pytest.mark.parametrize("changes", [False, True], ids=["nobody changes the same", "somebody did"])
+@pytest.mark.parametrize("changes", [False, True], ids=["no conflicting write", "conflicting write"])
 def test_a_long_repeatable_read(server: Server, changes: bool) -> None:
     """The transaction has written many rows by the time it ends."""
     with writing(server), server.connect() as connection:

@@ -156,7 +156,7 @@ def test_close_by_the_peer_is_detected(tmp_path: Path) -> None:
             writer.write(b"bye")
             assert await asyncio.wait_for(reader.read(), 5) == b""
             writer.close()
-            writer.write(b"nobody hears this")
+            writer.write(b"never delivered")
             assert writer.transport.get_write_buffer_size() == 0
             assert writer.is_closing()
 

@@ -132,7 +132,7 @@ def test_the_order_is_the_same_everywhere(cluster: Cluster) -> None:
         session.leave()
     assert not any(locks.queues() for locks in cluster.locks.values())
     cluster.pass_seconds(10)
-    assert not any(view.observers for view in cluster.views.values()), "nobody looks where nobody has a lock"
+    assert not any(view.observers for view in cluster.views.values()), "no observer remains when no lock is held"
 
 
 def test_exclusive_lock_waits_for_all_shared_holders(cluster: Cluster) -> None:

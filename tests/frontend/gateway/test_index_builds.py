@@ -252,10 +252,10 @@ def test_a_writer_that_is_not_waited_for_cannot_commit_without_its_entries(node:
 def test_job_details_are_hidden_from_other_roles(node: Server) -> None:
     """As with sessions in pg_stat_activity, other roles see only that the job exists and its status."""
     with node.connect() as connection:
-        connection.execute("create role stranger login")
+        connection.execute("create role outsider login")
         job = value(connection, "create index async t_seen on t (c)")
         connection.execute(f"call sys.wait_for_job('{job}')")
-        with psycopg.connect(node.dsn, user="stranger") as stranger:
+        with psycopg.connect(node.dsn, user="outsider") as outsider:
             shown = "select status, object_name, details from sys.jobs where job_id = %s"
-            assert stranger.execute(shown, (job,)).fetchone() == ("completed", None, None)
+            assert outsider.execute(shown, (job,)).fetchone() == ("completed", None, None)
         assert value(connection, f"select object_name from sys.jobs where job_id = '{job}'") == "public.t_seen"

@@ -33,7 +33,7 @@ create table partly (id int primary key, secret text);
 create table secured (id int primary key);
 alter table secured enable row level security;
 create schema hidden; create table hidden.t (id int);
-create role reader login password 'right'; create role owner login password 'right'; create role nobody password 'right';
+create role reader login password 'right'; create role owner login password 'right'; create role no_login password 'right';
 create role expired login password 'right' valid until '2001-01-01';
 grant select on open, secured, hidden.t to reader; grant select (id) on partly to reader;
 """
@@ -81,7 +81,7 @@ def refused(server: Server, auth: tuple[str, str] | None = ("reader", "right"), 
         (("reader", "wrong"), 401),
         (("unknown", "right"), 401),
         (("expired", "right"), 401),
-        (("nobody", "right"), 401),
+        (("no_login", "right"), 401),
     ],
 )
 def test_requests_without_valid_credentials_are_rejected(
@@ -126,7 +126,7 @@ def test_streams_end_when_access_is_revoked(server: Server, database: Database, 
         streams = [follow(server, transport, auth=("reader", "right"), tables="open") for transport in TRANSPORTS]
         for stream in streams:
             await anext(stream)
-        database.execute(f"begin; insert into open values (2, 'nobody hears of it'); {change}; commit")
+        database.execute(f"begin; insert into open values (2, 'never delivered'); {change}; commit")
         return [line for stream in streams async for line in stream]
 
     try:
@@ -190,7 +190,7 @@ def test_streams_are_listed_and_can_be_ended(server: Server, database: Database,
             await anext(stream)
         assert database.execute(f"{listed} and pg_stat_activity.usename = 'victim'").fetchone() == (3,)
         database.execute(change)
-        database.execute("insert into open values (3, 'nobody hears of it')")
+        database.execute("insert into open values (3, 'never delivered')")
         return [line for stream in streams async for line in stream]
 
     database.execute("create role victim login password 'right' in role reader")

@@ -105,14 +105,14 @@ def test_receiver_certificates_are_verified(server: Server, receiver: Receiver, 
     receiver.server.socket = context.wrap_socket(receiver.server.socket, server_side=True)
     url = receiver.url.replace("http:", "https:")
     with server.connect() as connection:
-        connection.execute("select sys.create_webhook('stranger', %s, 't')", (url.replace("127.0.0.1", "localhost"),))
+        connection.execute("select sys.create_webhook('unknown', %s, 't')", (url.replace("127.0.0.1", "localhost"),))
         connection.execute("select sys.create_webhook('known', %s, 't')", (url,))
         connection.execute("insert into t values (1)")
         wait_for(lambda: len(receiver.bodies) == 1)
         wait_for(
             lambda: connection.execute("select 1 from sys.webhooks where error like '%certificate%'").rowcount == 1
         )
-        connection.execute("select sys.drop_webhook('known'), sys.drop_webhook('stranger')")
+        connection.execute("select sys.drop_webhook('known'), sys.drop_webhook('unknown')")
         connection.execute("delete from t")
     assert len(receiver.bodies) == 1
 

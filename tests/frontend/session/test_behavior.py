@@ -27,9 +27,9 @@ from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, ki
 from tests.server import Server
 from tests.soak import soak
 
-pytestmark = pytest.mark.xdist_group("session_behaviour")  # The tests share one node.
+pytestmark = pytest.mark.xdist_group("session_behavior")  # The tests share one node.
 
-SCHEMA = "session_behaviour"
+SCHEMA = "session_behavior"
 ROWS = 200_000
 STOPPED_SECONDS_MAX = 2.0
 """How long a statement may keep running after a cancel request or a timeout.
@@ -690,7 +690,7 @@ def test_set_constraints_applies_to_already_prepared_statements(node: Server) ->
 def test_now_literal_is_the_time_of_its_own_message(node: Server) -> None:
     """It is not the time of the session's previous statement, nor of another session that sent the same text."""
 
-    def moment(connection: Connection, expression: str, *values: str, prepare: bool = False) -> datetime:
+    def read_time(connection: Connection, expression: str, *values: str, prepare: bool = False) -> datetime:
         found = connection.execute(f"select {expression}", values or None, prepare=prepare, binary=True).fetchone()
         assert found is not None
         assert isinstance(found[0], datetime)
@@ -699,10 +699,10 @@ def test_now_literal_is_the_time_of_its_own_message(node: Server) -> None:
     with node.connect() as first, node.connect() as second:
         for _ in range(3):
             for connection in (first, second):
-                before = moment(connection, "clock_timestamp()")
+                before = read_time(connection, "clock_timestamp()")
                 time.sleep(0.002)
-                given = moment(connection, "%s::timestamptz", "now")
-                prepared = moment(connection, "%s::timestamptz", "now", prepare=True)
-                written = moment(connection, "timestamptz 'now'")
-                rounded = moment(connection, "timestamptz(6) 'now'")
+                given = read_time(connection, "%s::timestamptz", "now")
+                prepared = read_time(connection, "%s::timestamptz", "now", prepare=True)
+                written = read_time(connection, "timestamptz 'now'")
+                rounded = read_time(connection, "timestamptz(6) 'now'")
                 assert before < given <= prepared <= written <= rounded

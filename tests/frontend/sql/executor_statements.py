@@ -25,7 +25,7 @@ create table pair (a int, b text, c bigint, d numeric, primary key (a, b));
 create table big (id bigint primary key, k int, v text, f float8);
 create index big_k on big (k);
 create table loose (x int, y int, z text);
-create table acct (id int primary key, balance int not null check (balance >= -100), owner text default 'nobody');
+create table acct (id int primary key, balance int not null check (balance >= -100), owner text default 'no one');
 create table gen (id int primary key, a int, b int generated always as (a * 2) stored);
 create view rich as select e.id, e.name, d.name as dept from emp e join dept d on d.id = e.dept_id where e.salary > 300;
 create table parent (id int primary key, code text unique, note text);

@@ -161,7 +161,7 @@ UNSUPPORTED: dict[str, str] = {
 }
 # Known differences: statement → reason.
 DIFFERENT: dict[str, str] = {
-    "insert into pg_class values (1)": "system catalogues cannot be written, not even by superusers",
+    "insert into pg_class values (1)": "system catalogs cannot be written, not even by superusers",
     "insert into u (x) values (1) on conflict (x) do nothing": "found out when binding, not when planning",
     "insert into u (x) values (1) on conflict (z) do nothing": "found out when binding, not when planning",
     "select row($1, 2), ($1, 'x') = (1, $2)": "a parameter in a ROW takes the type that another use gives it",

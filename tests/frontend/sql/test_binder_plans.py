@@ -47,7 +47,7 @@ def make_catalog() -> Catalog:
         columns=(
             Column(number=1, name="id", type=oids.INT4, not_null=True),
             Column(number=2, name="gone", type=oids.INT4, dropped=True),
-            Column(number=3, name="owner", type=oids.TEXT, default="'nobody'::text"),
+            Column(number=3, name="owner", type=oids.TEXT, default="'no one'::text"),
             Column(number=4, name="cents", type=oids.INT8, not_null=True),
             Column(number=5, name="twice", type=oids.INT8, default="(cents * 2)", generated=True),
         ),
@@ -191,7 +191,7 @@ def test_insert_fills_defaults_and_leaves_generated_columns_out() -> None:
     assert isinstance(plan, logical.Insert)
     assert plan.values[1] is None
     assert plan.values[4] is None
-    assert plan.values[2] == logical.Constant(type=oids.TEXT, value="nobody") or isinstance(
+    assert plan.values[2] == logical.Constant(type=oids.TEXT, value="no one") or isinstance(
         plan.values[2], logical.Cast
     )
     target = plan.target

@@ -170,11 +170,11 @@ def test_long_query_yields_regularly(engine: Engine, sql: str) -> None:
     plan = engine.compile(sql)
     gc.disable()
     try:
-        moments = [thread_time(), *(thread_time() for _ in plan.run(engine.state())), thread_time()]
+        times = [thread_time(), *(thread_time() for _ in plan.run(engine.state())), thread_time()]
     finally:
         gc.enable()
     engine.rollback()
-    pauses = [after - before for before, after in pairwise(moments)]
+    pauses = [after - before for before, after in pairwise(times)]
     assert len(pauses) >= 10
     assert max(pauses) < 0.4 * sum(pauses)
 

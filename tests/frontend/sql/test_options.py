@@ -41,11 +41,11 @@ HARMLESS = {
     "CreateTable.if_not_exists": "the table is new",
     "CreateView.replace": "the view is new",
     "DeclareCursor.insensitive": "every cursor is",
-    "Drop.concurrently": "dropping waits for nobody",
+    "Drop.concurrently": "DROP never waits for other sessions",
     "Drop.if_exists": "read where something is missing",
     "FunctionItem.rows_from": "how it was written, for printing",
     "GrantRole.granted_by": "no grantor is kept for memberships",
-    "Lock.nowait": "nobody ever waits for a lock on a table",
+    "Lock.nowait": "no session ever waits for a lock on a table",
     "Locking.wait": "nothing is locked by others; see docs/compatibility.md",
     "TableItem.only": "there are no inheritance children",
 }

@@ -123,10 +123,10 @@ CONDITIONS = (
     "position in ({0}, {1}, null)",
     "position = any(array[{0}, {1}]::bigint[])",
     "position > null",
-    "committed_at > (select at from moments where position = {0})",
-    "committed_at <= (select at from moments where position = {0})",
-    "lsn >= (select lsn from moments where position = {0})",
-    "lsn < (select lsn from moments where position = {1})",
+    "committed_at > (select at from commits where position = {0})",
+    "committed_at <= (select at from commits where position = {0})",
+    "lsn >= (select lsn from commits where position = {0})",
+    "lsn < (select lsn from commits where position = {1})",
     "\"table\" = 'plain'",
     "\"table\" in ('accounts', 'customers')",
     "\"table\" = 'nothing'",
@@ -138,16 +138,16 @@ CONDITIONS = (
 
 def test_pushed_down_conditions_do_not_change_results(connection: Connection) -> None:
     """The results are compared with the same conditions on an ordinary table that holds all rows."""
-    connection.execute("drop table if exists everything, moments")
+    connection.execute("drop table if exists everything, commits")
     connection.execute(
         'create table everything as select position, lsn, committed_at, schema, "table", operation, key from '
         "sys.journal"
     )
     connection.execute(
-        "create table moments as select position, min(committed_at) as at, min(lsn) as lsn from everything group by "
+        "create table commits as select position, min(committed_at) as at, min(lsn) as lsn from everything group by "
         "position"
     )
-    last = rows(connection, "select max(position) from moments")[0][0]
+    last = rows(connection, "select max(position) from commits")[0][0]
     draw = random.Random(7)
     for _ in range(40):
         low, high = sorted([draw.randint(1, last), draw.randint(1, last)])
@@ -159,7 +159,7 @@ def test_pushed_down_conditions_do_not_change_results(connection: Connection) ->
         assert rows(connection, counted.format("sys.journal")) == rows(connection, counted.format("everything")), chosen
         latest = f"select position from {{}} where position <= {last} and {chosen} order by position desc limit 3"
         assert rows(connection, latest.format("sys.journal")) == rows(connection, latest.format("everything")), chosen
-    connection.execute("drop table everything, moments")
+    connection.execute("drop table everything, commits")
 
 
 def test_journal_table_is_read_at_the_transaction_snapshot(node: Server, connection: Connection) -> None:
@@ -188,7 +188,7 @@ def test_privileges_restrict_visible_tables_and_columns(node: Server, connection
         connection,
         """
         create role auditor login
-        create role everybody login in role pg_read_all_data, pg_read_all_history
+        create role read_all login in role pg_read_all_data, pg_read_all_history
         create table secured (id int primary key)
         alter table secured enable row level security
         grant select, history on secured to auditor
@@ -219,19 +219,19 @@ def test_privileges_restrict_visible_tables_and_columns(node: Server, connection
         ),
     ) == [(None, {"holder": "Carol"})]
     connection.execute("reset role")
-    connection.execute("set role everybody")
+    connection.execute("set role read_all")
     tables = {name for (name,) in rows(connection, 'select distinct "table" from sys.journal')}
     assert {"accounts", "customers", "plain"} <= tables
     assert not tables & {"gone", "secured"}
     connection.execute("reset role")
-    run(connection, "drop table secured\ndrop owned by auditor, everybody\ndrop role auditor, everybody")
+    run(connection, "drop table secured\ndrop owned by auditor, read_all\ndrop role auditor, read_all")
 
 
 def test_conflicts(node: Server, connection: Connection) -> None:
     connection.execute("create table hot (id int primary key, n int)")
     connection.execute("insert into hot values (1, 0)")
     connection.execute("create role watcher in role pg_monitor")
-    connection.execute("create role nobody")
+    connection.execute("create role outsider")
     with node.connect(application_name="slow") as loser, node.connect(application_name="fast") as winner:
         loser.execute("begin isolation level repeatable read")
         txid = rows(loser, "select txid_current()")[0][0]
@@ -248,10 +248,10 @@ def test_conflicts(node: Server, connection: Connection) -> None:
     assert rows(connection, query, txid) == [expected]
     connection.execute("set role watcher")
     assert rows(connection, query, txid) == [(*expected[:3], None, *expected[4:])]
-    connection.execute("set role nobody")
+    connection.execute("set role outsider")
     assert rows(connection, query, txid) == []
     connection.execute("reset role")
-    run(connection, "drop table hot\ndrop role watcher\ndrop role nobody")
+    run(connection, "drop table hot\ndrop role watcher\ndrop role outsider")
 
 
 def test_the_oldest_position(connection: Connection) -> None:

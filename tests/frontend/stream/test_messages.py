@@ -59,7 +59,7 @@ def _run(connection: psycopg.Connection[Any]) -> None:
         "select set_config('boreal.metadata', '{\"made\": \"' || 'here' || '\"}', false)",
         "insert into t select g, repeat('x', 1000) from generate_series(1000, 3000) g",
         "set boreal.metadata = ''",
-        "begin; insert into t values (5, 'messages'); notify nobody, 'nothing'; select pg_logical_emit_message(true, "
+        "begin; insert into t values (5, 'messages'); notify unused, 'nothing'; select pg_logical_emit_message(true, "
         "'a', 'first');"
         " savepoint s; select pg_logical_emit_message(true, 'a', 'undone'); rollback to s;"
         " select pg_logical_emit_message(true, 'b', '\\x00ff'::bytea); commit",

@@ -50,7 +50,7 @@ def test_an_unknown_outcome_names_the_transaction() -> None:
     verdict = Verdict(Outcome.UNKNOWN, reason="the leader was lost")
     error = verdict_error(verdict, bootstrap_catalog(), None, cast(Context, FakeContext()), 17)
     assert (error.sqlstate, error.detail) == ("40003", "Transaction 17: the leader was lost.")
-    assert error.hint == "Before trying again, ask any node: SELECT sys.transaction_status(17)."
+    assert error.hint == "Before you retry, run this on any node: SELECT sys.transaction_status(17)."
 
 
 TABLES = """

@@ -36,7 +36,7 @@ rollback to b
 update t set id = id + 10000 where id > 2990
 select id, v from t where id > 2980 order by id
 with moved as (delete from t where id in (7, 27, 2000) returning id, v) insert into t select id + 20000, v, 'moved' from moved returning *
-insert into t select 30000, length(repeat('x', 20000000)), 'by a copy of the node'
+insert into t select 30000, length(repeat('x', 20000000)), 'by a forked worker'
 update t set v = length(repeat('x', 20000000)) where id = 28
 delete from t where id = 29 and length(repeat('x', 20000000)) > 1
 select id, v, left(body, 10) from t where id > 20000 or id between 25 and 31 order by id

@@ -190,12 +190,12 @@ def test_temporary_tables_in_historical_reads(node: Server) -> None:
     with node.connect() as connection:
         connection.execute("create table if not exists changing (a int primary key, b int)")
         connection.execute("insert into changing values (1, 10), (2, 20)")
-        moment = value(connection, "select max(position) from sys.journal")
+        as_of = value(connection, "select max(position) from sys.journal")
         connection.execute("update changing set b = 0")
         connection.execute("create temp table wanted (a int)")
         connection.execute("insert into wanted values (2)")
-        assert value(connection, f"select b from changing join wanted using (a) as of position {moment}") == 20
-        connection.execute(f"begin as of position {moment}")
+        assert value(connection, f"select b from changing join wanted using (a) as of position {as_of}") == 20
+        connection.execute(f"begin as of position {as_of}")
         connection.execute("insert into wanted select b from changing")
         with pytest.raises(errors.ReadOnlySqlTransaction):
             connection.execute("update changing set b = 1")

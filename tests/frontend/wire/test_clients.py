@@ -32,7 +32,7 @@ hostssl    all  bob              all                     password
 host       all  alice,ghost      all                     scram-sha-256
 host       all  banned           all                     reject
 hostnossl  all  plain            all                     trust
-host       all  postgres,nobody  127.0.0.1/32            trust
+host       all  postgres,absent  127.0.0.1/32            trust
 """
 
 
@@ -113,8 +113,8 @@ def test_rules(served: Served) -> None:
         connect(served, user="banned", sslmode="disable")
     with pytest.raises(psycopg.OperationalError, match="no pg_hba.conf entry .* SSL encryption"):
         connect(served, user="plain", sslmode="require")
-    with pytest.raises(psycopg.OperationalError, match='role "nobody" does not exist'):
-        connect(served, user="nobody")
+    with pytest.raises(psycopg.OperationalError, match='role "absent" does not exist'):
+        connect(served, user="absent")
 
 
 def test_scram_verifiers_are_compatible_with_postgresql(oracle: object) -> None:

@@ -45,11 +45,11 @@ def random_message(rng: random.Random) -> bytes:
 @pytest.mark.parametrize("method", ["trust", "scram-sha-256"])
 def test_random_bytes(method: str) -> None:
     rng = random.Random(f"wire {method}")
-    rules = f"host all neighbour all trust\nhost all all all {method}"
+    rules = f"host all neighbor all trust\nhost all all all {method}"
     verifier = str(make_verifier("x"))
     before = len(live_sessions)
     with Served(admission=admission(rules, lambda role: verifier)) as served:
-        neighbor = served.raw(user="neighbour")
+        neighbor = served.raw(user="neighbor")
         for number in range(ROUNDS):
             client = RawClient.to(("127.0.0.1", served.port))
             client.socket.settimeout(0.005)

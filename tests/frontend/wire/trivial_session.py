@@ -45,8 +45,8 @@ class TrivialSession:
 
     def __init__(self, connection: Connection) -> None:
         startup = connection.startup
-        if startup.user == "nobody":
-            raise SqlError("28000", 'role "nobody" does not exist', severity="FATAL")
+        if startup.user == "absent":
+            raise SqlError("28000", 'role "absent" does not exist', severity="FATAL")
         self.connection = connection
         self.transaction_status: TransactionStatus = "I"
         self.transaction: object | None = None

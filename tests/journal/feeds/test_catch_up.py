@@ -324,20 +324,20 @@ def test_membership_changes_are_serialized_and_need_a_commit_in_the_term() -> No
     async def work(cluster: Cluster) -> None:
         followers = await cluster.followers()
         leader = await cluster.leader()
-        stranger = Member("node-9", "127.0.0.1", 1)
-        assert "not the leader" in (await change(followers[0], Change.ADD, stranger)).reason
+        outsider = Member("node-9", "127.0.0.1", 1)
+        assert "not the leader" in (await change(followers[0], Change.ADD, outsider)).reason
         first = leader.consensus._first_of_term
         leader.consensus._first_of_term = 1 << 40
-        assert "has not committed" in (await change(leader, Change.ADD, stranger)).reason
+        assert "has not committed" in (await change(leader, Change.ADD, outsider)).reason
         leader.consensus._first_of_term = first
         both = await asyncio.gather(
-            change(leader, Change.ADD, stranger), change(leader, Change.ADD, Member("node-8", "127.0.0.1", 1))
+            change(leader, Change.ADD, outsider), change(leader, Change.ADD, Member("node-8", "127.0.0.1", 1))
         )
         assert sorted(verdict.committed for verdict in both) == [False, True]
         # An unreachable learner does not block commits.
         for txid in range(1, 50):
             assert (await leader.submit(put(txid, 0, b"%d" % txid))).committed
-        assert (await change(leader, Change.REMOVE, stranger)).committed
+        assert (await change(leader, Change.REMOVE, outsider)).committed
 
     three(work)
 

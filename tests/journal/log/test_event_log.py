@@ -201,7 +201,7 @@ def test_full_disk_and_io_errors() -> None:
     with pytest.raises(NodeFatal, match="cannot write"):
         append(log, 1, log.position + 1)
     disk.fail("synchronize", errno.EIO)
-    with pytest.raises(NodeFatal, match="cannot synchronize"):
+    with pytest.raises(NodeFatal, match="cannot fsync"):
         log.fsync()
 
 
@@ -238,14 +238,14 @@ def test_reserve_does_not_wait_for_a_whole_large_event() -> None:
 
 
 def test_space_is_reserved_for_queued_events() -> None:
-    def fill(at_once: bool) -> tuple[int, int]:
+    def fill(is_batched: bool) -> tuple[int, int]:
         """Append until the disk is full and return (number of events, largest number queued)."""
         log = opened(SimulatedDisk(capacity_bytes=12288))
         count = waited = 0
         while log.reserve(400):
             count += 1
             log.append_later(count, [event(count, 200)])
-            if at_once:
+            if is_batched:
                 log.write_behind()
             waited = max(waited, len(log._behind))
         log.write_behind()  # raises NodeFatal if an event does not fit

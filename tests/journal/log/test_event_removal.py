@@ -126,7 +126,7 @@ def test_reader_of_removed_events_gets_index_error(tmp_path: Path) -> None:
     log.remove_before(log.beginnings()[-1])
     others = [(tmp_path / f"other-{number}").open("wb") for number in range(30)]  # reuses the file descriptors
     read = [1]
-    with pytest.raises(IndexError, match="is not retained any more"):
+    with pytest.raises(IndexError, match="is no longer retained"):
         read += [each.position for each in reader]
     assert read == list(range(1, len(read) + 1))
     for other in others:

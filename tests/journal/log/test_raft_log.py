@@ -222,7 +222,7 @@ def test_failed_fsync_stops_the_node() -> None:
     log = opened(disk)
     log.add(b"1", 1, 1)
     disk.fail("synchronize", errno.EIO)
-    with pytest.raises(NodeFatal, match="cannot synchronize"):
+    with pytest.raises(NodeFatal, match="cannot fsync"):
         log.fsync()
 
 

@@ -164,7 +164,7 @@ def test_leadership_transfer_drops_the_lease_first_and_needs_no_election_timeout
     group = Group()
     group.run(3)
     leader, other = group.leader(), group.others()[0]
-    assert not leader.consensus.hand_over("stranger")
+    assert not leader.consensus.hand_over("outsider")
     assert leader.consensus.hand_over(other.consensus._own_name)
     assert not leader.consensus.has_lease
     assert leader.consensus.is_leader

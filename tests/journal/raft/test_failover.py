@@ -173,7 +173,7 @@ def test_impossible_transfer_is_rejected_or_times_out() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
         leader = await cluster.leader()
-        for name, reason in ((leader.name, "already the leader"), ("stranger", "no vote")):
+        for name, reason in ((leader.name, "already the leader"), ("outsider", "no vote")):
             refused = await transfer(leader, name)
             assert refused is not None
             assert reason in refused.reason

@@ -100,7 +100,7 @@ def test_member_removed_while_down_stops_on_return() -> None:
         back = await cluster.start(number)
         error = await asyncio.wait_for(asyncio.shield(back.lifetime.failed), 5)
         assert isinstance(error, MemberRemoved)
-        assert f"node-{number} was removed from the cluster while it was away" in str(error)
+        assert f"node-{number} was removed from the cluster while it was offline" in str(error)
         del cluster.replicas[number]
         await cluster.commit(3)
         assert (leader.is_leader, leader.report().term) == (True, term)

@@ -157,18 +157,18 @@ def test_invalid_hello_is_rejected(hello: object) -> None:
     pair(work)
 
 
-@pytest.mark.parametrize("is_member", [False, True], ids=["stranger", "another directory"])
+@pytest.mark.parametrize("is_member", [False, True], ids=["outsider", "another directory"])
 def test_rejected_peer_receives_the_reason(is_member: bool) -> None:
     async def work(left: End, right: End) -> None:
         right.transport.applied = lambda: 7
         right.transport.identity_refusal = lambda name, identity, added: f"{name} is not {identity}, {added}"
         port = right.transport._own.port
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        hello = Hello(PROTOCOL_VERSION, "test", "node-0" if is_member else "stranger", identity=5, added=(3, 4))
+        hello = Hello(PROTOCOL_VERSION, "test", "node-0" if is_member else "outsider", identity=5, added=(3, 4))
         for frame in (_encode(hello), b"\0" + _encode((0.0, 3, HEARTBEAT))):
             writer.write(len(frame).to_bytes(4, "big") + frame)
         answer = msgspec.msgpack.decode((await reader.read())[4:], type=TurnedAway)
-        reason = "node-0 is not 5, (3, 4)" if is_member else "stranger is not a member of the cluster"
+        reason = "node-0 is not 5, (3, 4)" if is_member else "outsider is not a member of the cluster"
         assert answer == TurnedAway(7, reason, is_member)
         assert await right.deliver(0.1) == []
         writer.close()

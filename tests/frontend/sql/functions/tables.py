@@ -15,7 +15,7 @@ from typing import Any
 import psycopg
 
 import frontend.sql.functions
-from frontend.builtin import procs as catalogue
+from frontend.builtin import procs as builtin_procs
 from frontend.builtin.registry import IDENTITY_VALUE, SCALARS
 from frontend.types.oids import INET
 from frontend.types.registry import type_by_name, type_by_oid
@@ -51,15 +51,17 @@ def attempt(connection: psycopg.Connection[Any], queries: Sequence[str]) -> list
 def shared_functions() -> list[str]:
     """Return the signatures of the scalar functions that both Boreal and PostgreSQL 16 implement."""
     frontend.sql.functions.load()
-    later = {catalogue.signature_of(proc) for proc in catalogue.later_procs()}
-    qualified = {catalogue.signature_of(proc) for proc in catalogue.QUALIFIED_PROCS}
-    in_extensions = {catalogue.signature_of(proc) for procs in catalogue.extension_procs().values() for proc in procs}
+    later = {builtin_procs.signature_of(proc) for proc in builtin_procs.later_procs()}
+    qualified = {builtin_procs.signature_of(proc) for proc in builtin_procs.QUALIFIED_PROCS}
+    in_extensions = {
+        builtin_procs.signature_of(proc) for procs in builtin_procs.extension_procs().values() for proc in procs
+    }
     return [signature for signature in SCALARS if signature not in later | qualified | in_extensions | {IDENTITY_VALUE}]
 
 
 def call_sql(signature: str, arguments: Sequence[Argument]) -> str:
     """Return a SELECT statement that calls the function and casts its result to text."""
-    proc = catalogue.proc_by_signature(signature)
+    proc = builtin_procs.proc_by_signature(signature)
     assert proc is not None, signature
     texts = []
     for position, argument in enumerate(arguments):
@@ -88,7 +90,7 @@ def differences(
             found: Any = ours(signature, arguments, returns)
         except Exception as error:
             found = f"{type(error).__name__}: {error}"
-        proc = catalogue.proc_by_signature(signature)
+        proc = builtin_procs.proc_by_signature(signature)
         assert proc is not None
         if proc.result_type == 16 and found in ("t", "f"):  # The cast to text spells out Booleans.
             found = "true" if found == "t" else "false"

@@ -84,7 +84,7 @@ def test_privileges() -> None:
     changed: dict[int, CatalogObject | None] = {
         30000: Role(oid=30000, name="group"),
         30001: Role(oid=30001, name="member", member_of=(Membership(30000),)),
-        30002: Role(oid=30002, name="stranger"),
+        30002: Role(oid=30002, name="outsider"),
         20001: msgspec.structs.replace(catalog.table(20001), acl=((30000, 10, "rw*"),)),
     }
     cast(SessionDouble, session).catalog = catalog.replace(changed, 2)
@@ -92,24 +92,24 @@ def test_privileges() -> None:
     assert ask(session, "member", 20001, "SELECT") is True
     assert ask(session, "member", 20001, "INSERT, update with grant option") is True
     assert ask(session, "member", 20001, "SELECT WITH GRANT OPTION") is False
-    assert ask(session, "stranger", 20001, "SELECT") is False
-    assert ask(session, "stranger", 1259, "SELECT") is True
+    assert ask(session, "outsider", 20001, "SELECT") is False
+    assert ask(session, "outsider", 1259, "SELECT") is True
     assert ask(session, "postgres", 20001, "DELETE") is True
     assert ask(session, "member", 4242, "SELECT") is None
-    with pytest.raises(SqlError, match='role "nobody" does not exist'):
-        ask(session, "nobody", 20001, "SELECT")
+    with pytest.raises(SqlError, match='role "absent" does not exist'):
+        ask(session, "absent", 20001, "SELECT")
     with pytest.raises(SqlError, match='unrecognized privilege type: "FLY"'):
         ask(session, "member", 20001, "FLY")
     schema = SCALARS["has_schema_privilege(name,text,text)"].call
-    assert schema(session, "stranger", "public", "USAGE") is True
-    assert schema(session, "stranger", "public", "CREATE") is False
-    assert schema(session, "stranger", "front", "USAGE") is False
-    assert SCALARS["has_database_privilege(name,text,text)"].call(session, "stranger", "postgres", "CONNECT") is True
+    assert schema(session, "outsider", "public", "USAGE") is True
+    assert schema(session, "outsider", "public", "CREATE") is False
+    assert schema(session, "outsider", "front", "USAGE") is False
+    assert SCALARS["has_database_privilege(name,text,text)"].call(session, "outsider", "postgres", "CONNECT") is True
     column = SCALARS["has_column_privilege(name,oid,text,text)"].call
     assert column(session, "member", 20001, "id", "SELECT") is True
     with pytest.raises(SqlError, match='column "zz" of relation "t" does not exist'):
         column(session, "member", 20001, "zz", "SELECT")
     has_role = SCALARS["pg_has_role(name,name,text)"].call
     assert has_role(session, "member", "group", "USAGE") is True
-    assert has_role(session, "stranger", "group", "MEMBER") is False
+    assert has_role(session, "outsider", "group", "MEMBER") is False
     assert has_role(session, "member", "group", "MEMBER WITH ADMIN OPTION") is False

@@ -67,14 +67,14 @@ def zone(request: pytest.FixtureRequest, connection: psycopg.Connection[Any]) ->
 def test_every_registered_datetime_function(connection: psycopg.Connection[Any], zone: str) -> None:
     generator = random.Random(7)
     cases: dict[str, list[tuple[str, ...]]] = {}
-    moments = {"date", "timestamp", "timestamptz", "time", "timetz", "interval"}
+    time_types = {"date", "timestamp", "timestamptz", "time", "timetz", "interval"}
     for signature in shared_functions():
         proc = procs.proc_by_signature(signature)
         assert proc is not None
         names = [procs.type_name(oid) for oid in proc.argument_types]
         if not names or not all(name in VALUES for name in names) or proc.name in _CLOCK or "hash" in proc.name:
             continue
-        if not moments & set(names) or proc.kind != "f" or (proc.name == "age" and len(names) == 1):
+        if not time_types & set(names) or proc.kind != "f" or (proc.name == "age" and len(names) == 1):
             continue
         if len(names) == 2 and names[1] == "int4" and names[0] == procs.type_name(proc.result_type) != "date":
             continue  # Length coercion functions take a type modifier as their second argument.

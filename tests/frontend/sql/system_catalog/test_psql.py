@@ -39,14 +39,14 @@ class Pair:
 
     def __init__(self, oracle: Oracle) -> None:
         self.connection = psycopg.connect(oracle.dsn, autocommit=True)
-        self.connection.execute("drop database if exists catalogue")
+        self.connection.execute("drop database if exists psql_catalog")
         self.connection.execute("drop role if exists worker")
-        self.connection.execute("create database catalogue")
-        self.dsn = oracle.dsn.replace("dbname=postgres", "dbname=catalogue")
+        self.connection.execute("create database psql_catalog")
+        self.dsn = oracle.dsn.replace("dbname=postgres", "dbname=psql_catalog")
         self.connection = psycopg.connect(self.dsn, autocommit=True)
         self.connection.execute(SCHEMA)
         self.session = TestSession(Node())
-        self.session.context.database_name = "catalogue"
+        self.session.context.database_name = "psql_catalog"
         for statement in SCHEMA.split(";\n"):
             self.session.execute(statement)
         self.boreal_oid: dict[str, str] = {}

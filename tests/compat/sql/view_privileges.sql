@@ -1,6 +1,6 @@
 create role upper_owner;
 create role upper_user;
-grant all on schema view_rights to upper_owner, upper_user;
+grant all on schema view_privileges to upper_owner, upper_user;
 create table t (a int, b text, c int);
 insert into t values (1, 'x', 2);
 grant select, update on t to upper_owner;

@@ -1,4 +1,4 @@
--- REINDEX, CLUSTER, USING hash, settings of the planner: accepted as PostgreSQL accepts them.
+-- REINDEX, CLUSTER, USING hash and planner settings are accepted as in PostgreSQL.
 CREATE TABLE t (id int PRIMARY KEY, a int, b text);
 CREATE TABLE bare (a int);
 CREATE VIEW v AS SELECT 1 AS one;
@@ -77,7 +77,7 @@ SET enable_hashjoin = maybe;
 SET cpu_operator_cost = 1e400;
 SET default_with_oids = false;
 SET default_with_oids = on;
--- xmax tells an inserted row from an updated one
+-- xmax distinguishes an inserted row from an updated one
 INSERT INTO t VALUES (3, 4, 'z'), (4, 4, 'z') ON CONFLICT (id) DO UPDATE SET a = t.a + 1 RETURNING id, xmax = 0 AS inserted;
 INSERT INTO public.t AS u VALUES (3, 4, 'z') ON CONFLICT (id) DO UPDATE SET a = u.a + 1 RETURNING id, a, u.xmax <> 0;
 INSERT INTO public.t VALUES (3, 4, 'z') ON CONFLICT (id) DO UPDATE SET a = public.t.a + excluded.a WHERE public.t.id = 3 RETURNING public.t.*;
