@@ -77,7 +77,10 @@ _DJANGO = (
         '"customer_order"."id" DESC LIMIT 100'
     )),
     Query(_D, "number of orders", 'SELECT COUNT(*) AS "__count" FROM "customer_order"'),
-    Query(_D, "one order", f'SELECT {_DJANGO_ORDER} FROM "customer_order" WHERE "customer_order"."id" = %s LIMIT 21', (77_123,)),
+    Query(
+        _D, "one order", f'SELECT {_DJANGO_ORDER} FROM "customer_order" WHERE "customer_order"."id" = %s LIMIT 21',
+        (77_123,),
+    ),
     Query(_D, "items of some orders, prefetch_related", (
         f'SELECT {_DJANGO_ITEM} FROM "order_item" WHERE "order_item"."order_id" IN (%s, %s, %s, %s, %s, %s, %s, %s)'
     ), (149_993, 149_994, 149_995, 149_996, 149_997, 149_998, 149_999, 150_000)),
@@ -89,7 +92,10 @@ _DJANGO = (
         f'SELECT {_DJANGO_ORDER} FROM "customer_order" INNER JOIN "customer" ON ("customer_order"."customer_id" = '
         '"customer"."id") WHERE "customer"."email" = %s ORDER BY "customer_order"."placed_at" DESC'
     ), ("customer4711@example.com",)),
-    Query(_D, "does a customer have orders", 'SELECT 1 AS "a" FROM "customer_order" WHERE "customer_order"."customer_id" = %s LIMIT 1', (4711,)),
+    Query(
+        _D, "does a customer have orders",
+        'SELECT 1 AS "a" FROM "customer_order" WHERE "customer_order"."customer_id" = %s LIMIT 1', (4711,),
+    ),
     Query(_D, "customers with an order, Exists", (
         f'SELECT {_DJANGO_CUSTOMER} FROM "customer" WHERE EXISTS(SELECT 1 AS "a" FROM "customer_order" U0 WHERE '
         '(U0."customer_id" = ("customer"."id") AND U0."status" = %s) LIMIT 1) ORDER BY "customer"."id" ASC LIMIT 20'
@@ -231,7 +237,10 @@ _PRISMA = (
 )  # fmt: skip
 
 _RAILS = (
-    Query(_R, "last", 'SELECT "customer_order".* FROM "customer_order" ORDER BY "customer_order"."id" DESC LIMIT %s', (1,)),
+    Query(
+        _R, "last", 'SELECT "customer_order".* FROM "customer_order" ORDER BY "customer_order"."id" DESC LIMIT %s',
+        (1,),
+    ),
     Query(_R, "joins and a page", (
         'SELECT "customer_order".* FROM "customer_order" INNER JOIN "customer" ON "customer"."id" = '
         '"customer_order"."customer_id" WHERE "customer"."country" = %s ORDER BY "customer_order"."id" DESC LIMIT %s '
@@ -264,8 +273,15 @@ _RAILS = (
         'SELECT COUNT(*) AS "count_all", "customer_order"."status" AS "customer_order_status" FROM "customer_order" '
         'GROUP BY "customer_order"."status"'
     )),
-    Query(_R, "average rating of a product", 'SELECT AVG("review"."rating") FROM "review" WHERE "review"."product_id" = %s', (815,)),
-    Query(_R, "or: two ways to be found", 'SELECT "customer".* FROM "customer" WHERE ("customer"."email" = %s OR "customer"."id" = %s)', ("customer4711@example.com", 12)),
+    Query(
+        _R, "average rating of a product",
+        'SELECT AVG("review"."rating") FROM "review" WHERE "review"."product_id" = %s', (815,),
+    ),
+    Query(
+        _R, "or: two ways to be found",
+        'SELECT "customer".* FROM "customer" WHERE ("customer"."email" = %s OR "customer"."id" = %s)',
+        ("customer4711@example.com", 12),
+    ),
     Query(_R, "best sold of a category", (
         'SELECT "product"."id", SUM("order_item"."quantity") AS sold FROM "product" INNER JOIN "order_item" ON '
         '"order_item"."product_id" = "product"."id" WHERE "product"."category_id" = %s GROUP BY "product"."id" ORDER '

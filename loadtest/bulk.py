@@ -45,7 +45,8 @@ def _row(number: int) -> tuple[str, ...]:
     day = f"19{10 + number % 90}-0{1 + number % 9}-1{number % 10}"
     name, note = f"customer {number * 7919 % 1_000_003}", "as agreed on the telephone " * (number % 3)
     return (
-        str(number), str(number % 1000), name, f"city {number % 300}", day, f"{number % 10_000}.25", str(number * 31), "t", note, f"{day} 12:00:00+00",
+        str(number), str(number % 1000), name, f"city {number % 300}", day, f"{number % 10_000}.25", str(number * 31),
+        "t", note, f"{day} 12:00:00+00",
     )  # fmt: skip
 
 

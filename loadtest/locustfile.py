@@ -40,7 +40,8 @@ SHOP = f"""
 CREATE TABLE shop_customers (id int PRIMARY KEY, name text NOT NULL, spent numeric(12,2) NOT NULL DEFAULT 0);
 CREATE TABLE shop_products (id int PRIMARY KEY, name text NOT NULL, price numeric(8,2) NOT NULL,
     stock int NOT NULL CHECK (stock >= 0));
-CREATE TABLE shop_orders (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), customer int NOT NULL REFERENCES shop_customers,
+CREATE TABLE shop_orders (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
+    customer int NOT NULL REFERENCES shop_customers,
     at timestamptz NOT NULL DEFAULT now(), total numeric(12,2) NOT NULL, shipped boolean NOT NULL DEFAULT false);
 CREATE TABLE shop_lines (order_id uuid REFERENCES shop_orders, line int, product int NOT NULL REFERENCES shop_products,
     quantity int NOT NULL, price numeric(8,2) NOT NULL, PRIMARY KEY (order_id, line));

@@ -191,7 +191,8 @@ def report(rows: int, ours: Figures, theirs: Figures) -> str:
         f"{CLIENTS} clients reading, alone         p50 {ours['alone_p50_ms']:.2f} ms, p99 {ours['alone_p99_ms']:.2f} "
         "ms   "
         f"(PostgreSQL {theirs['alone_p50_ms']:.2f}, {theirs['alone_p99_ms']:.2f})",
-        f"  during an aggregate            p50 {ours['during_aggregate_p50_ms']:.2f} ms, p99 {ours['during_aggregate_p99_ms']:.2f} ms   "
+        f"  during an aggregate            p50 {ours['during_aggregate_p50_ms']:.2f} ms, "
+        f"p99 {ours['during_aggregate_p99_ms']:.2f} ms   "
         "(< 25; "
         f"PostgreSQL {theirs['during_aggregate_p50_ms']:.2f}, {theirs['during_aggregate_p99_ms']:.2f}); "
         f"{ours['aggregates_finished']:.0f} aggregates finished",

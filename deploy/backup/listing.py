@@ -84,7 +84,8 @@ def short_hash(value: bytes) -> str:
 
 def segment_name(segment: Segment, suffix: str) -> str:
     """Return the object name for a segment."""
-    return f"{EVENTS}/{segment.first:016d}-{segment.last:016d}-{segment.commit_ts:016d}-{segment.before}-{segment.after}{suffix}"
+    positions = f"{segment.first:016d}-{segment.last:016d}"
+    return f"{EVENTS}/{positions}-{segment.commit_ts:016d}-{segment.before}-{segment.after}{suffix}"
 
 
 def base_folder(position: int, commit_ts: int, now_ns: int) -> str:

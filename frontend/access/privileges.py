@@ -1,6 +1,6 @@
 """Privilege checks based on ACLs, ownership, and role membership (PostgreSQL manual, section 5.7 and chapter 22).
 
-    Principal(catalog, role) ── has_privileges_of                           membership (see `frontend.access.memberships`)
+    Principal(catalog, role) ── has_privileges_of                           membership (see memberships.py)
                              ── owns, require_owner                         ownership
                              ── held                                        privileges that an ACL grants
                              ── relation_privileges, column_privileges, …   the same for catalog objects

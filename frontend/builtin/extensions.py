@@ -81,16 +81,18 @@ class ExtensionFact(NamedTuple):
 
 _STATEMENT_COLUMNS = (
     ("userid", "oid"), ("dbid", "oid"), ("toplevel", "bool"), ("queryid", "int8"), ("query", "text"), ("plans", "int8"),
-    ("total_plan_time", "float8"), ("min_plan_time", "float8"), ("max_plan_time", "float8"), ("mean_plan_time", "float8"),
-    ("stddev_plan_time", "float8"), ("calls", "int8"), ("total_exec_time", "float8"), ("min_exec_time", "float8"),
-    ("max_exec_time", "float8"), ("mean_exec_time", "float8"), ("stddev_exec_time", "float8"), ("rows", "int8"),
-    ("shared_blks_hit", "int8"), ("shared_blks_read", "int8"), ("shared_blks_dirtied", "int8"), ("shared_blks_written", "int8"),
-    ("local_blks_hit", "int8"), ("local_blks_read", "int8"), ("local_blks_dirtied", "int8"), ("local_blks_written", "int8"),
-    ("temp_blks_read", "int8"), ("temp_blks_written", "int8"), ("blk_read_time", "float8"), ("blk_write_time", "float8"),
-    ("temp_blk_read_time", "float8"), ("temp_blk_write_time", "float8"), ("wal_records", "int8"), ("wal_fpi", "int8"),
-    ("wal_bytes", "numeric"), ("jit_functions", "int8"), ("jit_generation_time", "float8"), ("jit_inlining_count", "int8"),
-    ("jit_inlining_time", "float8"), ("jit_optimization_count", "int8"), ("jit_optimization_time", "float8"),
-    ("jit_emission_count", "int8"), ("jit_emission_time", "float8"),
+    ("total_plan_time", "float8"), ("min_plan_time", "float8"), ("max_plan_time", "float8"),
+    ("mean_plan_time", "float8"), ("stddev_plan_time", "float8"), ("calls", "int8"), ("total_exec_time", "float8"),
+    ("min_exec_time", "float8"), ("max_exec_time", "float8"), ("mean_exec_time", "float8"),
+    ("stddev_exec_time", "float8"), ("rows", "int8"), ("shared_blks_hit", "int8"), ("shared_blks_read", "int8"),
+    ("shared_blks_dirtied", "int8"), ("shared_blks_written", "int8"), ("local_blks_hit", "int8"),
+    ("local_blks_read", "int8"), ("local_blks_dirtied", "int8"), ("local_blks_written", "int8"),
+    ("temp_blks_read", "int8"), ("temp_blks_written", "int8"), ("blk_read_time", "float8"),
+    ("blk_write_time", "float8"), ("temp_blk_read_time", "float8"), ("temp_blk_write_time", "float8"),
+    ("wal_records", "int8"), ("wal_fpi", "int8"), ("wal_bytes", "numeric"), ("jit_functions", "int8"),
+    ("jit_generation_time", "float8"), ("jit_inlining_count", "int8"), ("jit_inlining_time", "float8"),
+    ("jit_optimization_count", "int8"), ("jit_optimization_time", "float8"), ("jit_emission_count", "int8"),
+    ("jit_emission_time", "float8"),
 )  # fmt: skip
 _STATEMENTS = (
     ExtensionFunction(
@@ -184,9 +186,9 @@ _PG_TRGM_OPERATORS = (
 )
 
 _CITEXT_COMPARISONS = (
-    ("=", "citext_eq", "="), ("<>", "citext_ne", "<>"), ("<", "citext_lt", ">"), ("<=", "citext_le", ">="), (">", "citext_gt", "<"),
-    (">=", "citext_ge", "<="), ("~<~", "citext_pattern_lt", "~>~"), ("~<=~", "citext_pattern_le", "~>=~"), ("~>~", "citext_pattern_gt", "~<~"),
-    ("~>=~", "citext_pattern_ge", "~<=~"),
+    ("=", "citext_eq", "="), ("<>", "citext_ne", "<>"), ("<", "citext_lt", ">"), ("<=", "citext_le", ">="),
+    (">", "citext_gt", "<"), (">=", "citext_ge", "<="), ("~<~", "citext_pattern_lt", "~>~"),
+    ("~<=~", "citext_pattern_le", "~>=~"), ("~>~", "citext_pattern_gt", "~<~"), ("~>=~", "citext_pattern_ge", "~<=~"),
 )  # fmt: skip
 _CITEXT_PATTERNS = (
     ("~", "texticregexeq"), ("~*", "texticregexeq"), ("!~", "texticregexne"), ("!~*", "texticregexne"),
@@ -240,7 +242,9 @@ _CITEXT_OPERATORS = (
     ],
     *[
         ExtensionOperator(15760 + place, name, function, "", "citext", right)
-        for place, (name, function, right) in enumerate((*one, right) for one in _CITEXT_PATTERNS for right in ("citext", "text"))
+        for place, (name, function, right) in enumerate(
+            (*one, right) for one in _CITEXT_PATTERNS for right in ("citext", "text")
+        )
     ],
 )  # fmt: skip
 
@@ -350,11 +354,12 @@ EXTENSIONS = {
             types=(("hstore", HSTORE_OID),), casts=_HSTORE_CASTS,
         ),
         ExtensionFact(
-            "pg_trgm", "1.6", "text similarity measurement and index searching based on trigrams", _PG_TRGM, _PG_TRGM_OPERATORS,
-            operator_classes=("gin_trgm_ops",),
+            "pg_trgm", "1.6", "text similarity measurement and index searching based on trigrams", _PG_TRGM,
+            _PG_TRGM_OPERATORS, operator_classes=("gin_trgm_ops",),
         ),
         ExtensionFact(
-            "pg_stat_statements", "1.10", "track planning and execution statistics of all SQL statements executed", _STATEMENTS,
+            "pg_stat_statements", "1.10", "track planning and execution statistics of all SQL statements executed",
+            _STATEMENTS,
             views=(("pg_stat_statements", "SELECT * FROM pg_stat_statements(true)"),),
         ),
         ExtensionFact("pgcrypto", "1.3", "cryptographic functions", _PGCRYPTO),

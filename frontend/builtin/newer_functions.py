@@ -40,8 +40,14 @@ LATER_FUNCTIONS = (
     LaterFunction(17, 6341, "random(numeric,numeric)", "numeric", "v", ("min", "max")),
     LaterFunction(17, 6342, "uuid_extract_timestamp(uuid)", "timestamptz"),
     LaterFunction(17, 6343, "uuid_extract_version(uuid)", "int2"),
-    LaterFunction(17, 15510, "pg_logical_emit_message(bool,text,text,bool)", "pg_lsn", "v", ("transactional", "prefix", "message", "flush")),
-    LaterFunction(17, 15511, "pg_logical_emit_message(bool,text,bytea,bool)", "pg_lsn", "v", ("transactional", "prefix", "message", "flush")),
+    LaterFunction(
+        17, 15510, "pg_logical_emit_message(bool,text,text,bool)", "pg_lsn", "v",
+        ("transactional", "prefix", "message", "flush"),
+    ),
+    LaterFunction(
+        17, 15511, "pg_logical_emit_message(bool,text,bytea,bool)", "pg_lsn", "v",
+        ("transactional", "prefix", "message", "flush"),
+    ),
     LaterFunction(18, 6364, "crc32(bytea)", "int8"),
     LaterFunction(18, 6381, "array_reverse(anyarray)", "anyarray"),
     LaterFunction(18, 6382, "reverse(bytea)", "bytea"),

@@ -153,7 +153,10 @@ SYS_PROCS = (
         ("name", "url", "tables", "secret", "format", "attempts"), "", "''::text, ''::text, 'transaction'::text, 15",
     ),
     Proc(15503, "sys.drop_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
-    Proc(15504, "sys.resend_webhook_failures", "f", 0, True, False, "v", 1, 0, 20, (25,), None, None, ("name",), "", None),
+    Proc(
+        15504, "sys.resend_webhook_failures", "f", 0, True, False, "v", 1, 0, 20, (25,), None, None, ("name",), "",
+        None,
+    ),
     Proc(15505, "sys.wait_for_job", "f", 0, True, False, "v", 1, 0, 16, (25,), None, None, ("job_id",), "", None),
     Proc(15508, "sys.resume_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
 )  # fmt: skip
@@ -217,8 +220,9 @@ def extension_procs() -> dict[str, tuple[Proc, ...]]:
             names += tuple([each for each, _ in columns])
             procs.append(
                 Proc(
-                    oid, f"{extension.name}.{name}", kind, 0, strict, returns_set, volatility, len(arguments), 0, types[result], arguments,
-                    arguments + outputs if outputs else None, modes if outputs else None, names or None, name, None,
+                    oid, f"{extension.name}.{name}", kind, 0, strict, returns_set, volatility, len(arguments), 0,
+                    types[result], arguments, arguments + outputs if outputs else None, modes if outputs else None,
+                    names or None, name, None,
                 )
             )  # fmt: skip
         found[extension.name] = tuple(procs)

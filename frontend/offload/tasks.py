@@ -207,8 +207,8 @@ class TaskRunner:
     """
 
     __slots__ = (
-        "_cancelled", "_connection", "_parked", "_scheduled", "_stack", "_paused_mid_slice", "_suspended", "_task", "_woken", "_writing",
-        "deadline", "node_waits", "raised", "uninterruptible",
+        "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_scheduled", "_stack", "_suspended", "_task",
+        "_woken", "_writing", "deadline", "node_waits", "raised", "uninterruptible",
     )  # fmt: skip
 
     def __init__(self, connection: Connection) -> None:

@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from frontend.access.privileges import Principal
 
 PROTECTED = frozenset({
-    "config_file", "data_directory", "dynamic_library_path", "external_pid_file", "hba_file", "ident_file", "jit_provider",
-    "krb_server_keyfile", "log_directory", "log_filename", "primary_conninfo", "session_preload_libraries",
-    "shared_preload_libraries", "ssl_ciphers", "ssl_dh_params_file", "ssl_ecdh_curve", "ssl_max_protocol_version",
-    "ssl_min_protocol_version", "ssl_passphrase_command", "unix_socket_directories",
+    "config_file", "data_directory", "dynamic_library_path", "external_pid_file", "hba_file", "ident_file",
+    "jit_provider", "krb_server_keyfile", "log_directory", "log_filename", "primary_conninfo",
+    "session_preload_libraries", "shared_preload_libraries", "ssl_ciphers", "ssl_dh_params_file", "ssl_ecdh_curve",
+    "ssl_max_protocol_version", "ssl_min_protocol_version", "ssl_passphrase_command", "unix_socket_directories",
 })  # fmt: skip
 """PostgreSQL's parameters with the flag GUC_SUPERUSER_ONLY, in lower case."""
 

@@ -434,7 +434,10 @@ ISOLATION_LEVELS = ("serializable", "repeatable read", "read committed", "read u
 _LEVELS = ("debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error")
 
 EFFECTIVE: tuple[Definition, ...] = (
-    Definition("application_name", "", _application_name, "Name of the client program, shown in pg_stat_activity and in events.", True),
+    Definition(
+        "application_name", "", _application_name,
+        "Name of the client program, shown in pg_stat_activity and in events.", True,
+    ),
     Definition("boreal.metadata", "", _metadata, (
         "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
     )),
@@ -442,22 +445,53 @@ EFFECTIVE: tuple[Definition, ...] = (
         "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."
     )),
     Definition("bytea_output", "hex", _choice, "Text form of bytea.", values=("escape", "hex")),
-    Definition("client_connection_check_interval", "500ms", _integer, "How long a client's statements keep running after it disconnects; 0 lets them finish.", unit="ms"),
-    Definition("client_encoding", "UTF8", _client_encoding, "Character set of the client. Text is converted in both directions.", True),
+    Definition(
+        "client_connection_check_interval", "500ms", _integer,
+        "How long a client's statements keep running after it disconnects; 0 lets them finish.", unit="ms",
+    ),
+    Definition(
+        "client_encoding", "UTF8", _client_encoding,
+        "Character set of the client. Text is converted in both directions.", True,
+    ),
     Definition("client_min_messages", "notice", _choice, "Which notices are sent.", values=_LEVELS),
     Definition("DateStyle", "ISO, MDY", _date_style, "Text form and field order of dates.", True),
-    Definition("deadlock_timeout", "1s", _integer, "Longer lock waits are logged if log_lock_waits is on. Deadlocks are detected immediately.", unit="ms", minimum=1),
-    Definition("default_transaction_isolation", "read committed", _choice, "Isolation of new transactions.", values=ISOLATION_LEVELS),
+    Definition(
+        "deadlock_timeout", "1s", _integer,
+        "Longer lock waits are logged if log_lock_waits is on. Deadlocks are detected immediately.", unit="ms",
+        minimum=1,
+    ),
+    Definition(
+        "default_transaction_isolation", "read committed", _choice, "Isolation of new transactions.",
+        values=ISOLATION_LEVELS,
+    ),
     Definition("default_transaction_read_only", "off", _boolean, "New transactions are read-only.", True),
-    Definition("extra_float_digits", "1", _integer, "Digits of floating-point text; above 0: the shortest exact form.", minimum=-15, maximum=3),
-    Definition("idle_in_transaction_session_timeout", "0", _integer, "Ends a session that idles inside a transaction.", unit="ms"),
+    Definition(
+        "extra_float_digits", "1", _integer, "Digits of floating-point text; above 0: the shortest exact form.",
+        minimum=-15, maximum=3,
+    ),
+    Definition(
+        "idle_in_transaction_session_timeout", "0", _integer, "Ends a session that idles inside a transaction.",
+        unit="ms",
+    ),
     Definition("idle_session_timeout", "0", _integer, "Ends a session that idles.", unit="ms"),
     Definition("hash_mem_multiplier", "2", _real, "Multiple of work_mem that a hash table may keep in memory."),
-    Definition("IntervalStyle", "postgres", _choice, "Text form of intervals.", True, values=("postgres", "postgres_verbose", "sql_standard", "iso_8601")),
+    Definition(
+        "IntervalStyle", "postgres", _choice, "Text form of intervals.", True,
+        values=("postgres", "postgres_verbose", "sql_standard", "iso_8601"),
+    ),
     Definition("lock_timeout", "0", _integer, "Ends a statement that waits longer for another transaction.", unit="ms"),
-    Definition("log_min_duration_statement", "-1", _integer, "Logs statements that take at least this long; -1 disables this.", unit="ms"),
-    Definition("log_temp_files", "-1", _integer, "Logs temporary files of at least this size when they are closed; -1 disables this.", unit="kB"),
-    Definition(TRACK_STATEMENTS, "none", _choice, "With all or top, the session's statements are counted in pg_stat_statements.", values=("none", "top", "all")),
+    Definition(
+        "log_min_duration_statement", "-1", _integer, "Logs statements that take at least this long; -1 disables this.",
+        unit="ms",
+    ),
+    Definition(
+        "log_temp_files", "-1", _integer,
+        "Logs temporary files of at least this size when they are closed; -1 disables this.", unit="kB",
+    ),
+    Definition(
+        TRACK_STATEMENTS, "none", _choice,
+        "With all or top, the session's statements are counted in pg_stat_statements.", values=("none", "top", "all"),
+    ),
     Definition("restrict_nonsystem_relation_kind", "", _relation_kinds, (
         "With view, access to user-defined views fails, as pg_dump requires. There are no foreign tables."
     )),
@@ -465,19 +499,38 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition("search_path", '"$user", public', _search_path, "Schemas searched for unqualified names."),
     Definition("statement_timeout", "0", _integer, "Ends a statement that takes longer.", unit="ms"),
     Definition("tcp_keepalives_count", "6", _socket_option, "How many keep-alives may go unanswered."),
-    Definition("tcp_keepalives_idle", "60", _socket_option, "Seconds of inactivity before the kernel sends a TCP keep-alive probe."),
+    Definition(
+        "tcp_keepalives_idle", "60", _socket_option,
+        "Seconds of inactivity before the kernel sends a TCP keep-alive probe.",
+    ),
     Definition("tcp_keepalives_interval", "10", _socket_option, "Seconds between TCP keep-alive probes."),
-    Definition("tcp_user_timeout", "0", _socket_option, "Milliseconds that data may go without acknowledgement; 0: the system's limit.", unit="ms"),
-    Definition("temp_file_limit", "-1", _integer, "Maximum total size of a session's temporary files (error 53400); -1 means no limit.", unit="kB"),
+    Definition(
+        "tcp_user_timeout", "0", _socket_option,
+        "Milliseconds that data may go without acknowledgement; 0: the system's limit.", unit="ms",
+    ),
+    Definition(
+        "temp_file_limit", "-1", _integer,
+        "Maximum total size of a session's temporary files (error 53400); -1 means no limit.", unit="kB",
+    ),
     Definition("TimeZone", "UTC", _time_zone, "Time zone of the session.", True),
-    Definition("transaction_isolation", "read committed", _choice, "Isolation of the current transaction.", values=ISOLATION_LEVELS),
+    Definition(
+        "transaction_isolation", "read committed", _choice, "Isolation of the current transaction.",
+        values=ISOLATION_LEVELS,
+    ),
     Definition("transaction_read_only", "off", _boolean, "The current transaction is read-only."),
-    Definition("wal_sender_timeout", "1min", _integer, "Ends a replication connection whose client is inactive for this long; 0 disables this.", unit="ms"),
-    Definition("work_mem", "64MB", _integer, "Memory that a query operation (a sort, a hash table) may use before it spills to disk.", unit="kB", minimum=64),
+    Definition(
+        "wal_sender_timeout", "1min", _integer,
+        "Ends a replication connection whose client is inactive for this long; 0 disables this.", unit="ms",
+    ),
+    Definition(
+        "work_mem", "64MB", _integer,
+        "Memory that a query operation (a sort, a hash table) may use before it spills to disk.", unit="kB", minimum=64,
+    ),
 )  # fmt: skip
 
 OF_CONNECTION = (
-    "client_connection_check_interval", "tcp_keepalives_count", "tcp_keepalives_idle", "tcp_keepalives_interval", "tcp_user_timeout",
+    "client_connection_check_interval", "tcp_keepalives_count", "tcp_keepalives_idle", "tcp_keepalives_interval",
+    "tcp_user_timeout",
 )  # fmt: skip
 """The parameters that are passed to `frontend.wire.session_contract.Connection.tune`."""
 
@@ -487,14 +540,25 @@ _STRONGER = "Every commit is durable before it is acknowledged, regardless of th
 _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("jit", "off", _boolean, "Plans are always compiled, to Python."),
     Definition("constraint_exclusion", "partition", _boolean_or_choice, _PLANNER, values=("partition", "on", "off")),
-    Definition("debug_parallel_query", "off", _boolean_or_choice, "No statement runs in parallel.", values=("off", "on", "regress")),
+    Definition(
+        "debug_parallel_query", "off", _boolean_or_choice, "No statement runs in parallel.",
+        values=("off", "on", "regress"),
+    ),
     Definition("default_statistics_target", "100", _integer, "ANALYZE always keeps up to 100 common values."),
     Definition("max_parallel_workers", "8", _integer, "No statement runs in parallel."),
     Definition("max_parallel_workers_per_gather", "2", _integer, "No statement runs in parallel."),
     Definition("max_parallel_maintenance_workers", "2", _integer, "No statement runs in parallel."),
-    Definition("synchronous_commit", "on", _boolean_or_choice, _STRONGER, values=("local", "remote_write", "remote_apply", "on", "off")),
-    Definition("maintenance_work_mem", "64MB", _integer, "Index builds are bounded by the transaction size limit.", unit="kB"),
-    Definition("temp_buffers", "8MB", _integer, "Temporary tables are kept entirely in memory, limited by the node setting temporary_bytes_max.", unit="8kB"),
+    Definition(
+        "synchronous_commit", "on", _boolean_or_choice, _STRONGER,
+        values=("local", "remote_write", "remote_apply", "on", "off"),
+    ),
+    Definition(
+        "maintenance_work_mem", "64MB", _integer, "Index builds are bounded by the transaction size limit.", unit="kB",
+    ),
+    Definition(
+        "temp_buffers", "8MB", _integer,
+        "Temporary tables are kept entirely in memory, limited by the node setting temporary_bytes_max.", unit="8kB",
+    ),
     Definition("check_function_bodies", "on", _boolean, "There are no user-defined functions."),
     Definition("default_text_search_config", "pg_catalog.english", _string, "There is no text search."),
     Definition("default_table_access_method", "heap", _choice, "There is one access method.", values=("heap",)),
@@ -502,7 +566,9 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("default_transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),
     Definition("transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),
     Definition("xmloption", "content", _choice, "There is no xml type.", values=("content", "document")),
-    Definition("escape_string_warning", "on", _boolean, "Backslashes are ordinary in standard strings; no warning is given."),
+    Definition(
+        "escape_string_warning", "on", _boolean, "Backslashes are ordinary in standard strings; no warning is given.",
+    ),
     Definition("synchronize_seqscans", "on", _boolean, "Scans are in key order."),
     Definition("gin_fuzzy_search_limit", "0", _integer, "All rows are found."),
     Definition("gin_pending_list_limit", "4MB", _integer, "There are no pending lists.", unit="kB"),
@@ -512,7 +578,10 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("array_nulls", "on", _fixed_boolean, "Always on.", values=("on",)),
     Definition("backslash_quote", "safe_encoding", _choice, "Always safe_encoding.", values=("safe_encoding",)),
     Definition("quote_all_identifiers", "off", _fixed_boolean, "Identifiers are quoted where needed.", values=("off",)),
-    Definition("password_encryption", "scram-sha-256", _choice, "Passwords are always SCRAM verifiers.", values=("scram-sha-256",)),
+    Definition(
+        "password_encryption", "scram-sha-256", _choice, "Passwords are always SCRAM verifiers.",
+        values=("scram-sha-256",),
+    ),
     Definition("transform_null_equals", "off", _fixed_boolean, "Always off.", values=("off",)),
     Definition("log_statement", "none", _choice, "Statements are not logged.", values=("none",)),
     Definition("log_min_messages", "warning", _choice, "The node's log has its own level.", values=_LEVELS),

@@ -316,7 +316,8 @@ class _Envelopes:
     def _source(self, catalog: Catalog, commit_ts: int, snapshot: bytes, txid: int | None) -> bytes:
         """Return the start of Debezium's `source` object. The caller adds the remaining fields and closes it."""
         return b'{"version":%b,"connector":"boreal","name":"boreal",%b,"snapshot":"%b","db":%b,"txId":%b' % (
-            self._version, _times(commit_ts), snapshot, _encode(catalog.database.name), b"null" if txid is None else b"%d" % txid,
+            self._version, _times(commit_ts), snapshot, _encode(catalog.database.name),
+            b"null" if txid is None else b"%d" % txid,
         )  # fmt: skip
 
     def _debezium(self, part: Part, change: Change, source: bytes, now: int, count: int) -> Line:

@@ -166,9 +166,12 @@ class Transaction(Reader):
     """
 
     __slots__ = (
-        "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified", "_notified_bytes", "_ordered", "_ranges_before", "_several_ids", "_statement_mark", "_txid", "_undo", "_write_only_mark",
-        "_unsorted", "_removed_keys", "_views", "bytes", "bytes_max", "catalog_changes", "locked_keys", "lock_manager", "dependencies", "locks", "is_read_committed", "next_row_id", "overflow", "takes_locks",
-        "proposed", "ranges", "read_only", "reads", "stays_in_node", "table_locks", "results_sent", "write_only", "waiter", "writes",
+        "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified",
+        "_notified_bytes", "_ordered", "_ranges_before", "_removed_keys", "_several_ids", "_statement_mark", "_txid",
+        "_undo", "_unsorted", "_views", "_write_only_mark", "bytes", "bytes_max", "catalog_changes", "dependencies",
+        "is_read_committed", "lock_manager", "locked_keys", "locks", "next_row_id", "overflow", "proposed", "ranges",
+        "read_only", "reads", "results_sent", "stays_in_node", "table_locks", "takes_locks", "waiter", "write_only",
+        "writes",
     )  # fmt: skip
 
     def __init__(

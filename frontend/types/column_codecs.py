@@ -135,7 +135,10 @@ def _read_numbers(read: Callable[[str], Any], texts: Texts) -> Sequence[Any]:
 ColumnWriter = Callable[[Sequence[Any]], Sequence[str | None]]
 
 ALWAYS_PLAIN = frozenset(
-    {oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.NUMERIC, oids.FLOAT4, oids.FLOAT8, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.UUID}
+    {
+        oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.NUMERIC, oids.FLOAT4, oids.FLOAT8, oids.DATE,
+        oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.UUID,
+    }
 )  # fmt: skip
 """Types whose text never contains control characters or backslashes."""
 

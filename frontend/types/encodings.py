@@ -44,8 +44,9 @@ class Encoding(NamedTuple):
 
 ENCODINGS = (
     Encoding("SQL_ASCII", "utf-8"), Encoding("EUC_JP", "euc_jp", 3), Encoding("EUC_CN", "gb2312", 3),
-    Encoding("EUC_KR", "euc_kr", 3, False), Encoding("EUC_TW", None, 4), Encoding("EUC_JIS_2004", "euc_jis_2004", 3, False),
-    Encoding("UTF8", "utf-8", 4), Encoding("MULE_INTERNAL", None, 4), Encoding("LATIN1", "latin-1"),
+    Encoding("EUC_KR", "euc_kr", 3, False), Encoding("EUC_TW", None, 4),
+    Encoding("EUC_JIS_2004", "euc_jis_2004", 3, False), Encoding("UTF8", "utf-8", 4),
+    Encoding("MULE_INTERNAL", None, 4), Encoding("LATIN1", "latin-1"),
     Encoding("LATIN2", "iso8859-2"), Encoding("LATIN3", "iso8859-3"), Encoding("LATIN4", "iso8859-4"),
     Encoding("LATIN5", "iso8859-9"), Encoding("LATIN6", "iso8859-10"), Encoding("LATIN7", "iso8859-13"),
     Encoding("LATIN8", "iso8859-14"), Encoding("LATIN9", "iso8859-15"), Encoding("LATIN10", "iso8859-16"),
@@ -56,16 +57,18 @@ ENCODINGS = (
     Encoding("WIN1253", "cp1253"), Encoding("WIN1254", "cp1254"), Encoding("WIN1255", "cp1255"),
     Encoding("WIN1257", "cp1257"), Encoding("KOI8U", "koi8-u"), Encoding("SJIS", "cp932", 2),
     Encoding("BIG5", "cp950", 2, False), Encoding("GBK", "cp936", 2), Encoding("UHC", "cp949", 2),
-    Encoding("GB18030", "gb18030", 4), Encoding("JOHAB", "johab", 3, False), Encoding("SHIFT_JIS_2004", "shift_jis_2004", 2, False),
+    Encoding("GB18030", "gb18030", 4), Encoding("JOHAB", "johab", 3, False),
+    Encoding("SHIFT_JIS_2004", "shift_jis_2004", 2, False),
 )  # fmt: skip
 """Indexed by PostgreSQL's encoding number."""
 
 _ALIASES = {
     "abc": "WIN1258", "alt": "WIN866", "koi8": "KOI8R", "mskanji": "SJIS", "shiftjis": "SJIS", "tcvn": "WIN1258",
     "tcvn5712": "WIN1258", "unicode": "UTF8", "vscii": "WIN1258", "win": "WIN1251", "win932": "SJIS", "win936": "GBK",
-    "win949": "UHC", "win950": "BIG5", "windows932": "SJIS", "windows936": "GBK", "windows949": "UHC", "windows950": "BIG5",
-    "iso88591": "LATIN1", "iso88592": "LATIN2", "iso88593": "LATIN3", "iso88594": "LATIN4", "iso88599": "LATIN5",
-    "iso885910": "LATIN6", "iso885913": "LATIN7", "iso885914": "LATIN8", "iso885915": "LATIN9", "iso885916": "LATIN10",
+    "win949": "UHC", "win950": "BIG5", "windows932": "SJIS", "windows936": "GBK", "windows949": "UHC",
+    "windows950": "BIG5", "iso88591": "LATIN1", "iso88592": "LATIN2", "iso88593": "LATIN3", "iso88594": "LATIN4",
+    "iso88599": "LATIN5", "iso885910": "LATIN6", "iso885913": "LATIN7", "iso885914": "LATIN8", "iso885915": "LATIN9",
+    "iso885916": "LATIN10",
 }  # fmt: skip
 
 

@@ -1,6 +1,6 @@
 """User-defined types. The OID determines the storage form, and the calling session's catalog supplies the rest.
 
-    16 …1073  ──form_of──▶ text                          comparison, hashing, row storage (`storage/catalog/type_oids.py`)
+    16 …1073  ──form_of──▶ text                          comparison, hashing, row storage (storage.catalog.type_oids)
               ──context.catalog──▶ EnumType ──▶ labels   input and output
 
 To add a new kind of type, add its record to `storage/catalog/objects.py` and its input and output to `_behavior`.

@@ -1,6 +1,7 @@
 """The connection of an authenticated client: splits the input into messages and passes them to the session in order.
 
-    data_received ─▶ buffer ─▶ _dispatch: one session method per message ─▶ output ─▶ one write per batch (write_batching.py)
+    data_received ─▶ buffer ─▶ _dispatch: one session method per message ─▶ output ─▶ one write per batch
+                                                                                      (write_batching.py)
 
 Three state variables ensure that every message is handled completely and in order:
 
@@ -111,11 +112,11 @@ class PostgresConnection(asyncio.Protocol):
     """
 
     __slots__ = (
-        "_barrier_batch", "_buffer", "_buffered", "_channel", "_chunks", "_command", "_dispatching", "_ended",
-        "_disconnect_grace_seconds", "_granted", "_blocked", "_incomplete", "_limits", "_lost", "_mode", "_needed", "_barrier_error",
-        "_output", "_output_bytes", "_position", "_reading_paused", "_reads", "_recoder", "_registry", "_secret",
-        "_session_ended", "_transport", "_write_batcher", "_usual_mode", "batches", "loop", "session", "startup",
-        "write_paused",
+        "_barrier_batch", "_barrier_error", "_blocked", "_buffer", "_buffered", "_channel", "_chunks", "_command",
+        "_disconnect_grace_seconds", "_dispatching", "_ended", "_granted", "_incomplete", "_limits", "_lost", "_mode",
+        "_needed", "_output", "_output_bytes", "_position", "_reading_paused", "_reads", "_recoder", "_registry",
+        "_secret", "_session_ended", "_transport", "_usual_mode", "_write_batcher", "batches", "loop", "session",
+        "startup", "write_paused",
     )  # fmt: skip
 
     def __init__(

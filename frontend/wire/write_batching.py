@@ -59,8 +59,8 @@ class LoopTurn:
     """
 
     __slots__ = (
-        "_active", "_alone_count", "_is_polling", "_last", "_loop", "_poll_seconds", "_poll_until", "_backoff_iterations", "_empty_polls", "only", "ready",
-        "scheduled",
+        "_active", "_alone_count", "_backoff_iterations", "_empty_polls", "_is_polling", "_last", "_loop",
+        "_poll_seconds", "_poll_until", "only", "ready", "scheduled",
     )  # fmt: skip
 
     def __init__(self, loop: asyncio.AbstractEventLoop, poll_seconds: float = 0.0) -> None:

@@ -627,7 +627,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._segments, self._firsts, self.memberships, first = [], [], [], True
         if not first and header.first_index > self.last_index + 1:
             raise CorruptData(
-                f"{path}: begins at entry {header.first_index}, but the previous segment ends at entry {self.last_index}"
+                f"{path}: begins at entry {header.first_index}, but the previous segment ends at entry "
+                f"{self.last_index}"
             )
         if first:
             self._first, self.last_index = header.first_index, header.first_index - 1

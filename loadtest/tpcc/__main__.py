@@ -99,7 +99,10 @@ def measure(target: Target, kind: str, clients: int, seconds: int) -> Run:
     before = cpu_time_seconds(target.process)
     done = subprocess.run(
         [
-            *(sys.executable, "-m", "locust", "-f", str(Path(__file__).with_name("locustfile.py")), "--headless", "--json"),
+            *(
+                sys.executable, "-m", "locust", "-f", str(Path(__file__).with_name("locustfile.py")), "--headless",
+                "--json",
+            ),
             *("-u", str(clients), "-r", str(clients), "-t", f"{seconds}s", "--host", address(target)),
             *(("--tags", kind) if kind != "all" else ()),
         ],

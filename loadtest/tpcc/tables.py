@@ -23,28 +23,43 @@ from loadtest.tpcc.values import LAST_NAMES, LOADED_SHIFT, Scale, TpccRandom, la
 CHUNK_ROWS = 2000
 
 SCHEMA = """
-CREATE TABLE warehouse (w_id int PRIMARY KEY, w_name varchar(10) NOT NULL, w_street_1 varchar(20) NOT NULL, w_street_2 varchar(20) NOT NULL,
-    w_city varchar(20) NOT NULL, w_state char(2) NOT NULL, w_zip char(9) NOT NULL, w_tax numeric(4,4) NOT NULL, w_ytd numeric(12,2) NOT NULL);
-CREATE TABLE district (d_id int, d_w_id int, d_name varchar(10) NOT NULL, d_street_1 varchar(20) NOT NULL, d_street_2 varchar(20) NOT NULL,
-    d_city varchar(20) NOT NULL, d_state char(2) NOT NULL, d_zip char(9) NOT NULL, d_tax numeric(4,4) NOT NULL, d_ytd numeric(12,2) NOT NULL,
+CREATE TABLE warehouse (w_id int PRIMARY KEY, w_name varchar(10) NOT NULL, w_street_1 varchar(20) NOT NULL,
+    w_street_2 varchar(20) NOT NULL,
+    w_city varchar(20) NOT NULL, w_state char(2) NOT NULL, w_zip char(9) NOT NULL, w_tax numeric(4,4) NOT NULL,
+    w_ytd numeric(12,2) NOT NULL);
+CREATE TABLE district (d_id int, d_w_id int, d_name varchar(10) NOT NULL, d_street_1 varchar(20) NOT NULL,
+    d_street_2 varchar(20) NOT NULL,
+    d_city varchar(20) NOT NULL, d_state char(2) NOT NULL, d_zip char(9) NOT NULL, d_tax numeric(4,4) NOT NULL,
+    d_ytd numeric(12,2) NOT NULL,
     d_next_o_id int NOT NULL, PRIMARY KEY (d_w_id, d_id));
-CREATE TABLE customer (c_id int, c_d_id int, c_w_id int, c_first varchar(16) NOT NULL, c_middle char(2) NOT NULL, c_last varchar(16) NOT NULL,
-    c_street_1 varchar(20) NOT NULL, c_street_2 varchar(20) NOT NULL, c_city varchar(20) NOT NULL, c_state char(2) NOT NULL, c_zip char(9) NOT NULL,
-    c_phone char(16) NOT NULL, c_since timestamp NOT NULL, c_credit char(2) NOT NULL, c_credit_lim numeric(12,2) NOT NULL,
-    c_discount numeric(4,4) NOT NULL, c_balance numeric(12,2) NOT NULL, c_ytd_payment numeric(12,2) NOT NULL, c_payment_cnt int NOT NULL,
+CREATE TABLE customer (c_id int, c_d_id int, c_w_id int, c_first varchar(16) NOT NULL, c_middle char(2) NOT NULL,
+    c_last varchar(16) NOT NULL,
+    c_street_1 varchar(20) NOT NULL, c_street_2 varchar(20) NOT NULL, c_city varchar(20) NOT NULL,
+    c_state char(2) NOT NULL, c_zip char(9) NOT NULL,
+    c_phone char(16) NOT NULL, c_since timestamp NOT NULL, c_credit char(2) NOT NULL,
+    c_credit_lim numeric(12,2) NOT NULL,
+    c_discount numeric(4,4) NOT NULL, c_balance numeric(12,2) NOT NULL, c_ytd_payment numeric(12,2) NOT NULL,
+    c_payment_cnt int NOT NULL,
     c_delivery_cnt int NOT NULL, c_data varchar(500) NOT NULL, PRIMARY KEY (c_w_id, c_d_id, c_id));
-CREATE TABLE history (h_c_id int NOT NULL, h_c_d_id int NOT NULL, h_c_w_id int NOT NULL, h_d_id int NOT NULL, h_w_id int NOT NULL,
+CREATE TABLE history (h_c_id int NOT NULL, h_c_d_id int NOT NULL, h_c_w_id int NOT NULL, h_d_id int NOT NULL,
+    h_w_id int NOT NULL,
     h_date timestamp NOT NULL, h_amount numeric(6,2) NOT NULL, h_data varchar(24) NOT NULL);
-CREATE TABLE orders (o_id int, o_d_id int, o_w_id int, o_c_id int NOT NULL, o_entry_d timestamp NOT NULL, o_carrier_id int, o_ol_cnt int NOT NULL,
+CREATE TABLE orders (o_id int, o_d_id int, o_w_id int, o_c_id int NOT NULL, o_entry_d timestamp NOT NULL,
+    o_carrier_id int, o_ol_cnt int NOT NULL,
     o_all_local int NOT NULL, PRIMARY KEY (o_w_id, o_d_id, o_id));
 CREATE TABLE new_order (no_o_id int, no_d_id int, no_w_id int, PRIMARY KEY (no_w_id, no_d_id, no_o_id));
-CREATE TABLE item (i_id int PRIMARY KEY, i_im_id int NOT NULL, i_name varchar(24) NOT NULL, i_price numeric(5,2) NOT NULL,
+CREATE TABLE item (i_id int PRIMARY KEY, i_im_id int NOT NULL, i_name varchar(24) NOT NULL,
+    i_price numeric(5,2) NOT NULL,
     i_data varchar(50) NOT NULL);
-CREATE TABLE stock (s_i_id int, s_w_id int, s_quantity int NOT NULL, s_dist_01 char(24) NOT NULL, s_dist_02 char(24) NOT NULL,
-    s_dist_03 char(24) NOT NULL, s_dist_04 char(24) NOT NULL, s_dist_05 char(24) NOT NULL, s_dist_06 char(24) NOT NULL, s_dist_07 char(24) NOT NULL,
-    s_dist_08 char(24) NOT NULL, s_dist_09 char(24) NOT NULL, s_dist_10 char(24) NOT NULL, s_ytd numeric(8,0) NOT NULL, s_order_cnt int NOT NULL,
+CREATE TABLE stock (s_i_id int, s_w_id int, s_quantity int NOT NULL, s_dist_01 char(24) NOT NULL,
+    s_dist_02 char(24) NOT NULL,
+    s_dist_03 char(24) NOT NULL, s_dist_04 char(24) NOT NULL, s_dist_05 char(24) NOT NULL, s_dist_06 char(24) NOT NULL,
+    s_dist_07 char(24) NOT NULL,
+    s_dist_08 char(24) NOT NULL, s_dist_09 char(24) NOT NULL, s_dist_10 char(24) NOT NULL, s_ytd numeric(8,0) NOT NULL,
+    s_order_cnt int NOT NULL,
     s_remote_cnt int NOT NULL, s_data varchar(50) NOT NULL, PRIMARY KEY (s_w_id, s_i_id));
-CREATE TABLE order_line (ol_o_id int, ol_d_id int, ol_w_id int, ol_number int, ol_i_id int NOT NULL, ol_supply_w_id int NOT NULL,
+CREATE TABLE order_line (ol_o_id int, ol_d_id int, ol_w_id int, ol_number int, ol_i_id int NOT NULL,
+    ol_supply_w_id int NOT NULL,
     ol_delivery_d timestamp, ol_quantity int NOT NULL, ol_amount numeric(6,2) NOT NULL, ol_dist_info char(24) NOT NULL,
     PRIMARY KEY (ol_w_id, ol_d_id, ol_o_id, ol_number));
 """
@@ -79,8 +94,9 @@ class Rows:
     def of(self, table: str) -> Iterator[Row]:
         """Return an iterator over a table's initial rows."""
         makers: dict[str, Callable[[TpccRandom], Iterator[Row]]] = {
-            "warehouse": self._warehouses, "district": self._all_districts, "customer": self._customers, "history": self._history,
-            "orders": self._orders, "new_order": self._new_orders, "item": self._items, "stock": self._stock, "order_line": self._order_lines,
+            "warehouse": self._warehouses, "district": self._all_districts, "customer": self._customers,
+            "history": self._history, "orders": self._orders, "new_order": self._new_orders, "item": self._items,
+            "stock": self._stock, "order_line": self._order_lines,
         }  # fmt: skip
         return makers[table](TpccRandom(table))
 
@@ -104,9 +120,9 @@ class Rows:
             for customer in range(1, self.scale.customers + 1):
                 name = customer - 1 if customer <= LAST_NAMES else chance.nonuniform(255, 0, 999, LOADED_SHIFT)
                 yield (
-                    customer, district, warehouse, chance.text(8, 16), "OE", last_name(name), *self._address(chance), chance.digits(16), self.loaded_at,
-                    "BC" if chance.random() < 0.1 else "GC", "50000.00", f"{chance.randint(0, 5000) / 10000:.4f}", "-10.00", "10.00", 1, 0,
-                    chance.text(300, 500),
+                    customer, district, warehouse, chance.text(8, 16), "OE", last_name(name), *self._address(chance),
+                    chance.digits(16), self.loaded_at, "BC" if chance.random() < 0.1 else "GC", "50000.00",
+                    f"{chance.randint(0, 5000) / 10000:.4f}", "-10.00", "10.00", 1, 0, chance.text(300, 500),
                 )  # fmt: skip
 
     def _history(self, chance: TpccRandom) -> Iterator[Row]:
@@ -150,8 +166,8 @@ class Rows:
                 for line in range(1, self._lines_of(warehouse, district, order) + 1):
                     amount = "0.00" if is_delivered else f"{chance.randint(1, 999_999) / 100:.2f}"
                     yield (
-                        order, district, warehouse, line, chance.randint(1, self.scale.items), warehouse, self.loaded_at if is_delivered else NULL, 5,
-                        amount, chance.text(24),
+                        order, district, warehouse, line, chance.randint(1, self.scale.items), warehouse,
+                        self.loaded_at if is_delivered else NULL, 5, amount, chance.text(24),
                     )  # fmt: skip
 
     def text(self, table: str) -> Iterator[bytes]:

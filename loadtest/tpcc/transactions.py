@@ -191,7 +191,10 @@ def payment(chance: TpccRandom, scale: Scale, warehouse: int) -> Work:
                 "INSERT INTO history (h_c_d_id, h_c_w_id, h_c_id, h_d_id, h_w_id, h_date, h_amount, h_data) VALUES "
                 "(%s, %s, %s, %s, %s, %s, %s, %s)"
             ),
-            (home_district, home, customer, district, warehouse, datetime.now(), amount, f"{warehouse_name}    {district_name}"),
+            (
+                home_district, home, customer, district, warehouse, datetime.now(), amount,
+                f"{warehouse_name}    {district_name}",
+            ),
         )  # fmt: skip
 
     return work

@@ -112,7 +112,8 @@ class ReadCache:
     """
 
     __slots__ = (
-        "_asked", "_bytes", "_freed", "_places", "_tables", "begun", "bytes_max", "column_bytes", "column_bytes_max", "is_worker", "left",
+        "_asked", "_bytes", "_freed", "_places", "_tables", "begun", "bytes_max", "column_bytes", "column_bytes_max",
+        "is_worker", "left",
     )  # fmt: skip
 
     def __init__(self, bytes_max: int = 0, column_bytes_max: int = 0) -> None:

@@ -674,8 +674,8 @@ class Catalog:
     """
 
     __slots__ = (
-        "_by_name", "_publication_by_name", "_role_by_name", "_row_types", "_schema_by_name", "_type_by_name", "database_oid", "extensions", "objects",
-        "temporary_schema", "version",
+        "_by_name", "_publication_by_name", "_role_by_name", "_row_types", "_schema_by_name", "_type_by_name",
+        "database_oid", "extensions", "objects", "temporary_schema", "version",
     )  # fmt: skip
 
     def __init__(self, objects: dict[int, CatalogObject], version: int, database_oid: int = DATABASE_OID) -> None:

@@ -253,8 +253,8 @@ class LayeredScan:
     """
 
     __slots__ = (
-        "_below", "_database", "_end", "_key", "_layer", "_pairs", "_place", "_recent", "_reverse", "_rows", "_snapshot", "_value",
-        "done",
+        "_below", "_database", "_end", "_key", "_layer", "_pairs", "_place", "_recent", "_reverse", "_rows",
+        "_snapshot", "_value", "done",
     )  # fmt: skip
 
     def __init__(

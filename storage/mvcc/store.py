@@ -78,7 +78,8 @@ class VersionedStore:
     """
 
     __slots__ = (
-        "_iterator", "_iterator_age", "cache", "count_rows", "database", "direct_loads", "first_live_keys", "layers", "recent", "archived_us", "written_since_publish",
+        "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads",
+        "first_live_keys", "layers", "recent", "written_since_publish",
     )  # fmt: skip
 
     def __init__(self, database: Any, commit_ts: int = 0, cache_bytes: int = 0, column_bytes: int = 0) -> None:

@@ -49,8 +49,7 @@ def _check_real_time(observations: Observations, versions: KeyVersions, findings
             lost = due >= versions.unseen
             what = (
                 f"T{reader} began {late_us} µs after T{due_writer} had been acknowledged, but does not see its write "
-                "to "
-                f"{versions.key}{', and no later transaction does' if lost else ''}"
+                f"to {versions.key}{', and no later transaction does' if lost else ''}"
             )
             kind = AnomalyKind.LOST_WRITE if lost else AnomalyKind.STALE_READ
             findings.add(kind, what, [reader, due_writer], [versions.key])

@@ -183,7 +183,8 @@ while True:
     place = copy.execute("SELECT cursor FROM place").fetchone()
     begin = place[0] if place else "beginning"
     try:
-        for line in urllib.request.urlopen(f"{random.choice(sys.argv[2:])}/v1/stream?tables=counted&from={begin}", timeout=20):
+        for line in urllib.request.urlopen(f"{random.choice(sys.argv[2:])}/v1/stream?tables=counted&from={begin}", \
+timeout=20):
             told = json.loads(line)
             copy.execute("BEGIN")
             for change in told.get("changes", []):

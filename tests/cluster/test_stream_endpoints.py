@@ -36,8 +36,13 @@ LOGIN_SECONDS_MAX = 20
 
 SSL_REQUEST = struct.pack("!II", 8, messages.SSL_REQUEST)
 BEGINNINGS = {
-    "postgresql": (b"", b"\0", SSL_REQUEST, SSL_REQUEST + b"\x16\x03", startup_packet(user="postgres")[:-9], b"\x16\x03\x01\x02"),
-    "http": (b"", b"GET /metr", b"GET /metrics HTTP/1.1\r\nHost: x\r\nX-Slow: ", b"POST / HTTP/1.1\r\nContent-Length: 99\r\n\r\n"),
+    "postgresql": (
+        b"", b"\0", SSL_REQUEST, SSL_REQUEST + b"\x16\x03", startup_packet(user="postgres")[:-9], b"\x16\x03\x01\x02",
+    ),
+    "http": (
+        b"", b"GET /metr", b"GET /metrics HTTP/1.1\r\nHost: x\r\nX-Slow: ",
+        b"POST / HTTP/1.1\r\nContent-Length: 99\r\n\r\n",
+    ),
     "peers": (b"", b"\0\0", b"\0\0\x01\0", b"\xff\xff\xff\xff"),
 }  # fmt: skip
 

@@ -343,15 +343,16 @@ SET SESSION AUTHORIZATION rm_reader
 GRANTS = [
     "SELECT ON t", "INSERT ON t", "UPDATE ON t", "DELETE ON t", "TRUNCATE ON t", "REFERENCES ON t", "ALL ON t",
     "SELECT, UPDATE ON t", "SELECT, INSERT ON t", "SELECT, DELETE ON t",
-    "SELECT (a) ON t", "SELECT (a, b) ON t", "INSERT (a) ON t", "INSERT (a, b) ON t", "UPDATE (b) ON t", "REFERENCES (a) ON t",
-    "SELECT (a), UPDATE (b) ON t", "INSERT (a), SELECT (a) ON t", "ALL (b) ON t",
+    "SELECT (a) ON t", "SELECT (a, b) ON t", "INSERT (a) ON t", "INSERT (a, b) ON t", "UPDATE (b) ON t",
+    "REFERENCES (a) ON t", "SELECT (a), UPDATE (b) ON t", "INSERT (a), SELECT (a) ON t", "ALL (b) ON t",
     "SELECT ON t WITH GRANT OPTION", "ALL ON t WITH GRANT OPTION", "SELECT (b) ON t WITH GRANT OPTION",
     "SELECT ON v", "ALL ON v", "ALL ON vi", "ALL ON foreign_view",
-    "ALL ON lone", "ALL ON child", "SELECT ON child", "INSERT ON numbered", "INSERT ON identified", "ALL ON ALL TABLES IN SCHEMA rm",
-    "USAGE ON SEQUENCE s", "SELECT ON SEQUENCE s", "UPDATE ON SEQUENCE s", "ALL ON ALL SEQUENCES IN SCHEMA rm",
-    "USAGE ON SCHEMA rm_closed", "USAGE ON SCHEMA rm_empty", "CREATE ON SCHEMA rm_empty", "ALL ON SCHEMA rm_empty", "CREATE ON SCHEMA rm",
-    "CREATE ON DATABASE postgres", "SELECT ON pg_authid", "EXECUTE ON FUNCTION pg_ls_dir(text)", "UPDATE ON pg_class",
-    "USAGE ON TYPE mood", "ALL ON TYPE mood WITH GRANT OPTION",
+    "ALL ON lone", "ALL ON child", "SELECT ON child", "INSERT ON numbered", "INSERT ON identified",
+    "ALL ON ALL TABLES IN SCHEMA rm", "USAGE ON SEQUENCE s", "SELECT ON SEQUENCE s", "UPDATE ON SEQUENCE s",
+    "ALL ON ALL SEQUENCES IN SCHEMA rm", "USAGE ON SCHEMA rm_closed", "USAGE ON SCHEMA rm_empty",
+    "CREATE ON SCHEMA rm_empty", "ALL ON SCHEMA rm_empty", "CREATE ON SCHEMA rm", "CREATE ON DATABASE postgres",
+    "SELECT ON pg_authid", "EXECUTE ON FUNCTION pg_ls_dir(text)", "UPDATE ON pg_class", "USAGE ON TYPE mood",
+    "ALL ON TYPE mood WITH GRANT OPTION",
 ]  # fmt: skip
 """Privileges granted to rm_reader, one entry per case."""
 

@@ -15,8 +15,10 @@ from tests.server import Server
 SCHEMA = """
 CREATE TABLE p (id int PRIMARY KEY, code text UNIQUE, a int, b bigint, UNIQUE (b, a));
 INSERT INTO p SELECT i, 'c' || i, i % 10, i / 10 FROM generate_series(0, 999) i;
-CREATE TABLE now (id int PRIMARY KEY, p int REFERENCES p, code varchar(9) REFERENCES p (code), a int, b int, FOREIGN KEY (a, b) REFERENCES p (a, b));
-CREATE TABLE later (id int, p bigint REFERENCES p DEFERRABLE INITIALLY DEFERRED, code text REFERENCES p (code) DEFERRABLE);
+CREATE TABLE now (id int PRIMARY KEY, p int REFERENCES p, code varchar(9) REFERENCES p (code), a int, b int, \
+FOREIGN KEY (a, b) REFERENCES p (a, b));
+CREATE TABLE later (id int, p bigint REFERENCES p DEFERRABLE INITIALLY DEFERRED, \
+code text REFERENCES p (code) DEFERRABLE);
 CREATE TABLE tree (id int PRIMARY KEY, parent int REFERENCES tree);
 CREATE TABLE loose (id int, p int);
 INSERT INTO loose VALUES (0, 5000);
@@ -33,7 +35,10 @@ def lines(text: str, count: int = 300) -> list[str]:
 
 ROWS = "generate_series(0, 299) i"
 SCRIPTS: dict[str, list[Step]] = {
-    "all are there": [("now", lines("{i}\t{half}\tc{i}\t\\N\t{i}")), f"INSERT INTO now SELECT i + 300, 7, 'c1', i % 10, i / 10 FROM {ROWS}"],
+    "all are there": [
+        ("now", lines("{i}\t{half}\tc{i}\t\\N\t{i}")),
+        f"INSERT INTO now SELECT i + 300, 7, 'c1', i % 10, i / 10 FROM {ROWS}",
+    ],
     "one is missing": [("now", lines("{i}\t{i}\tc1\t\\N\t\\N") + ["701\t1000\tc1\t1\t1", "702\t1\tnone\t1\t1"])],
     "two columns": [("now", lines("{i}\t1\tc1\t3\t{half}"))],
     "the first row counts, not the first constraint": [
@@ -90,7 +95,10 @@ SCRIPTS: dict[str, list[Step]] = {
         ("later", lines("{i}\t{i}\tc1")),
         "COMMIT",
     ],
-    "a constraint that was not validated": [("loose", lines("{i}\t{i}")), "BEGIN", ("loose", lines("{i}\t5000")), "DELETE FROM loose WHERE id > 0", "COMMIT"],
+    "a constraint that was not validated": [
+        ("loose", lines("{i}\t{i}")), "BEGIN", ("loose", lines("{i}\t5000")), "DELETE FROM loose WHERE id > 0",
+        "COMMIT",
+    ],
     "RETURNING and ON CONFLICT": [
         f"INSERT INTO now SELECT i, 7, 'c' || i / 100 FROM {ROWS} ON CONFLICT DO NOTHING",
         f"INSERT INTO now SELECT i + 300, i / 7 + 970 FROM {ROWS} RETURNING id",

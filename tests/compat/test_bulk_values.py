@@ -32,8 +32,10 @@ CREATE TYPE mood AS ENUM ('sad', 'happy');
 CREATE DOMAIN small AS int CHECK (VALUE < 1000);
 CREATE TABLE p (id int PRIMARY KEY, name text);
 INSERT INTO p SELECT i, 'p' || i FROM generate_series(0, 99) i;
-CREATE TABLE t (id bigserial PRIMARY KEY, n int, b bigint, f float8, d numeric(8, 2), s varchar(12), w text, ok boolean, day date,
-    at timestamptz, j jsonb, u uuid, a int[], m mood, x small, y bytea, i interval, g int GENERATED ALWAYS AS (n * 2) STORED);
+CREATE TABLE t (id bigserial PRIMARY KEY, n int, b bigint, f float8, d numeric(8, 2), s varchar(12), w text, \
+ok boolean, day date,
+    at timestamptz, j jsonb, u uuid, a int[], m mood, x small, y bytea, i interval, \
+g int GENERATED ALWAYS AS (n * 2) STORED);
 CREATE TABLE c (id int UNIQUE, p int REFERENCES p, n int NOT NULL DEFAULT 7 CHECK (n < 100), w text);
 """
 
@@ -318,8 +320,9 @@ def _given(i: int) -> tuple[object, ...]:
     psycopg declares an integer as the smallest type that can hold it, and strings and None as unknown.
     """
     return (
-        i * 10 ** (i % 8), None if i % 3 else i * 10 ** (i % 12), i / 4, Decimal(i) / 8 if i % 2 else None, f"s{i}", None if i % 5 else "it's", i % 2 == 0,
-        date(2024, 1, 1 + i % 28), datetime(2024, 1, 1, i % 24, tzinfo=UTC), Jsonb({"a": i}), UUID(int=i), [i, i + 1], "happy",
+        i * 10 ** (i % 8), None if i % 3 else i * 10 ** (i % 12), i / 4, Decimal(i) / 8 if i % 2 else None, f"s{i}",
+        None if i % 5 else "it's", i % 2 == 0, date(2024, 1, 1 + i % 28), datetime(2024, 1, 1, i % 24, tzinfo=UTC),
+        Jsonb({"a": i}), UUID(int=i), [i, i + 1], "happy",
     )  # fmt: skip
 
 

@@ -171,7 +171,8 @@ PLAYS = {
         db1: SELECT 1""",
     "templates": """
         postgres: CREATE DATABASE db1 IS_TEMPLATE true
-        db1: CREATE TABLE parent (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text UNIQUE, kind text DEFAULT 'k' CHECK (kind <> ''))
+        db1: CREATE TABLE parent (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text UNIQUE, \
+kind text DEFAULT 'k' CHECK (kind <> ''))
         db1: CREATE TABLE child (parent int REFERENCES parent ON DELETE CASCADE, n numeric(5, 2)[])
         db1: CREATE INDEX ON child (parent) WHERE parent > 0
         db1: CREATE TYPE mood AS ENUM ('sad', 'happy')
@@ -235,7 +236,8 @@ PLAYS = {
         postgres: GRANT CONNECT ON DATABASE db1 TO dbr1
         db1/dbr1: CREATE TEMP TABLE x (a int)
         postgres: SELECT datname, datacl FROM pg_database WHERE datname LIKE 'db%'
-        postgres: SELECT r, d, has_database_privilege(r, d, 'CREATE, TEMP') FROM unnest('{dbr1,dbr2}'::text[]) r, unnest('{db1,postgres}'::text[]) d
+        postgres: SELECT r, d, has_database_privilege(r, d, 'CREATE, TEMP') \
+FROM unnest('{dbr1,dbr2}'::text[]) r, unnest('{db1,postgres}'::text[]) d
         postgres/dbr1: SELECT has_database_privilege('db1', 'CONNECT'), has_database_privilege('db1', 'TEMP')
         postgres: DROP ROLE dbr1
         db1/dbr1-
@@ -260,7 +262,8 @@ PLAYS = {
         db1: SHOW search_path
         db1/dbr1: SHOW work_mem
         postgres/dbr1: SHOW work_mem
-        postgres: SELECT d.datname, r.rolname, s.setconfig FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = setdatabase LEFT JOIN pg_roles r ON r.oid = setrole ORDER BY 1, 2, 3
+        postgres: SELECT d.datname, r.rolname, s.setconfig FROM pg_db_role_setting s LEFT \
+JOIN pg_database d ON d.oid = setdatabase LEFT JOIN pg_roles r ON r.oid = setrole ORDER BY 1, 2, 3
         postgres: ALTER ROLE dbr1 IN DATABASE db1 RESET ALL
         postgres: ALTER DATABASE db1 RESET search_path
         postgres: SELECT setconfig FROM pg_db_role_setting ORDER BY 1
@@ -284,7 +287,8 @@ PLAYS = {
         postgres: CREATE DATABASE db1
         postgres: SELECT pg_advisory_lock(7)
         db1: SELECT pg_try_advisory_lock(7)
-        db1: SELECT d.datname, objid FROM pg_locks l JOIN pg_database d ON d.oid = l.database WHERE locktype = 'advisory' ORDER BY 1
+        db1: SELECT d.datname, objid FROM pg_locks l JOIN pg_database d ON d.oid = l.database \
+WHERE locktype = 'advisory' ORDER BY 1
         postgres: SELECT pg_advisory_unlock_all()
         db1: SELECT datname, count(*) FROM pg_stat_activity WHERE datname LIKE 'db%' GROUP BY 1
         db1: SELECT datname, numbackends FROM pg_stat_database WHERE datname LIKE 'db%'""",
@@ -300,7 +304,8 @@ PLAYS = {
         postgres/dbr2: SELECT 1
         template1: SELECT current_database()
         template1-
-        postgres: SELECT datname, datallowconn, datistemplate, datconnlimit FROM pg_database WHERE datname <> 'applications' ORDER BY 1""",
+        postgres: SELECT datname, datallowconn, datistemplate, datconnlimit FROM pg_database \
+WHERE datname <> 'applications' ORDER BY 1""",
 }  # fmt: skip
 
 
@@ -349,7 +354,8 @@ TEMPLATES = (
     "BEGIN",
     "COMMIT",
     "ROLLBACK",
-    """SELECT nspname, relname, relkind, relacl IS NULL, obj_description(c.oid) FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    """SELECT nspname, relname, relkind, relacl IS NULL, obj_description(c.oid) FROM pg_class c \
+JOIN pg_namespace n ON n.oid = relnamespace
         WHERE relname LIKE 'leak%' ORDER BY 1, 2""",
     (
         "SELECT pubname, (SELECT count(*) FROM pg_publication_rel WHERE prpubid = p.oid) FROM pg_publication p WHERE "

@@ -166,7 +166,8 @@ insert into people values (10, 'ten', 10), (11, null, 11)
 update people set age = age + 1 where id = 1
 update people set id = 100 where id = 2
 delete from people where id in (3, 4)
-begin; delete from people where id = 6; insert into people values (20, 'x'); update people set email = 'y' where id = 5; insert into full_rows values (3, 'three'); commit
+begin; delete from people where id = 6; insert into people values (20, 'x'); \
+update people set email = 'y' where id = 5; insert into full_rows values (3, 'three'); commit
 begin; insert into people values (21, 'z'); savepoint s; insert into people values (22, 'gone'); rollback to s; commit
 begin; insert into people values (23, 'gone'); rollback
 update full_rows set b = 'changed' where a = 1

@@ -78,9 +78,8 @@ def test_psycopg(boreal: Server, shop: str) -> None:
         assert ada is not None
         row = connection.execute("SELECT * FROM customer WHERE id = %s", (ada["id"],)).fetchone()
         assert row is not None
-        assert (row["born"], row["balance"], row["tags"], row["details"], row["token"], row["photo"], row["active"]) == (
-            BORN, Decimal("10.50"), ["a", "b"], {"x": [1, 2]}, TOKEN, b"\x00\xff", True,
-        )  # fmt: skip
+        values = [row[name] for name in ("born", "balance", "tags", "details", "token", "photo", "active")]
+        assert values == [BORN, Decimal("10.50"), ["a", "b"], {"x": [1, 2]}, TOKEN, b"\x00\xff", True]
         assert row["created"] == ada["created"]
         with connection.cursor() as cursor:
             cursor.executemany(
@@ -198,7 +197,8 @@ def test_asyncpg(boreal: Server, shop: str) -> None:
         row = await connection.fetchrow("SELECT * FROM customer WHERE id = $1", identity)
         assert dict(row) == {
             "id": identity, "name": "Grace", "email": None, "born": BORN, "balance": Decimal("3.25"), "active": True,
-            "tags": ["x", None, 'q"uote'], "details": {"k": True}, "token": TOKEN, "photo": b"\x01\x02", "created": created,
+            "tags": ["x", None, 'q"uote'], "details": {"k": True}, "token": TOKEN, "photo": b"\x01\x02",
+            "created": created,
         }  # fmt: skip
         await connection.executemany(
             "INSERT INTO purchase VALUES ($1, $2, $3, $4, $5)",

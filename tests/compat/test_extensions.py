@@ -145,7 +145,8 @@ def test_trigram_index(session: Connection) -> None:
     """A trigram index does not change the results of LIKE, ILIKE and %, and serves selective patterns."""
     session.execute(
         """CREATE TABLE t (id int PRIMARY KEY, a text);
-           INSERT INTO t SELECT i, 'word' || i % 500 || ' other-text ' || i % 17 || CASE WHEN i % 50 = 0 THEN ' Ärger_über%' ELSE '' END
+           INSERT INTO t SELECT i, 'word' || i % 500 || ' other-text ' || i % 17 || CASE \
+WHEN i % 50 = 0 THEN ' Ärger_über%' ELSE '' END
                FROM generate_series(1, 3000) i;
            INSERT INTO t VALUES (0, NULL), (-1, ''), (-2, 'a'), (-3, 'WORD77'), (-4, 'xword77x')"""
     )
@@ -187,9 +188,11 @@ def test_operator_classes_are_in_the_catalog(session: Connection) -> None:
     session.execute("CREATE EXTENSION btree_gin")
     session.execute("CREATE TABLE t (a text, i int); CREATE INDEX x ON t USING gin (a gin_trgm_ops, i)")
     found = session.execute(
-        """SELECT opcname, opfname, opcdefault, opcintype::regtype::text, opckeytype::regtype::text, opcnamespace = current_schema()::regnamespace
+        """SELECT opcname, opfname, opcdefault, opcintype::regtype::text, opckeytype::regtype::text, \
+opcnamespace = current_schema()::regnamespace
            FROM pg_index CROSS JOIN unnest(indclass) WITH ORDINALITY AS c (class, place)
-           JOIN pg_opclass o ON o.oid = class JOIN pg_opfamily f ON f.oid = opcfamily WHERE indexrelid = 'x'::regclass ORDER BY place"""
+           JOIN pg_opclass o ON o.oid = class JOIN pg_opfamily f ON f.oid = opcfamily WHERE indexrelid = 'x'::regclass \
+ORDER BY place"""
     ).fetchall()
     assert found == [
         ("gin_trgm_ops", "gin_trgm_ops", False, "text", "integer", True),
@@ -255,7 +258,10 @@ def test_citext_is_case_insensitive(session: Connection) -> None:
         session.execute("DROP TYPE citext CASCADE")
 
 
-OF_POSTGRESQL = "c30d040903027c181e15da0b28a377d243010edee438d7e6983340c5609f2abfb8764458c00a1f8c1ac1ee80b2285c0e92a8dfcff0865fbfb466ea484244f8715960334564f555d26a79422f1a89866e2e4b0535"
+OF_POSTGRESQL = (
+    "c30d040903027c181e15da0b28a377d243010edee438d7e6983340c5609f2abfb8764458c00a1f8c1ac1ee80b2285c0e92a8dfcff0865fbfb4"
+    "66ea484244f8715960334564f555d26a79422f1a89866e2e4b0535"
+)
 """PostgreSQL's output for pgp_sym_encrypt('grüße', 'key', 'cipher-algo=aes256, compress-algo=2')."""
 
 
@@ -326,8 +332,10 @@ def test_dump() -> None:
 
     It can be restored into a database in which the extensions are not installed.
     """
-    script = """CREATE EXTENSION pgcrypto; CREATE EXTENSION "uuid-ossp"; CREATE EXTENSION btree_gin; CREATE EXTENSION citext;
-        CREATE TABLE t (name citext DEFAULT 'X', id uuid PRIMARY KEY DEFAULT uuid_generate_v4(), a bytea DEFAULT digest('x', 'md5'));
+    script = """CREATE EXTENSION pgcrypto; CREATE EXTENSION "uuid-ossp"; CREATE EXTENSION btree_gin; \
+CREATE EXTENSION citext;
+        CREATE TABLE t (name citext DEFAULT 'X', id uuid PRIMARY KEY DEFAULT uuid_generate_v4(), \
+a bytea DEFAULT digest('x', 'md5'));
         INSERT INTO t DEFAULT VALUES;"""
     with Server() as server:
         run("psql", server, "--quiet", "--set=ON_ERROR_STOP=1", script=script)

@@ -32,28 +32,38 @@ PLAYS = {
     "not after ROLLBACK": "a: LISTEN x | b: BEGIN | b: NOTIFY x | b: ROLLBACK | a?",
     "savepoints": """
         a: LISTEN x
-        b: BEGIN | b: NOTIFY x, '1' | b: SAVEPOINT s | b: NOTIFY x, '2' | b: NOTIFY x, '3' | b: ROLLBACK TO s | b: NOTIFY x, '3'
+        b: BEGIN | b: NOTIFY x, '1' | b: SAVEPOINT s | b: NOTIFY x, '2' | b: NOTIFY x, '3' | b: ROLLBACK TO s
+        b: NOTIFY x, '3'
         b: SAVEPOINT t | b: NOTIFY x, '1' | b: NOTIFY x, '4' | b: RELEASE t | b: COMMIT | a?""",
     "the same only once": """
         a: LISTEN x | a: LISTEN y
-        b: BEGIN | b: NOTIFY x, 'a' | b: NOTIFY x, 'b' | b: NOTIFY x, 'a' | b: NOTIFY y, 'a' | b: NOTIFY x | b: NOTIFY x, '' | b: COMMIT | a?""",
+        b: BEGIN | b: NOTIFY x, 'a' | b: NOTIFY x, 'b' | b: NOTIFY x, 'a' | b: NOTIFY y, 'a' | b: NOTIFY x
+        b: NOTIFY x, '' | b: COMMIT | a?""",
     "LISTEN counts from the COMMIT on": """
         a: BEGIN | a: LISTEN x | b: NOTIFY x, 'early' | a: SELECT * FROM pg_listening_channels() | a: COMMIT
         a: SELECT * FROM pg_listening_channels() | b: NOTIFY x, 'late' | a?""",
     "LISTEN that is taken back": """
-        a: BEGIN | a: LISTEN x | a: ROLLBACK | a: BEGIN | a: LISTEN y | a: SAVEPOINT s | a: LISTEN z | a: UNLISTEN y | a: ROLLBACK TO s | a: COMMIT
+        a: BEGIN | a: LISTEN x | a: ROLLBACK | a: BEGIN | a: LISTEN y | a: SAVEPOINT s | a: LISTEN z | a: UNLISTEN y
+        a: ROLLBACK TO s | a: COMMIT
         a: SELECT * FROM pg_listening_channels() | b: NOTIFY x | b: NOTIFY y | b: NOTIFY z | a?""",
-    "LISTEN and NOTIFY in one transaction": "a: BEGIN | a: NOTIFY x, 'before' | a: LISTEN x | a: NOTIFY x, 'behind' | a: COMMIT | a?",
+    "LISTEN and NOTIFY in one transaction": (
+        "a: BEGIN | a: NOTIFY x, 'before' | a: LISTEN x | a: NOTIFY x, 'behind' | a: COMMIT | a?"
+    ),
     "nothing inside of a transaction": """
-        a: LISTEN x | a: BEGIN | a: SELECT 1 | b: NOTIFY x, 'one' | b: NOTIFY x, 'two' | a: SELECT 2 | a: COMMIT | a?""",
-    "no channel any more when it could be told": "a: LISTEN x | a: BEGIN | a: UNLISTEN x | b: NOTIFY x | a: COMMIT | a?",
+        a: LISTEN x | a: BEGIN | a: SELECT 1 | b: NOTIFY x, 'one' | b: NOTIFY x, 'two' | a: SELECT 2 | a: COMMIT
+        a?""",
+    "no channel any more when it could be told": (
+        "a: LISTEN x | a: BEGIN | a: UNLISTEN x | b: NOTIFY x | a: COMMIT | a?"
+    ),
     "UNLISTEN": """
-        a: LISTEN x | a: LISTEN y | a: LISTEN z | a: UNLISTEN y | a: UNLISTEN nothing | a: SELECT * FROM pg_listening_channels()
+        a: LISTEN x | a: LISTEN y | a: LISTEN z | a: UNLISTEN y | a: UNLISTEN nothing
+        a: SELECT * FROM pg_listening_channels()
         b: NOTIFY x | b: NOTIFY y | a? | a: UNLISTEN * | a: SELECT * FROM pg_listening_channels() | b: NOTIFY x | a?""",
     "DISCARD ALL": "a: LISTEN x | a: DISCARD ALL | a: SELECT count(*) FROM pg_listening_channels() | b: NOTIFY x | a?",
     "twice is once": "a: LISTEN x | a: LISTEN x | b: NOTIFY x | a? | a: UNLISTEN x | b: NOTIFY x | a?",
     "pg_notify": """
-        a: LISTEN "Mixed Case" | a: LISTEN x | b: SELECT pg_notify('Mixed Case', concat('ä ', 1)) | b: SELECT pg_notify('x', NULL)
+        a: LISTEN "Mixed Case" | a: LISTEN x | b: SELECT pg_notify('Mixed Case', concat('ä ', 1))
+        b: SELECT pg_notify('x', NULL)
         b: SELECT count(pg_notify('x', (g % 5)::text)) FROM generate_series(1, 1000) g | a?""",
     "READ ONLY": (
         "a: BEGIN READ ONLY | a: LISTEN x | a: COMMIT | b: BEGIN READ ONLY | b: NOTIFY x, 'read only' | b: COMMIT | a?"
@@ -61,8 +71,10 @@ PLAYS = {
     "a failed transaction": "a: LISTEN x | b: BEGIN | b: NOTIFY x | b: SELECT 1 / 0 | b: NOTIFY x | b: COMMIT | a?",
     "several statements in one query": "a: LISTEN x; NOTIFY x, '1'; NOTIFY x, '2' | a?",
     "what cannot be sent": """
-        a: SELECT pg_notify('', 'x') | a: SELECT pg_notify(NULL, 'x') | a: SELECT pg_notify(repeat('c', 64), 'x') | a: SELECT pg_notify(repeat('c', 63), 'x')
-        a: SELECT pg_notify('x', repeat('p', 8000)) | a: SELECT length(pg_notify('x', repeat('p', 7999))::text) | a: NOTIFY x, 1 | a: LISTEN *
+        a: SELECT pg_notify('', 'x') | a: SELECT pg_notify(NULL, 'x') | a: SELECT pg_notify(repeat('c', 64), 'x')
+        a: SELECT pg_notify(repeat('c', 63), 'x')
+        a: SELECT pg_notify('x', repeat('p', 8000)) | a: SELECT length(pg_notify('x', repeat('p', 7999))::text)
+        a: NOTIFY x, 1 | a: LISTEN *
         a: SELECT pg_notification_queue_usage()""",
 }  # fmt: skip
 

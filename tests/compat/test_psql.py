@@ -118,11 +118,12 @@ def plain(output: str) -> str:
 
 
 DESCRIPTIONS = [
-    r"\d", r"\d+", r"\d customer", r"\d+ customer", r"\d purchase", r"\d+ purchase", r"\d letter", r"\d+ letter", r"\dp letter", r'\d "Odd Name"', r"\d empty",
-    r"\dt", r"\dt+", r"\dt psql.*", r"\dt cust*", r"\dt nothing", r"\d nothing", r"\di", r"\di+", r"\dv", r"\dv+", r"\ds", r"\ds+",
-    r"\dn psql", r"\dn+ psql", r"\du psql*", r"\du+ psql*", r"\dg psql*", r"\dp", r"\z customer", r"\l postgres",
-    r"\d recent", r"\d+ busy", r"\d counter", r"\d+ small", r"\d customer_id_seq", r"\d purchase_id_seq", r"\d customer_pkey",
-    r"\d purchase_placed", r"\d+ purchase_lower", r"\d+ purchase_including", r"\df", r"\df lower",
+    r"\d", r"\d+", r"\d customer", r"\d+ customer", r"\d purchase", r"\d+ purchase", r"\d letter", r"\d+ letter",
+    r"\dp letter", r'\d "Odd Name"', r"\d empty", r"\dt", r"\dt+", r"\dt psql.*", r"\dt cust*", r"\dt nothing",
+    r"\d nothing", r"\di", r"\di+", r"\dv", r"\dv+", r"\ds", r"\ds+", r"\dn psql", r"\dn+ psql", r"\du psql*",
+    r"\du+ psql*", r"\dg psql*", r"\dp", r"\z customer", r"\l postgres", r"\d recent", r"\d+ busy", r"\d counter",
+    r"\d+ small", r"\d customer_id_seq", r"\d purchase_id_seq", r"\d customer_pkey", r"\d purchase_placed",
+    r"\d+ purchase_lower", r"\d+ purchase_including", r"\df", r"\df lower",
     r"\dT", r"\dC", r"\dd", r"\dD", r"\db", r"\dc", r"\dE", r"\dm", r"\dO C", r"\des", r"\dew",
     r"\det", r"\deu", r"\dy", r"\dRp", r"\dRs", r"\dX", r"\drds", r"\ddp", r"\dA", r"\dAc btree int4", r"\sv recent",
     r"\dP", r"\drg psql*",

@@ -184,12 +184,15 @@ def test_every_type(pair: Pair) -> None:
 
 CHANGES = """
 insert into m select g, 'e' || g, g from generate_series(1, 9) g
-begin; update m set email = null where id = 1; update m set email = 'e1' where id = 2; update m set email = 'e2' where id = 1; commit
+begin; update m set email = null where id = 1; update m set email = 'e1' where id = 2; \
+update m set email = 'e2' where id = 1; commit
 begin; delete from m where id = 4; insert into m values (40, 'e4', 0); commit
-begin; insert into m values (41, 'new', 0); update m set email = 'old' where id = 5; update m set email = 'e5' where id = 41; commit
+begin; insert into m values (41, 'new', 0); update m set email = 'old' where id = 5; \
+update m set email = 'e5' where id = 41; commit
 update m set id = id + 100 where id > 5
 begin; truncate m; insert into m values (1, 'again', 1), (2, 'b', 2); commit
-begin; insert into m values (3, 'gone', 1); savepoint a; insert into m values (4, 'undone', 1); rollback to a; delete from m where id = 3; commit
+begin; insert into m values (3, 'gone', 1); savepoint a; insert into m values (4, 'undone', 1); rollback to a; \
+delete from m where id = 3; commit
 insert into keyless values (1, 'a'), (1, 'a'), (null, null)
 update keyless set v = 'b' where n = 1
 delete from keyless where n is null

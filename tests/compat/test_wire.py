@@ -216,14 +216,16 @@ CONVERSATIONS: dict[str, Sequence[bytes]] = {
         parse(sql, "s") + describe("S", "s") + bind(*[None] * sql.count("$"), portal="p", name="s") + describe("P", "p")
         + close("S", "s") + close("P", "p") + SYNC
         for sql in (
-            "SELECT * FROM t", "SELECT id + $1, name || $2 FROM t WHERE made > $3 LIMIT $4", "INSERT INTO t VALUES ($1, $2, $3)",
-            "INSERT INTO t VALUES ($1, $2) RETURNING *", "UPDATE t SET amount = $1 WHERE id = $2", "DELETE FROM t WHERE name = $1",
-            "SHOW timezone", "SHOW ALL", "BEGIN", "SET timezone = 'UTC'", "CREATE TABLE x (a int)", "EXPLAIN SELECT 1", "", "VALUES (1, 'a')",
-            "SELECT $1::int8, $2::text[], $3::timestamptz", "SELECT 1 WHERE $1", "COPY t TO STDOUT", "SELECT", "TABLE t",
-            "WITH d AS (DELETE FROM t RETURNING id) SELECT * FROM d", "SELECT count(*), avg(amount) FROM t", "PREPARE q AS SELECT 1",
-            "SELECT id = ANY($1) FROM t", "SELECT CASE WHEN $1 THEN $2 ELSE 1 END", "SELECT coalesce($1, 'x'), $2 + 1.5", "SELECT $1 IS NULL",
-            "SELECT * FROM generate_series($1, $2)", "SELECT lower($1), length($2), now() - $3", "SELECT (id, name) FROM t",
-            "DECLARE c CURSOR FOR SELECT 1", "FETCH c", "EXECUTE q", "DISCARD ALL", "SELECT $2::int", "SELECT $1", "SELECT $1 + $2",
+            "SELECT * FROM t", "SELECT id + $1, name || $2 FROM t WHERE made > $3 LIMIT $4",
+            "INSERT INTO t VALUES ($1, $2, $3)", "INSERT INTO t VALUES ($1, $2) RETURNING *",
+            "UPDATE t SET amount = $1 WHERE id = $2", "DELETE FROM t WHERE name = $1", "SHOW timezone", "SHOW ALL",
+            "BEGIN", "SET timezone = 'UTC'", "CREATE TABLE x (a int)", "EXPLAIN SELECT 1", "", "VALUES (1, 'a')",
+            "SELECT $1::int8, $2::text[], $3::timestamptz", "SELECT 1 WHERE $1", "COPY t TO STDOUT", "SELECT",
+            "TABLE t", "WITH d AS (DELETE FROM t RETURNING id) SELECT * FROM d", "SELECT count(*), avg(amount) FROM t",
+            "PREPARE q AS SELECT 1", "SELECT id = ANY($1) FROM t", "SELECT CASE WHEN $1 THEN $2 ELSE 1 END",
+            "SELECT coalesce($1, 'x'), $2 + 1.5", "SELECT $1 IS NULL", "SELECT * FROM generate_series($1, $2)",
+            "SELECT lower($1), length($2), now() - $3", "SELECT (id, name) FROM t", "DECLARE c CURSOR FOR SELECT 1",
+            "FETCH c", "EXECUTE q", "DISCARD ALL", "SELECT $2::int", "SELECT $1", "SELECT $1 + $2",
         )
     ],
     "error_skips_to_sync": [
@@ -232,7 +234,9 @@ CONVERSATIONS: dict[str, Sequence[bytes]] = {
         run("SELECT 1") + SYNC,
     ],
     "a_segment_is_a_transaction": [
-        run("INSERT INTO t (id) VALUES (20)") + run("SELECT count(*) FROM t") + run("INSERT INTO t (id) VALUES (1)") + SYNC,
+        run(
+            "INSERT INTO t (id) VALUES (20)"
+        ) + run("SELECT count(*) FROM t") + run("INSERT INTO t (id) VALUES (1)") + SYNC,
         query("SELECT count(*) FROM t"),
         run("INSERT INTO t (id) VALUES (20)") + run("INSERT INTO t (id) VALUES (21)") + SYNC,
         query("SELECT count(*) FROM t"),
@@ -294,7 +298,9 @@ CONVERSATIONS: dict[str, Sequence[bytes]] = {
         bind(b"a\0b", name="t", formats=[1]) + SYNC,
     ],
     "out_parameters_of_calls": [  # {? = call upper(?)} in JDBC: $1 has type void
-        parse("SELECT * FROM upper($1, $2) AS result", types=[2278, 1043]) + bind(None, b"abc") + describe("P") + execute() + SYNC,
+        parse(
+            "SELECT * FROM upper($1, $2) AS result", types=[2278, 1043],
+        ) + bind(None, b"abc") + describe("P") + execute() + SYNC,
         parse("SELECT upper($1)", types=[2278]) + SYNC,
     ],
     "parameters_of_queries_in_commands": [
@@ -303,7 +309,9 @@ CONVERSATIONS: dict[str, Sequence[bytes]] = {
         bind(b"n1", b"x", name="c") + describe("P") + execute() + run("FETCH ALL FROM c") + SYNC,
         query("ROLLBACK"),
         parse("CREATE TABLE made AS SELECT id, $1 AS label, $2::int + 1 AS more FROM t WHERE id < $3", "m") + SYNC,
-        describe("S", "m") + bind(b"x", b"7", b"3", name="m") + execute() + run("SELECT * FROM made ORDER BY id") + SYNC,
+        describe("S", "m") + bind(b"x", b"7", b"3", name="m") + execute() + run(
+            "SELECT * FROM made ORDER BY id"
+        ) + SYNC,
         query("DROP TABLE made"),
         parse("EXPLAIN (COSTS OFF) SELECT $1") + describe("S") + bind(b"x") + execute() + SYNC,
         parse("EXPLAIN SELECT * FROM missing") + SYNC,
@@ -366,7 +374,9 @@ CONVERSATIONS: dict[str, Sequence[bytes]] = {
     ],
     "copy": [
         run("COPY (SELECT id FROM t WHERE id < 3 ORDER BY id) TO STDOUT") + SYNC,
-        parse("COPY t (id) FROM STDIN") + bind() + describe("P") + execute() + message(b"d", b"60\n") + message(b"c") + SYNC,
+        parse(
+            "COPY t (id) FROM STDIN"
+        ) + bind() + describe("P") + execute() + message(b"d", b"60\n") + message(b"c") + SYNC,
         parse("COPY t (id) FROM STDIN") + bind() + execute() + message(b"d", b"1\n") + message(b"c") + SYNC,
         parse("COPY t (id) FROM STDIN") + bind() + execute() + message(b"f", text("changed my mind")) + SYNC,
         query("SELECT count(*) FROM t"),
@@ -392,7 +402,10 @@ CONVERSATIONS: dict[str, Sequence[bytes]] = {
         + bind(name="f") + execute() + bind(name="f", results=[1]) + execute()
         + bind(name="f", results=[1, 0, 1, 0, 1, 0, 1, 0]) + describe("P") + execute() + SYNC,
     ],
-    "empty": [query(""), query(";"), query("-- nothing"), parse(";") + describe("S") + bind() + execute() + SYNC, SYNC, FLUSH + SYNC],
+    "empty": [
+        query(""), query(";"), query("-- nothing"), parse(";") + describe("S") + bind() + execute() + SYNC, SYNC,
+        FLUSH + SYNC,
+    ],
 }  # fmt: skip
 
 

@@ -28,7 +28,8 @@ MADE = (
     "CREATE TYPE mood AS ENUM ('sad', 'ok', 'happy')",
     "CREATE DOMAIN positive AS int CHECK (VALUE > 0)",
     "CREATE SCHEMA shop",
-    """CREATE TABLE shop.item (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text NOT NULL UNIQUE, price numeric(10,2) DEFAULT 1.50,
+    """CREATE TABLE shop.item (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name text NOT NULL UNIQUE, \
+price numeric(10,2) DEFAULT 1.50,
         mood mood, amount positive, tags text[], facts jsonb, since timestamptz, span int4range, raw bytea)""",
     "CREATE INDEX ON shop.item (lower(name)) WHERE price > 1",
     "CREATE TABLE shop.sale (item int REFERENCES shop.item ON DELETE CASCADE, number int, PRIMARY KEY (item, number))",
@@ -36,7 +37,8 @@ MADE = (
     "CREATE MATERIALIZED VIEW shop.counted AS SELECT count(*) AS n FROM shop.item",
     """INSERT INTO shop.item (name, price, mood, amount, tags, facts, since, span, raw) VALUES
         ('apple', 1.25, 'ok', 3, '{red,round}', '{"a": [1, null]}', '2026-01-02 03:04:05+00', '[1,5)', '\\x00ff'),
-        ('pear', 2.75, 'happy', 1, '{}', NULL, NULL, 'empty', NULL), ('plum', DEFAULT, NULL, NULL, NULL, NULL, NULL, NULL, NULL)""",
+        ('pear', 2.75, 'happy', 1, '{}', NULL, NULL, 'empty', NULL), ('plum', DEFAULT, NULL, NULL, NULL, NULL, NULL, \
+NULL, NULL)""",
     "INSERT INTO shop.sale SELECT 1, n FROM generate_series(1, 200) n",
     "DELETE FROM shop.sale WHERE number % 2 = 0",
     "UPDATE shop.item SET price = price * 2 WHERE name = 'pear'",

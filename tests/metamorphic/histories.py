@@ -62,8 +62,8 @@ _UNIQUE_INDEXES = (
     "(u) nulls not distinct",
 )
 _INDEXES = (
-    "(a)", "(b)", "(g)", "(p)", "(u)", "(id)", "(s)", "(d)", "(ts)", "(n)", "(a, b)", "(g, a desc)", "(b desc nulls last, id)",
-    "(lower(s))", "((a % 3))", "(b) where a is not null", "using gin (tags)",
+    "(a)", "(b)", "(g)", "(p)", "(u)", "(id)", "(s)", "(d)", "(ts)", "(n)", "(a, b)", "(g, a desc)",
+    "(b desc nulls last, id)", "(lower(s))", "((a % 3))", "(b) where a is not null", "using gin (tags)",
 )  # fmt: skip
 
 Sizes = dict[str, int]
@@ -561,12 +561,27 @@ class Histories(Queries):
             (1.5, lambda: [self._unique_index(table)]),
             (1, lambda: [Step(f"drop index if exists {indexes}")]),
             (1, lambda: [self._primary_key(table)]),
-            (0.7, lambda: alter(f"drop constraint if exists {table}_pkey cascade", f"drop constraint if exists {table}_p")),
+            (
+                0.7,
+                lambda: alter(
+                    f"drop constraint if exists {table}_pkey cascade", f"drop constraint if exists {table}_p",
+                ),
+            ),
             (0.3, lambda: [Step(f"cluster {table} using {table}_pkey")]),
             (1.5, lambda: self._foreign_key(table)),
             (2, lambda: [self._alter_type(table)]),
-            (1.5, lambda: alter(added, f"{added} default 3", f"{added} not null default 5", f"drop column {ADDED.sql} cascade")),
-            (1, lambda: alter("alter a set not null", "alter g set not null", "alter a drop not null", "add check (b < 12)")),
+            (
+                1.5,
+                lambda: alter(
+                    added, f"{added} default 3", f"{added} not null default 5", f"drop column {ADDED.sql} cascade",
+                ),
+            ),
+            (
+                1,
+                lambda: alter(
+                    "alter a set not null", "alter g set not null", "alter a drop not null", "add check (b < 12)",
+                ),
+            ),
             (1, lambda: [Step(f"truncate {table} cascade"), self._load(table)]),
             (1.5, lambda: [Step(f"analyze {table}")]),
             (1, lambda: self._policy(table)),

@@ -28,7 +28,8 @@ from tests.server import Server
 
 TABLES = """
 create table t (id int primary key, a int, b int, s text, d date, n numeric, tags int[]);
-insert into t select i, i % 500, i % 7, 'v' || i, date '2024-01-01' + i, i % 3, array[i] from generate_series(1, 3000) i;
+insert into t select i, i % 500, i % 7, 'v' || i, date '2024-01-01' + i, i % 3, array[i] \
+from generate_series(1, 3000) i;
 create index on t (a); create index on t (s); create index on t using gin (tags);
 create index on t (d) where b > 3;
 create table u (id int primary key, a int not null, b int);
@@ -60,7 +61,9 @@ CHANGES_CODE = {
     "converted_keys": "select id from t where s like current_setting('timezone') || '%'",
     "compound_bounds": "select a from t where a in (1, 2, 3) order by a limit 2",
     "implied_predicates": "select id from t where d = date '2024-01-07' and b > 4",
-    "parameterized_subplans": "select q.* from u join (select a, count(*) from t group by a) q using (a) where u.id = 1",
+    "parameterized_subplans": (
+        "select q.* from u join (select a, count(*) from t group by a) q using (a) where u.id = 1"
+    ),
     "deduplicated_semi_joins": "select b from t where id in (select b from u)",
     "primary_key_scans": "select a from t where id = 1",
     "index_scans": "select id from t where a = 1",

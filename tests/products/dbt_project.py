@@ -47,7 +47,8 @@ select * from {{ ref('orders_clean') }}
 {% if is_incremental() %} where changed > (select max(changed) from {{ this }}) {% endif %}
 """,
     "models/orders_merged.sql": """
-{{ config(materialized='incremental', unique_key='id', incremental_strategy='merge', on_schema_change='append_new_columns') }}
+{{ config(materialized='incremental', unique_key='id', incremental_strategy='merge', \
+on_schema_change='append_new_columns') }}
 select id, amount, changed {% if is_incremental() %}, country {% endif %} from {{ ref('orders_clean') }}
 {% if is_incremental() %} where changed > (select max(changed) from {{ this }}) {% endif %}
 """,

@@ -248,8 +248,8 @@ class _Listener(RaftObserver):
 
 
 _ENTRIES = {
-    EntryKind.NO_OP: "the term begins", EntryKind.BLOCK: "a block", EntryKind.MEMBERSHIP: "a configuration", EntryKind.FRAGMENT: "a fragment",
-    EntryKind.CONCLUSION: "the end of a large transaction",
+    EntryKind.NO_OP: "the term begins", EntryKind.BLOCK: "a block", EntryKind.MEMBERSHIP: "a configuration",
+    EntryKind.FRAGMENT: "a fragment", EntryKind.CONCLUSION: "the end of a large transaction",
 }  # fmt: skip
 
 

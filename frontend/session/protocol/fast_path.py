@@ -69,8 +69,8 @@ class PreparedBatch:
     """
 
     __slots__ = (
-        "authority", "catalog", "counts_rows", "described", "encode", "formats", "head_bytes", "is_brief", "lasting", "node", "planned", "prepared",
-        "read", "relations", "run", "runs", "settings_version", "tags", "was_long",
+        "authority", "catalog", "counts_rows", "described", "encode", "formats", "head_bytes", "is_brief", "lasting",
+        "node", "planned", "prepared", "read", "relations", "run", "runs", "settings_version", "tags", "was_long",
     )  # fmt: skip
 
     catalog: Catalog

@@ -64,8 +64,9 @@ class SessionContext:
 
     __slots__ = (
         "_bytea_output", "_date_style", "_extra_float_digits", "_first_schema", "_interval_style", "_path", "_path_key",
-        "_principal", "_scope", "_scope_key", "_settings_version", "transaction_us", "_zone", "block", "connection", "gateway",
-        "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us", "system",
+        "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
+        "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
+        "system", "transaction_us",
     )  # fmt: skip
 
     system: SystemInformation

@@ -31,8 +31,8 @@ class Limits:
     """
 
     __slots__ = (
-        "_block", "_connection", "_settings", "_tasks", "_timeout_seconds", "_timer", "_version", "files", "hash_bytes_max", "idle_in_block_ms",
-        "idle_ms", "work_bytes_max",
+        "_block", "_connection", "_settings", "_tasks", "_timeout_seconds", "_timer", "_version", "files",
+        "hash_bytes_max", "idle_in_block_ms", "idle_ms", "work_bytes_max",
     )  # fmt: skip
 
     def __init__(

@@ -68,8 +68,9 @@ class Portal:
     """
 
     __slots__ = (
-        "at_end", "columns", "created_us", "exhausted", "failed", "finished", "formats", "held", "held_bytes", "held_elsewhere", "held_values", "hold", "iterator", "kept",
-        "level", "name", "parameters", "place", "planned", "prepared", "rows", "scroll", "sql", "state", "tag",
+        "at_end", "columns", "created_us", "exhausted", "failed", "finished", "formats", "held", "held_bytes",
+        "held_elsewhere", "held_values", "hold", "iterator", "kept", "level", "name", "parameters", "place", "planned",
+        "prepared", "rows", "scroll", "sql", "state", "tag",
     )  # fmt: skip
 
     def __init__(

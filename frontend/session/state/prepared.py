@@ -57,8 +57,8 @@ class PreparedStatement:
     """
 
     __slots__ = (
-        "declared", "encoders", "from_sql", "name", "node", "parameters", "planned", "prepared_us", "sql", "described_columns",
-        "validity", "values",
+        "declared", "described_columns", "encoders", "from_sql", "name", "node", "parameters", "planned", "prepared_us",
+        "sql", "validity", "values",
     )  # fmt: skip
 
     def __init__(

@@ -69,7 +69,10 @@ class Replies:
         timer: The session's statement timer, which is stopped when a COMMIT is answered.
     """
 
-    __slots__ = ("_connection", "_context", "_encoders", "_settings", "worker_side", "prefix", "repeat", "reply", "timer", "held_reply")  # fmt: skip
+    __slots__ = (
+        "_connection", "_context", "_encoders", "_settings", "held_reply", "prefix", "repeat", "reply", "timer",
+        "worker_side",
+    )  # fmt: skip
 
     def __init__(self, connection: Connection, settings: Settings, context: Context) -> None:
         self._connection = connection

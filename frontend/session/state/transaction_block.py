@@ -148,10 +148,13 @@ class TransactionBlock:
     """
 
     __slots__ = (
-        "_deferred_before", "_done", "_draft_before", "_gateway", "_metadata", "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_metadata_catalog",
-        "_metadata_version", "_view", "as_of", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended", "exported", "has_ended", "has_unstarted_plan", "is_historical",
-        "has_participants", "implicit_several", "in_do", "is_alone", "is_committing", "is_used", "may_retry", "read_committed", "newest", "oldest_cursor", "participants", "read_only",
-        "restorers", "savepoints", "serializable", "snapshot_catalog", "status", "temporary", "transaction",
+        "_deferred_before", "_done", "_draft_before", "_gateway", "_metadata", "_metadata_catalog", "_metadata_version",
+        "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_view", "as_of",
+        "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended", "exported",
+        "has_ended", "has_participants", "has_unstarted_plan", "implicit_several", "in_do", "is_alone", "is_committing",
+        "is_historical", "is_used", "may_retry", "newest", "oldest_cursor", "participants", "read_committed",
+        "read_only", "restorers", "savepoints", "serializable", "snapshot_catalog", "status", "temporary",
+        "transaction",
     )  # fmt: skip
 
     context: TransactionContext

@@ -32,7 +32,8 @@ Values = tuple[Any, ...]
 
 _PLAIN = frozenset(
     {
-        oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.TEXT, oids.VARCHAR, oids.UUID, oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ,
+        oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.TEXT, oids.VARCHAR, oids.UUID, oids.DATE, oids.TIMESTAMP,
+        oids.TIMESTAMPTZ,
     }
 )  # fmt: skip
 """Types whose equal values are also equal in Python and encode to the same key bytes."""

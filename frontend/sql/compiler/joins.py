@@ -359,7 +359,8 @@ def produce_hash_lookup(pipe: Pipeline, node: HashLookup, scope: Scope, needed: 
 
     def build(inner_pipe: Pipeline, inner: Scope) -> str:
         join = HashJoin(
-            columns=node.columns, kind="inner", left=node.input, right=node.input, left_keys=node.keys, right_keys=node.keys, key_types=node.key_types,
+            columns=node.columns, kind="inner", left=node.input, right=node.input, left_keys=node.keys,
+            right_keys=node.keys, key_types=node.key_types,
         )  # fmt: skip
         made, found, _ = _build(inner_pipe, join, inner, wanted, keep_null=False)
         places.update(found)

@@ -212,8 +212,8 @@ PRODUCERS: dict[type, Producer] = {
 
 
 _PASS_GOAL_ON = (
-    logical.Filter, logical.Project, logical.Scan, logical.Limit, logical.LockRows, logical.Distinct, HashJoin, NestedLoop,
-    OneTimeFilter, logical.SetOperation,
+    logical.Filter, logical.Project, logical.Scan, logical.Limit, logical.LockRows, logical.Distinct, HashJoin,
+    NestedLoop, OneTimeFilter, logical.SetOperation,
 )  # fmt: skip
 """Node types that pass the number of rows needed (`Pipeline.row_goal`) on to their input."""
 

@@ -69,7 +69,9 @@ def create_range(environment: DdlEnvironment, node: syntax_types.CreateRange) ->
             operator_class=operator_class, difference=difference,
             collation=resolve_collation(name.name, subtype, [] if collation is None else collation.names, types),
         ),
-        UserMultirange(oid=multirange, name=multirange_name, schema=multirange_schema.oid, owner=owner, acl=acl, range=oid),
+        UserMultirange(
+            oid=multirange, name=multirange_name, schema=multirange_schema.oid, owner=owner, acl=acl, range=oid,
+        ),
     )  # fmt: skip
     draft.rely_on(schema.oid, multirange_schema.oid)
     if type_oids.is_user_type(subtype):

@@ -39,8 +39,8 @@ def vacuum(environment: DdlEnvironment, node: syntax_commands.Vacuum) -> Steps:
 
 _FLAGS = {"verbose": False, "skip_locked": False}
 _VACUUM_FLAGS = {
-    "analyze": False, "freeze": False, "full": False, "disable_page_skipping": False, "process_main": True, "process_toast": True,
-    "truncate": True, "skip_database_stats": False, "only_database_stats": False,
+    "analyze": False, "freeze": False, "full": False, "disable_page_skipping": False, "process_main": True,
+    "process_toast": True, "truncate": True, "skip_database_stats": False, "only_database_stats": False,
 }  # fmt: skip
 _WORKERS_MAX = 1024
 _BUFFERS_KB_MIN, _BUFFERS_KB_MAX = 128, 16 << 20

@@ -129,10 +129,8 @@ class Deparser(ExpressionDeparser):
         if query.where is not None:
             text += " WHERE " + self.expression(query.where)
         if query.group_by:
-            text += (
-                " GROUP BY "
-                f"{'DISTINCT ' if query.group_distinct else ''}{', '.join(self._sortable(item) for item in query.group_by)}"
-            )
+            text += " GROUP BY DISTINCT " if query.group_distinct else " GROUP BY "
+            text += ", ".join(self._sortable(item) for item in query.group_by)
         if query.having is not None:
             text += " HAVING " + self.expression(query.having)
         if query.windows:

@@ -69,8 +69,8 @@ class ExecutionState:
     """
 
     __slots__ = (
-        "constraints_deferred", "context", "cursor_view", "deferred", "files", "frame", "hash_bytes_max", "instruments", "parameters", "processed", "reader",
-        "transaction", "work_bytes_max", "_kept",
+        "_kept", "constraints_deferred", "context", "cursor_view", "deferred", "files", "frame", "hash_bytes_max",
+        "instruments", "parameters", "processed", "reader", "transaction", "work_bytes_max",
     )  # fmt: skip
 
     def __init__(

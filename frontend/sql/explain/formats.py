@@ -56,8 +56,8 @@ class Options:
 _COSTS = frozenset(("Startup Cost", "Total Cost", "Plan Rows", "Plan Width"))
 _TIMES = frozenset(("Actual Startup Time", "Actual Total Time"))
 _BLOCKS = (
-    "Shared Hit Blocks", "Shared Read Blocks", "Shared Dirtied Blocks", "Shared Written Blocks", "Local Hit Blocks", "Local Read Blocks",
-    "Local Dirtied Blocks", "Local Written Blocks", "Temp Read Blocks", "Temp Written Blocks",
+    "Shared Hit Blocks", "Shared Read Blocks", "Shared Dirtied Blocks", "Shared Written Blocks", "Local Hit Blocks",
+    "Local Read Blocks", "Local Dirtied Blocks", "Local Written Blocks", "Temp Read Blocks", "Temp Written Blocks",
 )  # fmt: skip
 """Keys that tools expect with BUFFERS.
 
@@ -66,8 +66,9 @@ temporary files, only the amount written is measured; it is read back once.
 """
 
 _FIRST = (
-    "Node Type", "Strategy", "Partial Mode", "Operation", "Command", "Parent Relationship", "Subplan Name", "Parallel Aware", "Async Capable", "Join Type",
-    "Scan Direction", "Index Name", "Relation Name", "Schema", "CTE Name", "Function Name", "Alias", "Startup Cost", "Total Cost", "Plan Rows", "Plan Width",
+    "Node Type", "Strategy", "Partial Mode", "Operation", "Command", "Parent Relationship", "Subplan Name",
+    "Parallel Aware", "Async Capable", "Join Type", "Scan Direction", "Index Name", "Relation Name", "Schema",
+    "CTE Name", "Function Name", "Alias", "Startup Cost", "Total Cost", "Plan Rows", "Plan Width",
     "Actual Startup Time", "Actual Total Time", "Actual Rows", "Actual Loops", "Output",
 )  # fmt: skip
 """Keys that are output first, in this order. Other keys follow, and the node's children come last."""
@@ -92,8 +93,9 @@ def structured_node(node: Node, options: Options) -> Node:
 # ── text format ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _SHOWN = (
-    "Output", "One-Time Filter", "Recheck Cond", "Index Cond", "Hash Cond", "Join Filter", "Rows Removed by Join Filter", "Sort Key", "Presorted Key", "Group Key",
-    "Rows Removed by Index Recheck", "Filter", "Rows Removed by Filter", "Conflict Resolution", "Conflict Arbiter Indexes",
+    "Output", "One-Time Filter", "Recheck Cond", "Index Cond", "Hash Cond", "Join Filter",
+    "Rows Removed by Join Filter", "Sort Key", "Presorted Key", "Group Key", "Rows Removed by Index Recheck", "Filter",
+    "Rows Removed by Filter", "Conflict Resolution", "Conflict Arbiter Indexes",
 )  # fmt: skip
 
 

@@ -24,7 +24,8 @@ def pg_stat_statements(context: Context, with_text: bool) -> Iterator[tuple[Any,
         text = (each.text if is_seen else "<insufficient privilege>") if with_text else None
         yield (
             each.role, each.database, True, each.number if is_seen else None, text, 0, 0.0, 0.0, 0.0, 0.0, 0.0,
-            each.calls, each.total_ms, each.min_ms, each.max_ms, each.mean_ms, each.deviation_ms, None, *_UNTRACKED_COLUMNS,
+            each.calls, each.total_ms, each.min_ms, each.max_ms, each.mean_ms, each.deviation_ms, None,
+            *_UNTRACKED_COLUMNS,
         )  # fmt: skip
 
 

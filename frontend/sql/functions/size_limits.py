@@ -2,7 +2,8 @@
 
     check_result_size(size_bytes)
       └─ above PostgreSQL's limit of 1 GB   54000
-      └─ above the event loop's limit       the statement continues in a forked worker (frontend/evaluation/large_values.py)
+      └─ above the event loop's limit       the statement continues in a forked worker
+                                            (frontend/evaluation/large_values.py)
 
 A function whose result is about as large as one of its arguments needs no check, because that argument has already been
 checked or came from a protocol message or a table. `||` does need one, since a recursive query can double a value with

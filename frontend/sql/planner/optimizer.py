@@ -742,8 +742,8 @@ class Planner(JoinPlanner):
             return None
         ordered = tuple([places[key.id] for key in wanted_keys if isinstance(key, logical.ColumnRef)])
         return OrderedAggregate(
-            columns=node.columns, input=inner, keys=self.expressions(node.keys), aggregates=self.expressions(node.aggregates),
-            groupings=node.groupings, ordered=ordered,
+            columns=node.columns, input=inner, keys=self.expressions(node.keys),
+            aggregates=self.expressions(node.aggregates), groupings=node.groupings, ordered=ordered,
         )  # fmt: skip
 
     def _aggregate(self, node: logical.Aggregate) -> logical.Plan:

@@ -20,7 +20,8 @@ from frontend.types import oids
 from storage.optimizations import ENABLED
 
 _SUPPLIES_VALUES = (
-    logical.CaseExpression, logical.DistinctTest, logical.InList, logical.NullIf, logical.Quantified, logical.RowComparison,
+    logical.CaseExpression, logical.DistinctTest, logical.InList, logical.NullIf, logical.Quantified,
+    logical.RowComparison,
 )  # fmt: skip
 
 

@@ -433,9 +433,9 @@ def _referential_constraints(context: Context) -> Iterator[Row]:
         index = catalog.index(constraint.index)
         owned = bool(index.constraint)
         yield (
-            database, schema, constraint.name, database if owned else None, schema_name(catalog, target) if owned else None,
-            index.name if owned else None, "FULL" if constraint.match_full else "NONE", _RULES[constraint.on_update],
-            _RULES[constraint.on_delete],
+            database, schema, constraint.name, database if owned else None,
+            schema_name(catalog, target) if owned else None, index.name if owned else None,
+            "FULL" if constraint.match_full else "NONE", _RULES[constraint.on_update], _RULES[constraint.on_delete],
         )  # fmt: skip
 
 
@@ -494,8 +494,9 @@ def _sequences(context: Context) -> Iterator[Row]:
         if isinstance(table, Table) and table.columns[item.owned_by_column - 1].identity:
             continue  # An identity column's sequence is an implementation detail.
         yield (
-            context.database_name, schema_name(catalog, item), item.name, format_type(item.type), _INTEGER_BITS[item.type], 2, 0,
-            str(item.start), str(item.minimum), str(item.maximum), str(item.increment), _yes(item.cycle),
+            context.database_name, schema_name(catalog, item), item.name, format_type(item.type),
+            _INTEGER_BITS[item.type], 2, 0, str(item.start), str(item.minimum), str(item.maximum), str(item.increment),
+            _yes(item.cycle),
         )  # fmt: skip
 
 

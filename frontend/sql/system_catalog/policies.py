@@ -26,7 +26,8 @@ def _policies(context: Context) -> Iterator[tuple[Table, Policy]]:
 def _pg_policy(context: Context) -> Iterator[Row]:
     for table, policy in _policies(context):
         yield (
-            policy.oid, policy.name, table.oid, policy.command, policy.permissive, list(policy.roles), policy.using, policy.check,
+            policy.oid, policy.name, table.oid, policy.command, policy.permissive, list(policy.roles), policy.using,
+            policy.check,
         )  # fmt: skip
 
 
@@ -37,8 +38,8 @@ def _pg_policies(context: Context) -> Iterator[Row]:
         names = ["public"] if policy.roles == (0,) else sorted([catalog.objects[role].name for role in policy.roles])
         texts = [None if text is None else expression_text(context, text) for text in (policy.using, policy.check)]
         yield (
-            schema_name(catalog, table), table.name, policy.name, "PERMISSIVE" if policy.permissive else "RESTRICTIVE", names,
-            COMMANDS[policy.command], *texts,
+            schema_name(catalog, table), table.name, policy.name, "PERMISSIVE" if policy.permissive else "RESTRICTIVE",
+            names, COMMANDS[policy.command], *texts,
         )  # fmt: skip
 
 

@@ -103,7 +103,8 @@ def published_tables(catalog: Catalog, publication: Publication) -> list[Table]:
 def _pg_publication(context: Context) -> Iterator[Row]:
     for item in context.catalog.publications:
         yield (
-            item.oid, item.name, item.owner, item.all_tables, item.inserts, item.updates, item.deletes, item.truncates, item.via_root,
+            item.oid, item.name, item.owner, item.all_tables, item.inserts, item.updates, item.deletes, item.truncates,
+            item.via_root,
         )  # fmt: skip
 
 

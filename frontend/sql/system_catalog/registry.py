@@ -116,8 +116,8 @@ class VirtualRelation:
     """
 
     __slots__ = (
-        "_batches", "_from_catalog", "_kept", "_overlay", "_rows", "columns", "conditioned", "name", "not_null", "oid", "order", "row_type",
-        "schema", "schema_oid", "_by_search_path", "_rows_about", "lookup_keys",
+        "_batches", "_by_search_path", "_from_catalog", "_kept", "_overlay", "_rows", "_rows_about", "columns",
+        "conditioned", "lookup_keys", "name", "not_null", "oid", "order", "row_type", "schema", "schema_oid",
     )  # fmt: skip
 
     def __init__(

@@ -198,8 +198,9 @@ def _class_row(
     oid, acl = (item.relation, None) if isinstance(item, CompositeType) else (item.oid, item.acl)
     return (
         oid, item.name, item.schema, row_type, 0, item.owner, method, storage, 0,
-        1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "vic" else -1.0, 0, 0, has_index, False, _persistence(catalog, item), kind, width, checks, has_rules,
-        has_triggers, False, *row_security, populated, replica_identity, False, 0, 0, 0, acl_texts(catalog, acl),
+        1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "vic" else -1.0, 0, 0, has_index, False,
+        _persistence(catalog, item), kind, width, checks, has_rules, has_triggers, False, *row_security, populated,
+        replica_identity, False, 0, 0, 0, acl_texts(catalog, acl),
         [f"{name}={value}" for name, value in options.items()] if options else None, None,
     )  # fmt: skip
 
@@ -210,8 +211,8 @@ def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
     for relation in objects:
         if isinstance(relation, VirtualRelation) and relation.schema == "sys":
             yield (
-                relation.oid, relation.name, SYS_SCHEMA_OID, 0, 0, BOOTSTRAP_ROLE_OID, 0, 0, 0, 0, 0.0, 0, 0, False, False,
-                "p", "v", len(relation.columns), 0, False, False, False, False, False, True, "n", False, 0, 0, 0,
+                relation.oid, relation.name, SYS_SCHEMA_OID, 0, 0, BOOTSTRAP_ROLE_OID, 0, 0, 0, 0, 0.0, 0, 0, False,
+                False, "p", "v", len(relation.columns), 0, False, False, False, False, False, True, "n", False, 0, 0, 0,
                 ["postgres=arwdDxt/postgres", "=r/postgres"], None, None,
             )  # fmt: skip
     catalog = context.catalog
@@ -287,15 +288,15 @@ def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
 
 def _attribute(
     relation: int, name: str, type_oid: int, number: int, typmod: int = -1, *, not_null: bool = False,
-    has_default: bool = False, has_missing: bool = False, identity: str = "", generated: str = "", dropped: bool = False,
-    target: int = -1, collation: int | None = None, stored: str = "", compressed: str = "",
+    has_default: bool = False, has_missing: bool = False, identity: str = "", generated: str = "",
+    dropped: bool = False, target: int = -1, collation: int | None = None, stored: str = "", compressed: str = "",
     options: dict[str, str] | None = None, acl: list[str] | None = None,
 ) -> Row:  # fmt: skip
     layout = layout_of(type_oid)
     return (
         relation, name, 0 if dropped else type_oid, layout.length, number, -1, typmod, 1 if _is_array(type_oid) else 0,
-        layout.by_value, layout.alignment, stored or layout.storage, compressed, not_null, has_default, has_missing, identity, generated,
-        dropped, True, 0, target, layout.collation if collation is None else collation, acl,
+        layout.by_value, layout.alignment, stored or layout.storage, compressed, not_null, has_default, has_missing,
+        identity, generated, dropped, True, 0, target, layout.collation if collation is None else collation, acl,
         [f"{option}={value}" for option, value in options.items()] if options else None, None, None,
     )  # fmt: skip
 

@@ -17,9 +17,9 @@ def _pg_replication_slots(context: Context) -> Iterator[Row]:
     for slot in context.system.replication_slots():
         database = context.authority.objects.get(slot.database)
         yield (
-            slot.name, slot.plugin, "logical", slot.database, None if database is None else database.name, slot.is_temporary,
-            slot.active_pid is not None, slot.active_pid, None, None, slot.restart_lsn, slot.confirmed_lsn, slot.status,
-            slot.safe_bytes, False, slot.status == "lost",
+            slot.name, slot.plugin, "logical", slot.database, None if database is None else database.name,
+            slot.is_temporary, slot.active_pid is not None, slot.active_pid, None, None, slot.restart_lsn,
+            slot.confirmed_lsn, slot.status, slot.safe_bytes, False, slot.status == "lost",
         )  # fmt: skip
 
 
@@ -46,6 +46,6 @@ def _pg_stat_replication(context: Context) -> Iterator[Row]:
             continue
         lags = [None if lag is None else Interval(0, 0, lag) for lag in sender.lags]
         yield (
-            *who, peer_address(session.client_address), None, session.client_port, session.backend_start, None, sender.state,
-            *sender.lsns, *lags, 0, "async", sender.reply_time,
+            *who, peer_address(session.client_address), None, session.client_port, session.backend_start, None,
+            sender.state, *sender.lsns, *lags, 0, "async", sender.reply_time,
         )  # fmt: skip

@@ -44,8 +44,9 @@ def _pg_authid(context: Context) -> Iterator[Row]:
 def _pg_roles(context: Context) -> Iterator[Row]:
     for role in _roles(context):
         yield (
-            role.name, role.superuser, role.inherit, role.create_role, role.create_database, role.login, role.replication,
-            role.connection_limit, HIDDEN_PASSWORD, _valid_until(role), role.bypass_rls, _setting_texts(role.settings), role.oid,
+            role.name, role.superuser, role.inherit, role.create_role, role.create_database, role.login,
+            role.replication, role.connection_limit, HIDDEN_PASSWORD, _valid_until(role), role.bypass_rls,
+            _setting_texts(role.settings), role.oid,
         )  # fmt: skip
 
 
@@ -91,8 +92,8 @@ def _pg_auth_members(context: Context) -> Iterator[Row]:
 def _pg_database(context: Context) -> Iterator[Row]:
     for database in context.catalog.databases:
         yield (
-            database.oid, database.name, database.owner, 6, "c", database.is_template, database.allows_connections, database.connection_limit,
-            0, 1, 1663, "C", "C", None, None, None, acl_texts(context.catalog, database.acl),
+            database.oid, database.name, database.owner, 6, "c", database.is_template, database.allows_connections,
+            database.connection_limit, 0, 1, 1663, "C", "C", None, None, None, acl_texts(context.catalog, database.acl),
         )  # fmt: skip
 
 

@@ -24,9 +24,9 @@ POSTGRES_EPOCH_US = 946_684_800_000_000
 def _pg_settings(context: Context) -> Iterator[Row]:
     for setting in context.system.settings():
         yield (
-            setting.name, setting.setting, setting.unit, setting.category, setting.short_description, None, setting.context,
-            setting.kind, setting.source, setting.minimum, setting.maximum, setting.allowed, setting.boot_value,
-            setting.reset_value, None, None, False,
+            setting.name, setting.setting, setting.unit, setting.category, setting.short_description, None,
+            setting.context, setting.kind, setting.source, setting.minimum, setting.maximum, setting.allowed,
+            setting.boot_value, setting.reset_value, None, None, False,
         )  # fmt: skip
 
 
@@ -47,8 +47,8 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
         role = context.authority.objects.get(session.role)
         database = context.authority.objects.get(session.database)
         who = (
-            session.database, None if database is None else database.name, session.process_id, None, session.role, None if role is None else role.name,
-            session.application_name,
+            session.database, None if database is None else database.name, session.process_id, None, session.role,
+            None if role is None else role.name, session.application_name,
         )  # fmt: skip
         if not _sees(context, session):
             yield (*who, *[None] * 13, "<insufficient privilege>", None)
@@ -63,8 +63,8 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
         backend = "walsender" if session.is_sender else "client backend"
         yield (
             *who, peer_address(session.client_address), None, session.client_port, session.backend_start,
-            session.transaction_start, session.query_start, session.state_change, *wait, session.state, None, None, None,
-            session.query, backend,
+            session.transaction_start, session.query_start, session.state_change, *wait, session.state, None, None,
+            None, session.query, backend,
         )  # fmt: skip
 
 
@@ -130,8 +130,8 @@ def _pg_locks(context: Context) -> Iterator[Row]:
     for lock in context.system.locks():
         waits_since = None if lock.waits_since is None else lock.waits_since - POSTGRES_EPOCH_US
         yield (
-            lock.locktype, lock.database, lock.relation, None, None, None, lock.transactionid, lock.classid, lock.objid, lock.objsubid,
-            f"{lock.process_id}/0", lock.process_id, lock.mode, lock.granted, False, waits_since,
+            lock.locktype, lock.database, lock.relation, None, None, None, lock.transactionid, lock.classid, lock.objid,
+            lock.objsubid, f"{lock.process_id}/0", lock.process_id, lock.mode, lock.granted, False, waits_since,
         )  # fmt: skip
 
 

@@ -54,8 +54,10 @@ def _pg_stat_tables(context: Context) -> Iterator[Row]:
     for schema, table in _tables(context):
         activity = context.system.table_activity(table)
         yield (
-            table.oid, schema, table.name, 0, None, 0, 0, None, 0, activity.inserted, activity.updated, activity.deleted, 0, 0, activity.live, 0, activity.changed, 0,
-            None, None, postgres_time(activity.analyzed_at), postgres_time(activity.auto_analyzed_at), 0, 0, analyze_count(activity), activity.auto_analyze_count,
+            table.oid, schema, table.name, 0, None, 0, 0, None, 0, activity.inserted, activity.updated,
+            activity.deleted, 0, 0, activity.live, 0, activity.changed, 0, None, None,
+            postgres_time(activity.analyzed_at), postgres_time(activity.auto_analyzed_at), 0, 0,
+            analyze_count(activity), activity.auto_analyze_count,
         )  # fmt: skip
 
 
@@ -80,8 +82,8 @@ def _pg_stats(context: Context) -> Iterator[Row]:
             frequencies = [round_to_float4(each) for each in known.frequencies] or None
             correlation = None if known.correlation is None else round_to_float4(known.correlation)
             yield (
-                schema, table.name, column.name, False, nulls, length if length > 0 else known.width, distinct, common, frequencies, bounds,
-                correlation, None, None, None,
+                schema, table.name, column.name, False, nulls, length if length > 0 else known.width, distinct, common,
+                frequencies, bounds, correlation, None, None, None,
             )  # fmt: skip
 
 
@@ -130,8 +132,9 @@ def _pg_stat_database(context: Context) -> Iterator[Row]:
     for oid, name in (_SHARED, *databases):
         activity = context.system.database_activity(oid)
         yield (
-            oid, name, sessions[oid], activity.committed, activity.rolled_back, 0, 0, 0, 0, activity.inserted, activity.updated, activity.deleted, 0,
-            activity.temporary_files, activity.temporary_bytes, activity.deadlocks, None, None, 0.0, 0.0, 0.0, 0.0, 0.0, activity.sessions, 0, 0, 0, None,
+            oid, name, sessions[oid], activity.committed, activity.rolled_back, 0, 0, 0, 0, activity.inserted,
+            activity.updated, activity.deleted, 0, activity.temporary_files, activity.temporary_bytes,
+            activity.deadlocks, None, None, 0.0, 0.0, 0.0, 0.0, 0.0, activity.sessions, 0, 0, 0, None,
         )  # fmt: skip
 
 

@@ -63,22 +63,23 @@ def _user_row(catalog: Catalog, item: UserType) -> Row:
     acl = acl_texts(catalog, item.acl)
     if isinstance(item, EnumType):
         return (
-            item.oid, item.name, item.schema, item.owner, 4, True, "e", "E", False, True, ",", 0, 0, 0, array_of(item.oid),
-            _function("enum_in"), _function("enum_out"), _function("enum_recv"), _function("enum_send"), 0, 0, 0, "i", "p",
-            False, 0, -1, 0, 0, None, None, acl,
+            item.oid, item.name, item.schema, item.owner, 4, True, "e", "E", False, True, ",", 0, 0, 0,
+            array_of(item.oid), _function("enum_in"), _function("enum_out"), _function("enum_recv"),
+            _function("enum_send"), 0, 0, 0, "i", "p", False, 0, -1, 0, 0, None, None, acl,
         )  # fmt: skip
     if isinstance(item, CompositeType):
         return (
-            item.oid, item.name, item.schema, item.owner, -1, False, "c", "C", False, True, ",", item.relation, 0, 0, array_of(item.oid),
-            _function("record_in"), _function("record_out"), _function("record_recv"), _function("record_send"), 0, 0, 0, "d", "x",
-            False, 0, -1, 0, 0, None, None, acl,
+            item.oid, item.name, item.schema, item.owner, -1, False, "c", "C", False, True, ",", item.relation, 0, 0,
+            array_of(item.oid), _function("record_in"), _function("record_out"), _function("record_recv"),
+            _function("record_send"), 0, 0, 0, "d", "x", False, 0, -1, 0, 0, None, None, acl,
         )  # fmt: skip
     if isinstance(item, UserRange | UserMultirange):
         kind, name = ("r", "range") if isinstance(item, UserRange) else ("m", "multirange")
         return (
-            item.oid, item.name, item.schema, item.owner, -1, False, kind, "R", False, True, ",", 0, 0, 0, array_of(item.oid),
-            _function(f"{name}_in"), _function(f"{name}_out"), _function(f"{name}_recv"), _function(f"{name}_send"), 0, 0,
-            _function(f"{name}_typanalyze"), "d", "x", False, 0, -1, 0, 0, None, None, acl,
+            item.oid, item.name, item.schema, item.owner, -1, False, kind, "R", False, True, ",", 0, 0, 0,
+            array_of(item.oid), _function(f"{name}_in"), _function(f"{name}_out"), _function(f"{name}_recv"),
+            _function(f"{name}_send"), 0, 0, _function(f"{name}_typanalyze"), "d", "x", False, 0, -1, 0, 0, None, None,
+            acl,
         )  # fmt: skip
     if isinstance(item, ExtensionType):
         like = _builtin_types()[LIKE_BUILT_IN[form_of(item.oid)]]
@@ -100,9 +101,10 @@ def _user_row(catalog: Catalog, item: UserType) -> Row:
     else:
         source = _user_row(catalog, base) if base.oid == item.type else _array_row(base, item.type, base.oid, "i")
     return (
-        item.oid, item.name, item.schema, item.owner, *source[4:6], "d", source[7], False, True, source[10], 0, 0, 0, array_of(item.oid),
-        _function("domain_in"), source[_OUTPUT], _function("domain_recv"), source[_SEND], 0, 0, 0, *source[_ALIGNMENT:24],
-        item.not_null, item.type, item.typmod, 0, item.collation, item.default, item.default, acl,
+        item.oid, item.name, item.schema, item.owner, *source[4:6], "d", source[7], False, True, source[10], 0, 0, 0,
+        array_of(item.oid), _function("domain_in"), source[_OUTPUT], _function("domain_recv"), source[_SEND], 0, 0, 0,
+        *source[_ALIGNMENT:24], item.not_null, item.type, item.typmod, 0, item.collation, item.default, item.default,
+        acl,
     )  # fmt: skip
 
 

@@ -123,8 +123,9 @@ class Selects(Generator):
                 (
                     "row_number()", "rank()", "dense_rank()", "percent_rank()", "cume_dist()", "ntile(3)",
                     f"lag({argument})", f"lead({argument}, 2)", f"first_value({argument})", f"last_value({argument})",
-                    f"nth_value({argument}, 2)", f"count({argument})", f"min({argument})", f"sum({self.value('int', scope, 0)})",
-                    f"count(*) filter (where {self.condition(scope, 0)})", f"array_agg({argument})",
+                    f"nth_value({argument}, 2)", f"count({argument})", f"min({argument})",
+                    f"sum({self.value('int', scope, 0)})", f"count(*) filter (where {self.condition(scope, 0)})",
+                    f"array_agg({argument})",
                 )
             )  # fmt: skip
             calls.append(f"{call} over ({self._window(scope, keys)})")

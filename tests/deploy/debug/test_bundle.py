@@ -163,9 +163,11 @@ def test_process_without_a_stack_dump_handler_is_left_running() -> None:
 
 LINES = """\
 2026-12-20 14:03:00,123 INFO deploy.node.server: the journal begins at position 7 now
-2026-12-20 14:03:00,123 ERROR deploy.node.server: the node stops: 'mellon'; "it's mellon", behind key 6d656c6c6f6e6d656c6c6f6e6d656c6c6f6e
+2026-12-20 14:03:00,123 ERROR deploy.node.server: the node stops: 'mellon'; \
+"it's mellon", behind key 6d656c6c6f6e6d656c6c6f6e6d656c6c6f6e
 deploy.node.server: [Errno 13] Permission denied: '/var/lib/boreal/view'
-frontend.session.protocol.statement_timer: process 7, role app, database "t": duration: 8.1 ms  statement: SELECT 'mellon'
+frontend.session.protocol.statement_timer: process 7, role app, database "t": duration: 8.1 ms  statement: SELECT \
+'mellon'
 boreal.audit: refused: role app, reason permission denied for table t, statement SELECT 'mellon'
 Traceback (most recent call last):
   File "/opt/boreal/a.py", line 1, in a
@@ -180,12 +182,15 @@ mellon
 
 Fatal Python error: Segmentation fault
 terminate called after throwing 'mellon'
-{"time":"t","level":"info","logger":"a","message":"b  statement: mellon","statement":"mellon","exception":"KeyError: mellon"}"""
+{"time":"t","level":"info","logger":"a","message":"b  statement: mellon","statement":"mellon","exception":"KeyError: \
+mellon"}"""
 KEPT = """\
 2026-12-20 14:03:00,123 INFO deploy.node.server: the journal begins at position 7 now
-2026-12-20 14:03:00,123 ERROR deploy.node.server: the node stops: (8 characters); (13 characters), behind key (36 characters)
+2026-12-20 14:03:00,123 ERROR deploy.node.server: the node stops: (8 characters); \
+(13 characters), behind key (36 characters)
 deploy.node.server: [Errno 13] Permission denied: '/var/lib/boreal/view'
-frontend.session.protocol.statement_timer: process 7, role app, database "t": duration: 8.1 ms  statement: (15 characters)
+frontend.session.protocol.statement_timer: process 7, role app, database "t": duration: 8.1 ms  statement: (15 \
+characters)
 boreal.audit: refused: role app, reason permission denied for table t, statement (15 characters)
 Traceback (most recent call last):
   File "/opt/boreal/a.py", line 1, in a
@@ -208,10 +213,13 @@ def test_log_redaction() -> None:
 
 
 JOURNAL = """\
-{"MESSAGE":"Starting boreal.service - Boreal SQL database node...","SYSLOG_IDENTIFIER":"systemd","PRIORITY":"6","__REALTIME_TIMESTAMP":"1797787064000000"}
-{"MESSAGE":"boreal.audit: refused: role app, statement SELECT 'mellon'","SYSLOG_IDENTIFIER":"boreal","PRIORITY":"4","__REALTIME_TIMESTAMP":"1797787065000000"}
+{"MESSAGE":"Starting boreal.service - Boreal SQL database \
+node...","SYSLOG_IDENTIFIER":"systemd","PRIORITY":"6","__REALTIME_TIMESTAMP":"1797787064000000"}
+{"MESSAGE":"boreal.audit: refused: role app, statement SELECT \
+'mellon'","SYSLOG_IDENTIFIER":"boreal","PRIORITY":"4","__REALTIME_TIMESTAMP":"1797787065000000"}
 {"MESSAGE":[109,101,108,108,111,110,255],"SYSLOG_IDENTIFIER":"boreal","PRIORITY":"6","__REALTIME_TIMESTAMP":"1797787066000000","_PID":"7"}
-{"MESSAGE":"boreal.service: Main process exited, code=killed, status=9/KILL","SYSLOG_IDENTIFIER":"systemd","PRIORITY":"5","__REALTIME_TIMESTAMP":"1797787067000000"}
+{"MESSAGE":"boreal.service: Main process exited, code=killed, \
+status=9/KILL","SYSLOG_IDENTIFIER":"systemd","PRIORITY":"5","__REALTIME_TIMESTAMP":"1797787067000000"}
 """
 """Log entries in the format of `journalctl --output json`."""
 

@@ -33,7 +33,8 @@ create table partly (id int primary key, secret text);
 create table secured (id int primary key);
 alter table secured enable row level security;
 create schema hidden; create table hidden.t (id int);
-create role reader login password 'right'; create role owner login password 'right'; create role no_login password 'right';
+create role reader login password 'right'; create role owner login password 'right'; \
+create role no_login password 'right';
 create role expired login password 'right' valid until '2001-01-01';
 grant select on open, secured, hidden.t to reader; grant select (id) on partly to reader;
 """

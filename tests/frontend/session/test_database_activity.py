@@ -20,7 +20,8 @@ Connection = psycopg.Connection[tuple[object, ...]]
 COLUMNS = "xact_commit, xact_rollback, tup_inserted, tup_updated, tup_deleted, deadlocks, conflicts, sessions"
 COUNTED = f"SELECT {COLUMNS} FROM pg_stat_database WHERE datname = 'postgres'"
 CONNECTED = "SELECT count(*) FROM pg_stat_activity WHERE datname = 'postgres' AND backend_type = 'client backend'"
-BY_FUNCTIONS = """SELECT pg_stat_get_db_xact_commit(oid) - xact_commit, pg_stat_get_db_xact_rollback(oid) - xact_rollback,
+BY_FUNCTIONS = """SELECT pg_stat_get_db_xact_commit(oid) - xact_commit, \
+pg_stat_get_db_xact_rollback(oid) - xact_rollback,
     pg_stat_get_db_tuples_inserted(oid) - tup_inserted, pg_stat_get_db_tuples_updated(oid) - tup_updated,
     pg_stat_get_db_tuples_deleted(oid) - tup_deleted, pg_stat_get_db_sessions(oid) - sessions
     FROM pg_database d JOIN pg_stat_database s ON d.oid = s.datid WHERE s.datname = 'postgres'"""

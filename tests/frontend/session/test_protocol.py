@@ -236,7 +236,10 @@ SIMPLE: dict[str, list[str]] = {
     "failed_savepoint": ["begin", "select 1/0", "savepoint a", "rollback to a", "release a", "rollback"],
     "warnings": ["begin", "begin", "start transaction", "commit", "commit", "rollback", "end", "abort"],
     "warnings_suppressed": ["set client_min_messages = error", "commit", "set client_min_messages = warning", "commit"],
-    "set_local_outside": ["set local application_name = 'x'", "show application_name", "set local application_name = 'x'; show application_name"],
+    "set_local_outside": [
+        "set local application_name = 'x'", "show application_name",
+        "set local application_name = 'x'; show application_name",
+    ],
     "set_transaction_outside": ["set transaction isolation level serializable", "show transaction_isolation"],
     "set_constraints_outside": ["set constraints all deferred"],
     "savepoint_outside": ["savepoint a", "release a", "rollback to a", "rollback to savepoint a"],
@@ -314,9 +317,14 @@ SIMPLE: dict[str, list[str]] = {
         "rollback and chain",
         "commit and no chain",
     ],
-    "chain_of_failed": ["begin isolation level repeatable read", "select 1/0", "commit and chain", "show transaction_isolation", "rollback"],
+    "chain_of_failed": [
+        "begin isolation level repeatable read", "select 1/0", "commit and chain", "show transaction_isolation",
+        "rollback",
+    ],
     "chain_failed_rollback": ["begin", "select 1/0", "rollback and chain", "select 1", "commit"],
-    "chain_several": ["begin; insert into e values (1); commit and chain; insert into e values (2)", "rollback", "select * from e"],
+    "chain_several": [
+        "begin; insert into e values (1); commit and chain; insert into e values (2)", "rollback", "select * from e",
+    ],
     "chain_implicit": ["select 1; commit and chain", "select 1; rollback and chain"],
     "modes": [
         "begin isolation level repeatable read, read only, deferrable",
@@ -462,7 +470,10 @@ SIMPLE: dict[str, list[str]] = {
         "commit",
         "show application_name",
     ],
-    "settings_implicit": ["set application_name = 'a'; select 1/0", "show application_name", "set application_name = 'b'; select 1", "show application_name"],
+    "settings_implicit": [
+        "set application_name = 'a'; select 1/0", "show application_name", "set application_name = 'b'; select 1",
+        "show application_name",
+    ],
     "settings_set_then_local_rollback_to": [
         "begin",
         "set local application_name = 'x'",
@@ -474,7 +485,10 @@ SIMPLE: dict[str, list[str]] = {
         "show application_name",
     ],
     "settings_same_value": ["set application_name = 'test'", "set application_name to default", "set timezone = 'UTC'"],
-    "settings_failed_block": ["begin", "set application_name = 'x'", "select 1/0", "set application_name = 'y'", "rollback", "show application_name"],
+    "settings_failed_block": [
+        "begin", "set application_name = 'x'", "select 1/0", "set application_name = 'y'", "rollback",
+        "show application_name",
+    ],
     "set_config": [
         "select set_config('application_name', 'x', false)",
         "select set_config('application_name', 'y', true), current_setting('application_name')",
@@ -564,7 +578,10 @@ SIMPLE: dict[str, list[str]] = {
         "set datestyle = default", "show datestyle",
         "set datestyle = 'iso, sql'",
     ],  # fmt: skip
-    "show_special": ["show time zone", "show transaction isolation level", "show session authorization", "show DateStyle", "show DATESTYLE", "show \"DateStyle\""],
+    "show_special": [
+        "show time zone", "show transaction isolation level", "show session authorization", "show DateStyle",
+        "show DATESTYLE", "show \"DateStyle\"",
+    ],
     "search_path": [
         "show search_path",
         "set search_path = a, \"B c\", public", "show search_path",
@@ -611,7 +628,9 @@ SIMPLE: dict[str, list[str]] = {
         "execute p(1)",
         "prepare  ab   as   select   b +  1 from t",
     ],
-    "prepare_in_failed_and_rolled_back": ["begin", "prepare p as select 1", "select 1/0", "rollback", "execute p", "deallocate p"],
+    "prepare_in_failed_and_rolled_back": [
+        "begin", "prepare p as select 1", "select 1/0", "rollback", "execute p", "deallocate p",
+    ],
     "execute_needs_replan": [
         "prepare p as select * from t where a = 1",
         "execute p",
@@ -636,19 +655,20 @@ SIMPLE: dict[str, list[str]] = {
     "cursor_scroll": [
         "begin",
         "declare c scroll cursor for select a from t order by a",
-        "fetch last c", "fetch prior c", "fetch backward 2 c", "fetch first c", "fetch absolute 3 c", "fetch relative -1 c",
-        "fetch relative 0 c", "fetch absolute -1 c", "fetch absolute 0 c", "fetch relative 2 c", "fetch absolute 9 c",
-        "fetch backward all c", "fetch forward all c", "fetch backward 0 c", "fetch 0 c", "fetch -2 c", "fetch backward -1 c",
-        "fetch forward -1 c", "fetch absolute -9 c", "fetch next c", "fetch relative 100 c", "fetch prior c", "fetch relative -100 c",
-        "fetch 3 c", "fetch backward all c", "fetch backward c", "fetch forward c",
+        "fetch last c", "fetch prior c", "fetch backward 2 c", "fetch first c", "fetch absolute 3 c",
+        "fetch relative -1 c", "fetch relative 0 c", "fetch absolute -1 c", "fetch absolute 0 c", "fetch relative 2 c",
+        "fetch absolute 9 c", "fetch backward all c", "fetch forward all c", "fetch backward 0 c", "fetch 0 c",
+        "fetch -2 c", "fetch backward -1 c", "fetch forward -1 c", "fetch absolute -9 c", "fetch next c",
+        "fetch relative 100 c", "fetch prior c", "fetch relative -100 c", "fetch 3 c", "fetch backward all c",
+        "fetch backward c", "fetch forward c",
         "commit",
     ],  # fmt: skip
     "cursor_move": [
         "begin",
         "declare c scroll cursor for select a from t order by a",
-        "move c", "fetch c", "move 2 c", "fetch c", "fetch c", "move backward all c", "fetch c", "move absolute 3 c", "fetch c",
-        "move last c", "move prior c", "fetch c", "move absolute 99 c", "move absolute 0 c", "move 0 c", "move first c", "move 0 c",
-        "move relative 0 c", "move relative 2 c", "move all c", "move -3 c", "fetch 0 c",
+        "move c", "fetch c", "move 2 c", "fetch c", "fetch c", "move backward all c", "fetch c", "move absolute 3 c",
+        "fetch c", "move last c", "move prior c", "fetch c", "move absolute 99 c", "move absolute 0 c", "move 0 c",
+        "move first c", "move 0 c", "move relative 0 c", "move relative 2 c", "move all c", "move -3 c", "fetch 0 c",
         "commit",
     ],  # fmt: skip
     "cursor_no_scroll": [
@@ -656,12 +676,14 @@ SIMPLE: dict[str, list[str]] = {
         "declare c no scroll cursor for select a from t order by a",
         "fetch 2 c", "fetch 0 c", "rollback",
         "begin", "declare c no scroll cursor for select a from t order by a", "fetch 2 c", "fetch prior c", "rollback",
-        "begin", "declare c no scroll cursor for select a from t order by a", "fetch first c", "fetch first c", "rollback",
-        "begin", "declare c no scroll cursor for select a from t order by a", "fetch absolute 2 c", "fetch absolute 4 c", "fetch absolute 1 c", "rollback",
-        "begin", "declare c no scroll cursor for select a from t order by a", "fetch relative 2 c", "fetch relative 1 c", "fetch relative 0 c", "rollback",
-        "begin", "declare c no scroll cursor for select a from t order by a", "fetch last c", "rollback",
-        "begin", "declare c no scroll cursor for select a from t order by a", "fetch backward all c", "rollback",
-        "begin", "declare c no scroll cursor for select a from t order by a", "fetch backward -2 c", "move 2 c", "move backward 1 c", "rollback",
+        "begin", "declare c no scroll cursor for select a from t order by a", "fetch first c", "fetch first c",
+        "rollback", "begin", "declare c no scroll cursor for select a from t order by a", "fetch absolute 2 c",
+        "fetch absolute 4 c", "fetch absolute 1 c", "rollback", "begin",
+        "declare c no scroll cursor for select a from t order by a", "fetch relative 2 c", "fetch relative 1 c",
+        "fetch relative 0 c", "rollback", "begin", "declare c no scroll cursor for select a from t order by a",
+        "fetch last c", "rollback", "begin", "declare c no scroll cursor for select a from t order by a",
+        "fetch backward all c", "rollback", "begin", "declare c no scroll cursor for select a from t order by a",
+        "fetch backward -2 c", "move 2 c", "move backward 1 c", "rollback",
     ],  # fmt: skip
     "cursor_hold": [
         "declare c cursor with hold for select a from t order by a",
@@ -688,15 +710,18 @@ SIMPLE: dict[str, list[str]] = {
         "fetch d",
     ],
     "cursor_outside": ["declare c cursor for select 1", "select 1; declare c cursor for select 2; fetch c", "fetch c"],
-    "cursor_without_hold_in_implicit": ["declare c cursor for select a from t order by a; fetch 2 c; fetch 2 c; close c"],
+    "cursor_without_hold_in_implicit": [
+        "declare c cursor for select a from t order by a; fetch 2 c; fetch 2 c; close c"
+    ],
     "cursor_errors": [
         "begin", "declare c cursor for select nothing", "rollback",
         "begin", "declare c cursor for select 1", "declare c cursor for select 2", "rollback",
         "begin", "close nothing", "rollback",
         "begin", "move nothing", "rollback",
-        "begin", "declare c cursor for select 1/a from (values (0), (1)) v(a)", "savepoint s", "fetch c", "rollback to s", "fetch c", "rollback",
-        "begin", "declare c insensitive cursor for select 1", "declare d asensitive cursor for select 2", "fetch c", "fetch d", "commit",
-        "begin", "declare c binary cursor for select 1, 'x'::text", "fetch c", "commit",
+        "begin", "declare c cursor for select 1/a from (values (0), (1)) v(a)", "savepoint s", "fetch c",
+        "rollback to s", "fetch c", "rollback", "begin", "declare c insensitive cursor for select 1",
+        "declare d asensitive cursor for select 2", "fetch c", "fetch d", "commit", "begin",
+        "declare c binary cursor for select 1, 'x'::text", "fetch c", "commit",
     ],  # fmt: skip
     "cursor_survives_savepoint": [
         "begin",
@@ -727,7 +752,10 @@ SIMPLE: dict[str, list[str]] = {
         "commit",
     ],
     "cursor_update": ["begin", "declare c cursor for select a from t order by a for update", "fetch c", "commit"],
-    "cursor_empty": ["begin", "declare c scroll cursor for select a from e", "fetch c", "fetch prior c", "fetch last c", "fetch first c", "move all c", "fetch absolute 1 c", "fetch absolute -1 c", "commit"],
+    "cursor_empty": [
+        "begin", "declare c scroll cursor for select a from e", "fetch c", "fetch prior c", "fetch last c",
+        "fetch first c", "move all c", "fetch absolute 1 c", "fetch absolute -1 c", "commit",
+    ],
     "discard": [
         "prepare p as select 1",
         "set application_name = 'x'",
@@ -749,34 +777,51 @@ SIMPLE: dict[str, list[str]] = {
     "tags": [
         "create table n (a int)", "insert into n values (1), (2)", "insert into n select 3", "update n set a = a + 1",
         "delete from n where a > 3", "truncate n", "select 1 where false", "values (1), (2)", "create index i on n (a)",
-        "alter table n add column b int", "create view v as select 1 as x", "drop view v", "create sequence s", "select nextval('s')",
-        "alter sequence s restart", "drop sequence s", "comment on table n is 'x'", "create table m as select 1 as x",
-        "drop table n, m", "set work_mem = '64MB'", "reset work_mem", "show server_version", "analyze t", "vacuum t",
-        "create schema zz", "drop schema zz", "unlisten *", "checkpoint", "lock table t in access share mode", "drop table if exists nothing",
-        "create table if not exists t (a int)", "create role rr", "drop role rr", "table e", "with x as (select 1) select * from x",
-        "with x as (insert into e values (1) returning a) select * from x", "with x as (select 1) insert into e select 2", "grant select on t to public",
+        "alter table n add column b int", "create view v as select 1 as x", "drop view v", "create sequence s",
+        "select nextval('s')", "alter sequence s restart", "drop sequence s", "comment on table n is 'x'",
+        "create table m as select 1 as x", "drop table n, m", "set work_mem = '64MB'", "reset work_mem",
+        "show server_version", "analyze t", "vacuum t", "create schema zz", "drop schema zz", "unlisten *",
+        "checkpoint", "lock table t in access share mode", "drop table if exists nothing",
+        "create table if not exists t (a int)", "create role rr", "drop role rr", "table e",
+        "with x as (select 1) select * from x", "with x as (insert into e values (1) returning a) select * from x",
+        "with x as (select 1) insert into e select 2", "grant select on t to public",
     ],  # fmt: skip
-    "only_outside_blocks": ["begin; vacuum", "rollback", "select 1; vacuum", "begin; analyze t; commit", "select 1; analyze t"],
-    "copy_out": ["copy t to stdout", "copy (select a from t where a < 3 order by a) to stdout csv header", "copy e to stdout", "copy nothing to stdout", "copy t (nothing) to stdout"],
-    "copy_out_several": ["copy t (a) to stdout; select 1; copy (select 2) to stdout", "begin; copy e to stdout; commit"],
+    "only_outside_blocks": [
+        "begin; vacuum", "rollback", "select 1; vacuum", "begin; analyze t; commit", "select 1; analyze t",
+    ],
+    "copy_out": [
+        "copy t to stdout", "copy (select a from t where a < 3 order by a) to stdout csv header", "copy e to stdout",
+        "copy nothing to stdout", "copy t (nothing) to stdout",
+    ],
+    "copy_out_several": [
+        "copy t (a) to stdout; select 1; copy (select 2) to stdout", "begin; copy e to stdout; commit",
+    ],
     "copy_options": [
-        "copy t to stdout (format nothing)", "copy t to stdout (nothing true)", "copy t to stdout (format csv, format csv)",
-        "copy t to stdout (delimiter 'ab')", "copy t to stdout (format binary, delimiter ',')", "copy t to stdout (quote '\"')",
-        "copy t to stdout (format csv, force_quote (nothing))", "copy t to stdout (format csv, force_quote (b), header on)",
-        "copy t to stdout with csv header delimiter ';' null 'N' force quote *", "copy t to stdout (freeze)", "copy t to stdout (header maybe)",
-        "copy t to stdout (null E'a\\nb')", "copy t to stdout (format csv, escape 'xx')",
+        "copy t to stdout (format nothing)", "copy t to stdout (nothing true)",
+        "copy t to stdout (format csv, format csv)", "copy t to stdout (delimiter 'ab')",
+        "copy t to stdout (format binary, delimiter ',')", "copy t to stdout (quote '\"')",
+        "copy t to stdout (format csv, force_quote (nothing))",
+        "copy t to stdout (format csv, force_quote (b), header on)",
+        "copy t to stdout with csv header delimiter ';' null 'N' force quote *", "copy t to stdout (freeze)",
+        "copy t to stdout (header maybe)", "copy t to stdout (null E'a\\nb')",
+        "copy t to stdout (format csv, escape 'xx')",
     ],  # fmt: skip
     "errors_with_fields": [
         "insert into t values (1, 'x')", "insert into t (a) values (9)", "insert into t values (9, null)",
         "insert into t values ('x', 'y')", "insert into t values (1)", "insert into t values (1, 'x', 12345678.9)",
-        "select * from nothing", "select nothing from t", "select t.nothing from t", "select a from t group by b", "select nothing(1)",
-        "select 1 + 'x'", "select 'a' || 1 + 2", "select '{' ::json", "select 'x'::int", "select * from t where a = 'x'",
-        "select", "select from t where a = 1", "select 1 1", "select (", "insert into t", "update t set nothing = 1", "delete from nothing",
-        "create table t (a int)", "drop table nothing", "select $1", "select 1/0", "select 2147483648::int", "select cast(300 as smallint) * 300::smallint",
+        "select * from nothing", "select nothing from t", "select t.nothing from t", "select a from t group by b",
+        "select nothing(1)", "select 1 + 'x'", "select 'a' || 1 + 2", "select '{' ::json", "select 'x'::int",
+        "select * from t where a = 'x'", "select", "select from t where a = 1", "select 1 1", "select (",
+        "insert into t", "update t set nothing = 1", "delete from nothing", "create table t (a int)",
+        "drop table nothing", "select $1", "select 1/0", "select 2147483648::int",
+        "select cast(300 as smallint) * 300::smallint",
     ],  # fmt: skip
     "isolation_bad": ["begin isolation level nothing", "set transaction isolation level", "begin read nothing"],
     "lock": ["lock table t", "begin; lock table nothing", "rollback"],
-    "alter_own_table_in_block": ["begin", "insert into e values (1)", "alter table e add column z int default 3", "select * from e", "insert into e values (2, 'b', 4)", "commit", "select * from e order by a"],
+    "alter_own_table_in_block": [
+        "begin", "insert into e values (1)", "alter table e add column z int default 3", "select * from e",
+        "insert into e values (2, 'b', 4)", "commit", "select * from e order by a",
+    ],
 }  # fmt: skip
 
 
@@ -820,7 +865,10 @@ EXTENDED: dict[str, list[bytes]] = {
         b"".join(parse(sql) + describe("S") + bind() + describe() for sql in texts) + SYNC
         for texts in (
             ["insert into e values (1)", "update e set b = 'x' returning a, b", "delete from e", "select", ""],
-            ["show work_mem", "show all", "begin", "set work_mem = '64MB'", "create table x (a int)", "values (1, 'x')"],
+            [
+                "show work_mem", "show all", "begin", "set work_mem = '64MB'", "create table x (a int)",
+                "values (1, 'x')",
+            ],
             ["explain select 1", "copy t to stdout", "table t", "vacuum", "lock table t"],
         )
     ],
@@ -828,10 +876,11 @@ EXTENDED: dict[str, list[bytes]] = {
         parse(sql) + describe("S") + SYNC
         for sql in (
             "select $1", "select $1::int + $2", "select a from t where b like $1", "select a from t limit $1 offset $2",
-            "insert into t values ($1, $2, $3)", "update t set b = $2 where a = $1", "select a from t where a = any($1)",
-            "select a from t where a in ($1, $2)", "select coalesce($1, a) from t", "select $1 || 'x'", "select $1 is null",
-            "select case when $1 then $2 else 'x' end", "select $2::text", "select $1::text, $1", "select length($1)", "select $1 = $2",
-            "select now() - $1", "select array[$1, 2]", "insert into e select $1, $2", "select $3, $1", "delete from t where c > $1",
+            "insert into t values ($1, $2, $3)", "update t set b = $2 where a = $1",
+            "select a from t where a = any($1)", "select a from t where a in ($1, $2)", "select coalesce($1, a) from t",
+            "select $1 || 'x'", "select $1 is null", "select case when $1 then $2 else 'x' end", "select $2::text",
+            "select $1::text, $1", "select length($1)", "select $1 = $2", "select now() - $1", "select array[$1, 2]",
+            "insert into e select $1, $2", "select $3, $1", "delete from t where c > $1",
             "select ($1, $2) = (1, 'x'::text)", "select * from (values ($1, $2)) v(x, y)", "select jsonb '{}' -> $1",
             "select a from t where a between $1 and $2", "select $1 + 1, $1", "select date_trunc($1, now())",
         )
@@ -863,8 +912,12 @@ EXTENDED: dict[str, list[bytes]] = {
     ],
     "no_unnamed_statement": [bind() + SYNC, describe("S") + SYNC, describe() + SYNC, execute() + SYNC],
     "unnamed_statement_lost_by_simple_query": [parse("select 1"), SYNC, query("select 2"), bind() + SYNC],
-    "unnamed_statement_lost_by_failed_parse": [parse("select 1"), SYNC, parse("selec"), SYNC, bind() + execute() + SYNC],
-    "unnamed_portal_lost_by_simple_query": [BEGIN, parse("select 1"), bind(), SYNC, query("select 2"), execute() + SYNC, ROLLBACK],
+    "unnamed_statement_lost_by_failed_parse": [
+        parse("select 1"), SYNC, parse("selec"), SYNC, bind() + execute() + SYNC,
+    ],
+    "unnamed_portal_lost_by_simple_query": [
+        BEGIN, parse("select 1"), bind(), SYNC, query("select 2"), execute() + SYNC, ROLLBACK,
+    ],
     "named_statement_survives": [
         parse("select a from t where a = $1", "s") + SYNC,
         BEGIN,
@@ -934,7 +987,9 @@ EXTENDED: dict[str, list[bytes]] = {
         parse(SELECT_T) + bind() + execute() + execute() + execute(1) + SYNC,
     ],
     "suspended_returning": [
-        parse("insert into e select g, 'x' from generate_series(1, 3) g returning a") + bind() + execute(1) + execute(1) + execute(1) + execute(1) + SYNC,
+        parse(
+            "insert into e select g, 'x' from generate_series(1, 3) g returning a"
+        ) + bind() + execute(1) + execute(1) + execute(1) + execute(1) + SYNC,
         ALL_E,
         parse("update e set b = 'y' returning a") + bind() + execute(2) + SYNC,
         ALL_E,
@@ -992,19 +1047,27 @@ EXTENDED: dict[str, list[bytes]] = {
         ROLLBACK,
     ],
     "pipeline_one_segment": [
-        run("insert into e values (1, 'x')") + run("insert into e values (2, 'y')") + run("select a from e order by a") + SYNC,
+        run(
+            "insert into e values (1, 'x')"
+        ) + run("insert into e values (2, 'y')") + run("select a from e order by a") + SYNC,
         ALL_E,
-        run("insert into e values (3, 'x')") + run("insert into e values (3, 'y')") + run("select a from e order by a") + SYNC,
+        run(
+            "insert into e values (3, 'x')"
+        ) + run("insert into e values (3, 'y')") + run("select a from e order by a") + SYNC,
         ALL_E,
     ],
     "pipeline_several_segments": [
-        run("insert into e values (1)") + SYNC + run("insert into e values (1)") + SYNC + run("insert into e values (2)") + SYNC,
+        run(
+            "insert into e values (1)"
+        ) + SYNC + run("insert into e values (1)") + SYNC + run("insert into e values (2)") + SYNC,
         ALL_E,
     ],
     "pipeline_begin_in_segment": [
         run("begin") + run("insert into e values (1)") + SYNC,
         run("commit") + SYNC,
-        run("begin") + run("insert into e values (2)") + run("commit") + run("insert into e values (3)") + run("select 1/0") + SYNC,
+        run("begin") + run(
+            "insert into e values (2)"
+        ) + run("commit") + run("insert into e values (3)") + run("select 1/0") + SYNC,
         ALL_E,
     ],
     "pipeline_insert_then_begin": [
@@ -1042,10 +1105,15 @@ EXTENDED: dict[str, list[bytes]] = {
         parse("commit") + bind() + execute() + SYNC,
     ],
     "failed_commit": [run("begin") + run("select 1/0") + SYNC, run("commit") + SYNC],
-    "transaction_warnings": [run("begin") + run("begin") + run("commit") + run("commit") + SYNC, run("rollback") + SYNC, run("set local work_mem = '64MB'") + SYNC],
+    "transaction_warnings": [
+        run("begin") + run("begin") + run("commit") + run("commit") + SYNC, run("rollback") + SYNC,
+        run("set local work_mem = '64MB'") + SYNC,
+    ],
     "savepoints_in_segment": [
         run("savepoint a") + SYNC,
-        run("begin") + run("savepoint a") + run("insert into e values (1)") + run("rollback to a") + run("insert into e values (2)") + run("release a") + run("commit") + SYNC,
+        run("begin") + run("savepoint a") + run(
+            "insert into e values (1)"
+        ) + run("rollback to a") + run("insert into e values (2)") + run("release a") + run("commit") + SYNC,
         ALL_E,
     ],
     "settings": [
@@ -1088,14 +1156,18 @@ EXTENDED: dict[str, list[bytes]] = {
     ],
     "declare_with_parameters": [
         BEGIN,
-        parse("declare c cursor for select a from t where a > $1 order by a", types=[23]) + describe("S") + bind("3") + execute() + SYNC,
+        parse(
+            "declare c cursor for select a from t where a > $1 order by a", types=[23],
+        ) + describe("S") + bind("3") + execute() + SYNC,
         query("fetch all c"),
         ROLLBACK,
         parse("declare c cursor for select 1") + bind() + execute() + SYNC,
         run("declare c cursor with hold for select 1") + run("fetch c") + SYNC,
         query("fetch c"),
     ],
-    "cursor_in_segment": [run("declare c cursor for select a from t order by a") + run("fetch 2 c") + SYNC, run("fetch c") + SYNC],
+    "cursor_in_segment": [
+        run("declare c cursor for select a from t order by a") + run("fetch 2 c") + SYNC, run("fetch c") + SYNC,
+    ],
     "stale_plans": [
         parse("select * from t where a = 1", "s") + bind(name="s") + execute() + SYNC,
         query("alter table t add column d int default 4"),
@@ -1138,18 +1210,28 @@ EXTENDED: dict[str, list[bytes]] = {
         ROLLBACK,
     ],
     "copy_in": [query("copy e from stdin"), copy_data("1\tone\n2\ttwo\n"), COPY_DONE, ALL_E],
-    "copy_in_pieces": [query("copy e from stdin"), copy_data("1\to"), copy_data("ne\n2"), copy_data("\ttwo"), COPY_DONE, ALL_E],
+    "copy_in_pieces": [
+        query("copy e from stdin"), copy_data("1\to"), copy_data("ne\n2"), copy_data("\ttwo"), COPY_DONE, ALL_E,
+    ],
     "copy_in_end_marker": [query("copy e from stdin"), copy_data("1\tone\n\\.\n"), COPY_DONE, ALL_E],
-    "copy_in_empty": [query("copy e from stdin"), COPY_DONE, query("copy e from stdin"), copy_data(""), COPY_DONE, ALL_E],
+    "copy_in_empty": [
+        query("copy e from stdin"), COPY_DONE, query("copy e from stdin"), copy_data(""), COPY_DONE, ALL_E,
+    ],
     "copy_in_fail": [query("copy e from stdin"), copy_data("1\tone\n"), copy_fail("no more"), ALL_E],
-    "copy_in_fail_in_block": [BEGIN, query("copy e from stdin"), copy_data("1\tone\n"), copy_fail("no more"), ALL_E, COMMIT, ALL_E],
+    "copy_in_fail_in_block": [
+        BEGIN, query("copy e from stdin"), copy_data("1\tone\n"), copy_fail("no more"), ALL_E, COMMIT, ALL_E,
+    ],
     "copy_in_bad_data": [query("copy e from stdin"), copy_data("x\tone\n"), COPY_DONE, ALL_E],
     "copy_in_bad_rows": [
         part
-        for data in ("1\n", "1\ta\tb\n", "1\tx\n1\ty\n", "\\N\tx\n", "1\tx\n2", "99999999999\tx\n", "1\t\\xff\n", '1\t"\n')
+        for data in (
+            "1\n", "1\ta\tb\n", "1\tx\n1\ty\n", "\\N\tx\n", "1\tx\n2", "99999999999\tx\n", "1\t\\xff\n", '1\t"\n',
+        )
         for part in (query("copy e from stdin"), copy_data(data), COPY_DONE, ALL_E, query("delete from e"))
     ],
-    "copy_in_bad_data_then_more": [query("copy e from stdin"), copy_data("x\tone\n" * 20000), copy_data("1\tz\n"), COPY_DONE, ALL_E],
+    "copy_in_bad_data_then_more": [
+        query("copy e from stdin"), copy_data("x\tone\n" * 20000), copy_data("1\tz\n"), COPY_DONE, ALL_E,
+    ],
     "copy_in_several_statements": [
         query("insert into e values (1); copy e from stdin; select 7; copy e from stdin; select * from e order by a"),
         copy_data("2\ttwo\n"),
@@ -1165,7 +1247,9 @@ EXTENDED: dict[str, list[bytes]] = {
         ALL_E,
     ],
     "copy_in_extended": [
-        parse("copy e from stdin") + describe("S") + bind() + describe() + execute() + copy_data("1\tone\n") + COPY_DONE + SYNC,
+        parse(
+            "copy e from stdin"
+        ) + describe("S") + bind() + describe() + execute() + copy_data("1\tone\n") + COPY_DONE + SYNC,
         ALL_E,
     ],
     "copy_in_extended_error": [
@@ -1178,7 +1262,9 @@ EXTENDED: dict[str, list[bytes]] = {
         ALL_E,
     ],
     "copy_in_extended_followed": [
-        parse("copy e from stdin") + bind() + execute() + copy_data("1\tone\n") + COPY_DONE + run("select a from e") + SYNC,
+        parse(
+            "copy e from stdin"
+        ) + bind() + execute() + copy_data("1\tone\n") + COPY_DONE + run("select a from e") + SYNC,
         ALL_E,
     ],
     "copy_in_extended_sync_and_flush_ignored": [
@@ -1211,10 +1297,17 @@ EXTENDED: dict[str, list[bytes]] = {
     ],
     "copy_in_block": [BEGIN, query("copy e from stdin"), copy_data("1\tone\n"), COPY_DONE, ALL_E, ROLLBACK, ALL_E],
     "copy_in_failed_block": [BEGIN, query("select 1/0"), query("copy e from stdin"), ROLLBACK],
-    "copy_out_extended": [parse("copy t (a) to stdout") + describe("S") + bind() + describe() + execute() + run("select 1") + SYNC],
+    "copy_out_extended": [
+        parse("copy t (a) to stdout") + describe("S") + bind() + describe() + execute() + run("select 1") + SYNC
+    ],
     "copy_out_binary": [query("copy t to stdout (format binary)")],
-    "copy_messages_when_none_is_expected": [copy_data("x"), COPY_DONE, copy_fail("x"), query("select 1"), run("select 2") + copy_data("x") + SYNC],
-    "zero_columns": [run("select") + run("select from t where a < 3") + SYNC, parse("select from t") + bind(results=[1]) + describe() + execute(2) + execute() + SYNC],
+    "copy_messages_when_none_is_expected": [
+        copy_data("x"), COPY_DONE, copy_fail("x"), query("select 1"), run("select 2") + copy_data("x") + SYNC,
+    ],
+    "zero_columns": [
+        run("select") + run("select from t where a < 3") + SYNC,
+        parse("select from t") + bind(results=[1]) + describe() + execute(2) + execute() + SYNC,
+    ],
     "error_at_commit_is_reported_once": [
         query("create table parent (a int primary key)"),
         query("create table child (a int references parent deferrable initially deferred)"),

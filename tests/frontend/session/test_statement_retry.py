@@ -306,7 +306,9 @@ def test_a_handler_catches_a_lock_timeout(boreal: Server, oracle: Oracle) -> Non
 def test_locks_held_by_a_waiting_statement(boreal: Server, oracle: Oracle) -> None:
     """The statement keeps its advisory lock, and row locks rolled back by an exception handler are released."""
     statements = {
-        "with x as materialized (select pg_advisory_xact_lock(9)) update t set c = 1 from x": "select pg_try_advisory_xact_lock(9)",
+        "with x as materialized (select pg_advisory_xact_lock(9)) update t set c = 1 from x": (
+            "select pg_try_advisory_xact_lock(9)"
+        ),
         f"do $$ begin {_WAITS}; raise 'undone'; exception when others then null; end $$": "select 1",
     }
     for dsn, (statement, probe) in itertools.product((oracle.dsn, boreal.dsn), statements.items()):

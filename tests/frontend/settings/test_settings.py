@@ -114,15 +114,18 @@ def test_random_transactions(connection: Connection, seed: int) -> None:
 
 TEXTS = (
     "on", "off", "of", "o", "t", "f", "TRUE", "yes", "n", "1", "0", "2", "-1", "", " on ", "maybe", "default",
-    "10", "1.5", "1e3", "0x10", "017", "10ms", "10 ms", "1s", "1.5s", "90min", "2h", "1d", "1us", "64kB", "100MB", "1GB", "1TB",
-    "5 MB", "5mb", "1e100", "3000000000", "-5", "+5", ".5", "5.", "1x", "ms", "auto", "local", "content", "none", "heap",
-    "iso", "iso_8601", "escape", "debug1", "error", "read committed", "SERIALIZABLE", "repeatable  read", "utf8", "UTF-8",
-    "sql, dmy", "iso,iso", "mdy,dmy", "german", "euro,german", "utc", "EST", "EST5EDT", "+3", "-4.5", "3:30", "Nowhere",
-    "a, b", '"A b", c', "a,,b", '"a', "public;",
+    "10", "1.5", "1e3", "0x10", "017", "10ms", "10 ms", "1s", "1.5s", "90min", "2h", "1d", "1us", "64kB", "100MB",
+    "1GB", "1TB", "5 MB", "5mb", "1e100", "3000000000", "-5", "+5", ".5", "5.", "1x", "ms", "auto", "local", "content",
+    "none", "heap", "iso", "iso_8601", "escape", "debug1", "error", "read committed", "SERIALIZABLE",
+    "repeatable  read", "utf8", "UTF-8", "sql, dmy", "iso,iso", "mdy,dmy", "german", "euro,german", "utc", "EST",
+    "EST5EDT", "+3", "-4.5", "3:30", "Nowhere", "a, b", '"A b", c', "a,,b", '"a', "public;",
 )  # fmt: skip
 ODD_ZONES = (
     *("default", "local"),  # Keywords of SET TIME ZONE, which PostgreSQL's set_config rejects.
-    *("0x10", "1us", "10ms", "10 ms", "1s", "1.5s", "90min", "2h", "1d", "64kB", "100MB", "1GB", "1TB", "5 MB", "5mb", "1x"),
+    *(
+        "0x10", "1us", "10ms", "10 ms", "1s", "1.5s", "90min", "2h", "1d", "64kB", "100MB", "1GB", "1TB", "5 MB", "5mb",
+        "1x",
+    ),
 )  # fmt: skip
 DIFFERENT = {
     "boreal.metadata": "PostgreSQL has none",

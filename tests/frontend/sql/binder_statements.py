@@ -151,7 +151,8 @@ select row(1, 2), (1, 'a'), row() from t
 select exists (select 1), array(select 1), (select 1), (select a from t), (select max(a) as big from t)
 select arr[1], arr[1:2], tarr[1] from t
 select extract(year from d), extract(epoch from ts), date_part('day', d) from t
-select substring(s from 1 for 2), substring(s, 1), substring(s from 'a.'), position('a' in s), overlay(s placing 'b' from 1) from t
+select substring(s from 1 for 2), substring(s, 1), substring(s from 'a.'), position('a' in s), overlay(s placing 'b' \
+from 1) from t
 select trim(s), trim(leading 'x' from s), trim(both from s), trim(trailing from s), ltrim(s) from t
 select current_date, current_time, current_timestamp, localtime, localtimestamp, current_user, session_user, user
 select current_role, current_catalog, current_schema, current_timestamp(3), localtimestamp(0), current_time(2)
@@ -226,7 +227,8 @@ select 1::text, 1::bool, 'a'::text, '1'::int, 1.5::int, 't'::bool, 1::float8, '2
 select 1::date
 select true::int, true::float8
 select d::timestamp, ts::date, tz::date, d::tz from t
-select s::int, s::date, s::bool, jb::text, j::jsonb, jb::json, u::text, by::text, arr::text, arr::bigint[], jb::int from t
+select s::int, s::date, s::bool, jb::text, j::jsonb, jb::json, u::text, by::text, arr::text, arr::bigint[], jb::int \
+from t
 select a::uuid from t
 select 'abc'::varchar(2), 'abc'::char(5), 1.234::numeric(3,1), '12:34:56.789'::time(1), now()::timestamp(0)
 select 'abc'::varchar(0)
@@ -266,7 +268,8 @@ select a = any (1) from t
 select a = any ('{1,2}'), a = any (array['1', '2']::int[]), s = any ('{a}'), s like any (array['a', 'b']) from t
 select a = any (tarr) from t
 select a + any (arr) from t
-select a is distinct from 1, a is distinct from null, s is not distinct from 'x', null is distinct from null, a is distinct from b from t
+select a is distinct from 1, a is distinct from null, s is not distinct from 'x', null is distinct \
+from null, a is distinct from b from t
 select a is distinct from s from t
 select a is true from t
 select s is true from t
@@ -284,7 +287,8 @@ select (1, 'a'), row(1, 2.5, null)
 select (select 1, 2)
 select (select s from t) || 'x', (select a from t) + 1
 select array(select a from t), array(select arr from t), array(select s from t)
-select now() + '1 day', now() - interval '1 day', '2020-01-01' - now(), now() - '2020-01-01', current_date + 1, current_date - '2020-01-01'
+select now() + '1 day', now() - interval '1 day', '2020-01-01' - now(), now() - '2020-01-01', current_date + 1, \
+current_date - '2020-01-01'
 select d + '1 day' from t
 select '1 day' + d from t
 select d - '2020-01-01', ts - '2020-01-01', d + '1' from t
@@ -314,32 +318,39 @@ select abs(1), abs(-1.5), abs('1'), abs(a), abs(sm), abs(n), abs(f) from t
 select abs(s) from t
 select round(1.5), round(1.5, 1), round(2), round(f), round(a, 1), round(n, 2) from t
 select round(f, 2) from t
-select sqrt(2), sqrt(2.0), power(2, 3), power(2.0, 3), mod(5, 2), mod(5.5, 2), ceil(1.5), floor(f), trunc(1.55, 1) from t
-select substr('abc', 1), substr(s, 1, 2), left(s, 2), right('x', 1), repeat('a', 3), replace(s, 'a', 'b'), lpad(s, 3) from t
+select sqrt(2), sqrt(2.0), power(2, 3), power(2.0, 3), mod(5, 2), mod(5.5, 2), ceil(1.5), floor(f), trunc(1.55, 1) \
+from t
+select substr('abc', 1), substr(s, 1, 2), left(s, 2), right('x', 1), repeat('a', 3), replace(s, 'a', 'b'), lpad(s, 3) \
+from t
 select substr(s, 1.5) from t
 select concat(1, 'a', null, now()), concat_ws(',', 1, 2), format('%s', 1), concat(), concat(variadic array[1,2])
 select concat()
 select format()
-select json_build_object('a', 1, 'b', null), jsonb_build_array(1, 'x', now()), to_json(1), to_jsonb('x'::text), row_to_json(row(1,2))
+select json_build_object('a', 1, 'b', null), jsonb_build_array(1, 'x', now()), to_json(1), to_jsonb('x'::text), \
+row_to_json(row(1,2))
 select to_json('x')
 select to_jsonb(t), row_to_json(u) from t, u
-select array_length(arr, 1), cardinality(arr), array_append(arr, 1), array_append(arr, 1.5), array_to_string(arr, ','), unnest(arr) from t
+select array_length(arr, 1), cardinality(arr), array_append(arr, 1), array_append(arr, 1.5), array_to_string(arr, \
+','), unnest(arr) from t
 select array_append(arr, 'x') from t
 select array_append(tarr, 1) from t
-select array_append('{1}', 1), array_cat('{1}', '{2}'), array_position(arr, 1), array_position(tarr, 'x'), array_remove(arr, 1) from t
+select array_append('{1}', 1), array_cat('{1}', '{2}'), array_position(arr, 1), array_position(tarr, 'x'), \
+array_remove(arr, 1) from t
 select array_length('{1}', 1)
 select array_upper(a, 1) from t
 select unnest(a) from t
 select unnest('{1}')
 select array_fill(1, array[2]), array_fill('x'::text, array[2])
 select array_fill('x', array[2])
-select make_interval(days => 1), make_interval(1, 2), make_interval(years := 1, hours => 2), make_date(2020, 1, 1), make_timestamp(2020,1,1,1,1,1.5)
+select make_interval(days => 1), make_interval(1, 2), make_interval(years := 1, hours => 2), make_date(2020, 1, 1), \
+make_timestamp(2020,1,1,1,1,1.5)
 select make_interval(days => 1, days => 2)
 select make_interval(days => 1, 2)
 select make_interval(nope => 1)
 select lower(nope => 'x')
 select coalesce(a => 1) from t
-select generate_series(1, 3), generate_series(1, 3, 2), generate_series(1::bigint, 3), generate_series(1, 2.5), generate_series(now(), now(), '1 day')
+select generate_series(1, 3), generate_series(1, 3, 2), generate_series(1::bigint, 3), generate_series(1, 2.5), \
+generate_series(now(), now(), '1 day')
 select generate_series(1, 'x')
 select generate_series('1', '3')
 select generate_series(1, 3) + 1, abs(generate_series(1, 3))
@@ -355,7 +366,8 @@ select * from unnest(array[1,2], array['a','b'])
 select * from unnest(array[1,2], array['a','b']) with ordinality as x(p, q)
 select * from rows from (generate_series(1, 2), generate_series(1, 3)) as x
 select * from rows from (generate_series(1, 2), unnest(array['a'])) with ordinality as x(a, b, c)
-select * from jsonb_each('{}'), json_each_text('{}') j, jsonb_array_elements('[]'), json_array_elements_text('[]') x, jsonb_object_keys('{}')
+select * from jsonb_each('{}'), json_each_text('{}') j, jsonb_array_elements('[]'), json_array_elements_text('[]') x, \
+jsonb_object_keys('{}')
 select * from jsonb_array_elements('[]') as e where e.value is null
 select value from jsonb_array_elements('[]') e
 select (jsonb_each('{}')).*, (jsonb_each('{}')).key
@@ -376,8 +388,10 @@ select * from pg_get_keywords() limit 1
 select word from pg_get_keywords() k
 select pg_get_keywords()
 select (pg_get_keywords()).word
-select regexp_matches('a', 'b'), regexp_split_to_table('a b', ' '), string_to_array('a', ','), regexp_replace('a', 'b', 'c')
-select date_trunc('day', now()), date_trunc('day', d), date_trunc('month', ts), age(now()), age(ts, ts), to_char(now(), 'YYYY'), to_char(1, '9'), to_char(1.5, '9.9') from t
+select regexp_matches('a', 'b'), regexp_split_to_table('a b', ' '), string_to_array('a', ','), regexp_replace('a', \
+'b', 'c')
+select date_trunc('day', now()), date_trunc('day', d), date_trunc('month', ts), age(now()), age(ts, ts), \
+to_char(now(), 'YYYY'), to_char(1, '9'), to_char(1.5, '9.9') from t
 select to_date('x', 'y'), to_timestamp(0), to_timestamp('x', 'y'), to_number('1', '9')
 select date_part('year', '2020-01-01')
 select extract(year from '2020-01-01')
@@ -394,21 +408,26 @@ select min(a), max(s), min(d), max(v), min(c), max(n), max(arr) from t
 select max(jb) from t
 select max(bo) from t
 select bool_and(bo), bool_or(a > 1), every(bo), bit_and(a), stddev(a), variance(n), corr(f, f), stddev_pop(f) from t
-select array_agg(a), array_agg(s), array_agg(arr), array_agg(distinct a order by a), json_agg(t), jsonb_agg(a), json_object_agg(s, a), jsonb_object_agg(s, a), string_agg(s, ',' order by a desc) from t
+select array_agg(a), array_agg(s), array_agg(arr), array_agg(distinct a \
+order by a), json_agg(t), jsonb_agg(a), json_object_agg(s, a), jsonb_object_agg(s, a), string_agg(s, ',' \
+order by a desc) from t
 select array_agg(null), array_agg('x')
 select string_agg(a, ',') from t
 select string_agg(s) from t
 select string_agg(by, '') from t
 select count(distinct j) from t
-select count(distinct a), count(distinct (a, b)), sum(distinct a), count(*) filter (where a > 1), sum(a) filter (where bo) from t
+select count(distinct a), count(distinct (a, b)), sum(distinct a), count(*) filter (where a > 1), \
+sum(a) filter (where bo) from t
 select count(*) filter (where a) from t
 select array_agg(distinct a order by b) from t
-select percentile_cont(0.5) within group (order by a), percentile_cont(array[0.1, 0.9]) within group (order by f), percentile_disc(0.5) within group (order by s), mode() within group (order by a) from t
+select percentile_cont(0.5) within group (order by a), percentile_cont(array[0.1, 0.9]) within group (order by f), \
+percentile_disc(0.5) within group (order by s), mode() within group (order by a) from t
 select percentile_cont(0.5) within group (order by iv) from t
 select percentile_cont(0.5) from t
 select percentile_cont(0.5) within group (order by s) from t
 select percentile_cont(0.5, 0.6) within group (order by a) from t
-select rank(1) within group (order by a), dense_rank(1, 'x') within group (order by a, s), percent_rank(1) within group (order by n), cume_dist(1) within group (order by a) from t
+select rank(1) within group (order by a), dense_rank(1, 'x') within group (order by a, s), \
+percent_rank(1) within group (order by n), cume_dist(1) within group (order by a) from t
 select sum(a) within group (order by a) from t
 select lower(s) within group (order by a) from t
 select lower(distinct s) from t
@@ -424,14 +443,16 @@ select greatest(1, 'x'), least(true, false)
 select num_nulls(1, null), num_nonnulls(variadic array[1, null])
 select variadic_nope(variadic array[1])
 select concat(variadic 1)
-select pg_sleep(0), pg_table_size('t'), pg_get_viewdef('vt'), obj_description(1), has_table_privilege('t', 'select'), pg_get_userbyid(10)
+select pg_sleep(0), pg_table_size('t'), pg_get_viewdef('vt'), obj_description(1), has_table_privilege('t', 'select'), \
+pg_get_userbyid(10)
 select mod(a, s) from t
 select power(s, 2) from t
 select left(1, 2)
 select overlay('abc' placing 'x' from 1 for 2), position('a' in 'abc'), substring('abc' similar 'a#"b#"_' escape '#')
 select position(1 in 'abc')
 select trim(both 'x' from 1)
-select md5('x'), sha256('x'), encode('x', 'hex'), decode('x', 'hex'), convert_to('x', 'utf8'), length(by), octet_length('x') from t
+select md5('x'), sha256('x'), encode('x', 'hex'), decode('x', 'hex'), convert_to('x', 'utf8'), length(by), \
+octet_length('x') from t
 select length('x'), length(by), length(s), length(c), char_length(v), bit_length('x') from t
 select length(1)
 select width_bucket(1, 2, 3, 4), width_bucket(1.5, array[1.0, 2.0])
@@ -439,7 +460,8 @@ select isfinite(d), isfinite(ts), justify_days(iv) from t
 select isfinite('x')
 select pg_typeof('x'), pg_typeof(null), pg_typeof(a) from t
 select setseed(0.5), quote_literal('x'), quote_literal(1), quote_ident('x'), quote_nullable(null)
-select string_to_table('a', ','), ascii('x'), chr(65), initcap('x'), strpos('a', 'b'), split_part('a', 'b', 1), translate('a','b','c')
+select string_to_table('a', ','), ascii('x'), chr(65), initcap('x'), strpos('a', 'b'), split_part('a', 'b', 1), \
+translate('a','b','c')
 select sum(a + b), sum(a::numeric), avg(1.5), sum('1') from t
 select sum('x'), sum(null)
 select max('x'), max(null), min(1)
@@ -541,17 +563,23 @@ select t.a from t group by t.a, t.b having max(t.n) > min(t.n)
 """
 
 WINDOWS = """
-select row_number() over (), rank() over (order by a), dense_rank() over (partition by s order by a), ntile(3) over (order by a) from t
-select lag(a) over (order by id), lead(a, 2) over (order by id), lag(a, 1, 0) over w, first_value(s) over w, nth_value(a, 2) over w from t window w as (partition by s order by a)
+select row_number() over (), rank() over (order by a), dense_rank() over (partition by s \
+order by a), ntile(3) over (order by a) from t
+select lag(a) over (order by id), lead(a, 2) over (order by id), lag(a, 1, 0) over w, first_value(s) over w, \
+nth_value(a, 2) over w from t window w as (partition by s order by a)
 select lag(a, 1, 'x') over (order by id) from t
 select lag(a, 1, 1.5) over (order by id) from t
-select sum(a) over (order by id rows between 1 preceding and current row), avg(n) over (partition by s), count(*) over () from t
-select sum(a) over (order by id range between 1 preceding and 1 following), sum(a) over (order by d range '1 day' preceding), sum(a) over (order by ts range between interval '1 day' preceding and current row) from t
+select sum(a) over (order by id rows between 1 preceding and current row), avg(n) over (partition by s), \
+count(*) over () from t
+select sum(a) over (order by id range between 1 preceding and 1 following), \
+sum(a) over (order by d range '1 day' preceding), sum(a) over (order by ts range between interval '1 day' preceding \
+and current row) from t
 select sum(a) over (order by id, a range 1 preceding) from t
 select sum(a) over (range 1 preceding) from t
 select sum(a) over (order by s range 1 preceding) from t
 select sum(a) over (order by d range 1 preceding) from t
-select sum(a) over (order by id groups 1 preceding), sum(a) over (order by id groups between 1 preceding and 1 following exclude ties) from t
+select sum(a) over (order by id groups 1 preceding), sum(a) over (order by id groups between 1 preceding \
+and 1 following exclude ties) from t
 select sum(a) over (groups 1 preceding) from t
 select sum(a) over (order by id rows 'x' preceding) from t
 select sum(a) over (order by id rows a preceding) from t
@@ -698,7 +726,8 @@ with recursive x(n) as (select 1 union all select n + 1 from x order by n) selec
 with recursive x(n) as (select 1 union all select n + 1 from x limit 10) select * from x
 with recursive x(n) as (select 1 except select n + 1 from x) select * from x
 with recursive x(n, p) as (select 1, array[1] union all select n + 1, p || n from x) select * from x
-with recursive tree(id, depth) as (select id, 0 from t where a is null union all select t.id, depth + 1 from t join tree on t.a = tree.id) select * from tree order by depth
+with recursive tree(id, depth) as (select id, 0 from t where a is null union all select t.id, depth + 1 from t \
+join tree on t.a = tree.id) select * from tree order by depth
 with x as materialized (select 1 as a), y as not materialized (select 2 as b) select a, b from x, y
 with x as (insert into u (x) values (1) returning *) select * from x
 with x as (insert into u (x) values (1)) select * from x
@@ -813,7 +842,8 @@ insert into u (x) values (1) returning count(*)
 insert into u (x) values (1) returning (select max(a) from t where t.id = u.x), tableoid::regclass
 insert into nope values (1)
 insert into pg_class values (1)
-insert into t (id, v, c, n, tz, arr, jb, by, bo, u, d) values (1, 'x', 'y', 1.5, now(), '{1}', '{}', 'z', 't', null, current_date)
+insert into t (id, v, c, n, tz, arr, jb, by, bo, u, d) values (1, 'x', 'y', 1.5, now(), '{1}', '{}', 'z', 't', null, \
+current_date)
 insert into t (id, d) values (1, 'x')
 insert into t (id, d) values (1, now())
 insert into t (id, a) values (1, 1.5::float8)

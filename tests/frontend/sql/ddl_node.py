@@ -112,8 +112,8 @@ class Node:
             self.view.apply(
                 [
                     Event(
-                        position, timestamp, proposal.txid, NO_PROVENANCE, proposal.catalog_changes, proposal.locks, 0, False,
-                        [], False, proposal.writes,
+                        position, timestamp, proposal.txid, NO_PROVENANCE, proposal.catalog_changes, proposal.locks, 0,
+                        False, [], False, proposal.writes,
                     )
                 ]
             )  # fmt: skip

@@ -76,18 +76,23 @@ select id from emp where hired > timestamp '2020-01-01 12:00';
 select id from emp where timestamp '2020-01-01 12:00' <= hired;
 select id from emp where hired = timestamp '2020-01-01 12:00' or hired = timestamp '2020-02-01';
 select id from emp where hired < timestamp 'infinity' and hired >= date '2020-01-01' - interval '1 day';
-select d from (values (date 'infinity'), (date '-infinity'), (date '5874897-12-31'), (null)) t (d) where d <= timestamp 'infinity';
-select d from (values (date 'infinity'), (date '5874897-12-31'), (date '2000-01-01')) t (d) where d > timestamp '294276-12-31 23:00';
+select d from (values (date 'infinity'), (date '-infinity'), (date '5874897-12-31'), (null)) t (d) \
+where d <= timestamp 'infinity';
+select d from (values (date 'infinity'), (date '5874897-12-31'), (date '2000-01-01')) t (d) \
+where d > timestamp '294276-12-31 23:00';
 select e.id, d.name, d.id from emp e left join dept d on d.id = e.dept_id where d.id is null;
 select e.id, d.budget from emp e left join dept d on d.id = e.dept_id where d.budget is null;
-select d.id, e.id, coalesce(e.name, 'none') from dept d left join emp e on e.dept_id = d.id and e.salary > 600 where e.name is null and d.id < 4;
+select d.id, e.id, coalesce(e.name, 'none') from dept d left join emp e on e.dept_id = d.id and e.salary > 600 \
+where e.name is null and d.id < 4;
 select id from dept where id not in (select id from emp where salary > 300);
 select id from emp where dept_id not in (select id from dept where budget > 600);
 select id from dept where id not in (select dept_id from emp);
 select id from dept where id not in (select dept_id from emp where dept_id is not null);
 select e.id, d.id, t.id from emp e, dept d, big t where e.dept_id = d.id and d.id = t.id and t.v <> 'v3';
-select e.id, d.id, t.k from emp e, dept d, big t, loose l where e.dept_id = d.id and d.id = t.id and l.x = t.id and l.y = e.dept_id;
-select e.id, d.id from emp e, dept d where (e.salary > 450 and d.name = 'eng') or (e.salary < 350 and d.name = 'hr') or (e.salary is null and d.id = 4);
+select e.id, d.id, t.k from emp e, dept d, big t, loose l where e.dept_id = d.id and d.id = t.id and l.x = t.id \
+and l.y = e.dept_id;
+select e.id, d.id from emp e, dept d where (e.salary > 450 and d.name = 'eng') or (e.salary < 350 \
+and d.name = 'hr') or (e.salary is null and d.id = 4);
 select id from emp e where exists (select 1 from dept d where d.id = e.dept_id and d.budget > 600) and salary > 300;
 select id from emp where salary > 300 or 10 / (salary - 400) > 1;
 select id, case when salary is null then 0 else 1000 / (1 - 1 + salary) end from emp;
@@ -150,7 +155,8 @@ select id from emp where salary + 100 = 500;
 select id, salary * 2 + 1, salary / 3, salary % 7, -salary from emp;
 select id, salary / 0 from emp where id < 0;
 select coalesce(note, name, 'x'), nullif(dept_id, 1), greatest(dept_id, salary, 3), least(null, id) from emp;
-select case when salary > 450 then 'hi' when salary > 250 then 'mid' end, case dept_id when 1 then 'a' when 2 then 'b' else 'c' end from emp;
+select case when salary > 450 then 'hi' when salary > 250 then 'mid' end, case dept_id when 1 then 'a' \
+when 2 then 'b' else 'c' end from emp;
 select case when id = 1 then 1 / (id - 1) else 0 end from emp where id > 1;
 select id::text || name, salary::float8 / 3, rate::int, hired + 1, seen::date from emp where id <> 8;
 select array[id, salary], row(id, name), array[array[id], array[salary]] from emp where salary is not null;
@@ -213,12 +219,14 @@ select array_agg(id order by active, id) filter (where salary > 200) from emp;
 select count(*) filter (where active), sum(salary) filter (where dept_id = 1) from emp;
 select string_agg(name, '-') from (select name from emp order by id) s;
 select bool_and(active), bool_or(active), every(salary > 0) from emp;
-select dept_id, active, count(*), grouping(dept_id, active) from emp group by grouping sets ((dept_id, active), (dept_id), ());
+select dept_id, active, count(*), grouping(dept_id, active) from emp group by grouping sets ((dept_id, active), \
+(dept_id), ());
 select dept_id, active, sum(salary), grouping(dept_id), grouping(active) from emp group by cube (dept_id, active);
 select dept_id, sum(salary) from emp group by rollup (dept_id) order by dept_id nulls first, 2;
 select count(*) from emp where false group by ();
 select count(*) from emp where false group by grouping sets ((), ());
-select percentile_cont(0.5) within group (order by salary), percentile_disc(0.3) within group (order by name), mode() within group (order by salary) from emp;
+select percentile_cont(0.5) within group (order by salary), percentile_disc(0.3) within group (order by name), \
+mode() within group (order by salary) from emp;
 select dept_id, percentile_disc(0.5) within group (order by salary desc) from emp group by dept_id;
 select rank(400) within group (order by salary), dense_rank(400) within group (order by salary desc) from emp;
 select x, y, count(*) from loose group by x, y;
@@ -256,8 +264,10 @@ select b.id, e.name from big b join emp e on b.k = e.id where b.id < 50;
 select count(*) from big a join big b on a.id = b.id + 1;
 select count(*) from big a join big b on a.k = b.k where a.id < 100 and b.id < 100;
 select d.name, s.c from dept d left join (select dept_id, count(*) c from emp group by dept_id) s on s.dept_id = d.id;
-select d.name, s.name from dept d, lateral (select name from emp e where e.dept_id = d.id order by salary desc nulls last limit 1) s;
-select d.name, s.name from dept d left join lateral (select name from emp e where e.dept_id = d.id order by salary desc nulls last limit 1) s on true;
+select d.name, s.name from dept d, lateral (select name from emp e where e.dept_id = d.id \
+order by salary desc nulls last limit 1) s;
+select d.name, s.name from dept d left join lateral (select name from emp e where e.dept_id = d.id \
+order by salary desc nulls last limit 1) s on true;
 select d.id, g from dept d, generate_series(1, d.id) g;
 select d.id, g.n, g.o from dept d, generate_series(d.id, 4) with ordinality g(n, o);
 select * from rows from (generate_series(1, 3), generate_series(10, 11)) with ordinality r(a, b, o);
@@ -277,8 +287,10 @@ select id, (select name from dept d where d.id = e.dept_id) from emp e;
 select id, (select count(*) from emp x where x.dept_id = e.dept_id and x.salary >= e.salary) from emp e;
 select id, exists (select 1 from emp x where x.dept_id = e.id) from emp e;
 select id, e.dept_id in (select boss from dept), e.dept_id = any (select id from dept where id > 1) from emp e;
-select id from emp e where salary > all (select salary from emp x where x.dept_id = 2 and salary is not null and salary < 500);
-select id from emp e where salary >= all (select salary from emp x where x.dept_id = e.dept_id and x.salary is not null);
+select id from emp e where salary > all (select salary from emp x where x.dept_id = 2 and salary is not null \
+and salary < 500);
+select id from emp e where salary >= all (select salary from emp x where x.dept_id = e.dept_id \
+and x.salary is not null);
 select id from emp e where salary = (select max(salary) from emp x where x.dept_id = e.dept_id);
 select (select id from emp);
 select (select id from emp where id = 1), array(select id from emp where dept_id = 1 order by id desc);
@@ -311,25 +323,39 @@ with q as materialized (select id from emp) select count(*) from q a, q b;
 with recursive r(n) as (values (1) union all select n + 1 from r where n < 20) select count(*), sum(n) from r;
 with recursive r(n) as (select 1 union all select n + 1 from r) select n from r limit 5;
 with recursive r(n) as (select 1 union select (n + 1) % 5 from r) select n from r order by n;
-with recursive t(id, up, depth) as (select id, up, 0 from tree where up is null union all select c.id, c.up, t.depth + 1 from tree c join t on c.up = t.id) select * from t order by depth, id;
-with recursive t(id, path) as (select id, array[id] from tree where up is null union all select c.id, path || c.id from tree c join t on c.up = t.id) select * from t order by path;
-with recursive r(n) as (values (1) union all select n + 1 from r where n < 5) select a.n, b.n from r a join r b on a.n = b.n + 1;
-select id, row_number() over (order by salary nulls first, id), rank() over (order by salary), dense_rank() over (order by salary) from emp;
-select id, percent_rank() over (partition by dept_id order by salary), cume_dist() over (order by salary), ntile(3) over (order by id) from emp;
-select id, lag(id) over (order by id), lead(name, 2, 'none') over (order by id), first_value(id) over (partition by dept_id order by id), last_value(id) over (partition by dept_id order by id), nth_value(id, 2) over (order by id) from emp;
-select id, sum(salary) over (), sum(salary) over (partition by dept_id), sum(salary) over (order by id), count(*) over (partition by active order by id) from emp;
-select id, sum(id) over (order by id rows between 1 preceding and 1 following), avg(id) over (order by id rows 2 preceding), min(id) over (order by id rows between current row and unbounded following) from emp;
-select id, sum(id) over (order by salary range between 100 preceding and 50 following) from emp where salary is not null;
+with recursive t(id, up, depth) as (select id, up, 0 from tree where up is null \
+union all select c.id, c.up, t.depth + 1 from tree c join t on c.up = t.id) select * from t order by depth, id;
+with recursive t(id, path) as (select id, array[id] from tree where up is null union all select c.id, path || c.id \
+from tree c join t on c.up = t.id) select * from t order by path;
+with recursive r(n) as (values (1) union all select n + 1 from r where n < 5) select a.n, b.n from r a \
+join r b on a.n = b.n + 1;
+select id, row_number() over (order by salary nulls first, id), rank() over (order by salary), \
+dense_rank() over (order by salary) from emp;
+select id, percent_rank() over (partition by dept_id order by salary), cume_dist() over (order by salary), \
+ntile(3) over (order by id) from emp;
+select id, lag(id) over (order by id), lead(name, 2, 'none') over (order by id), \
+first_value(id) over (partition by dept_id order by id), last_value(id) over (partition by dept_id \
+order by id), nth_value(id, 2) over (order by id) from emp;
+select id, sum(salary) over (), sum(salary) over (partition by dept_id), sum(salary) over (order by id), \
+count(*) over (partition by active order by id) from emp;
+select id, sum(id) over (order by id rows between 1 preceding and 1 following), \
+avg(id) over (order by id rows 2 preceding), min(id) over (order by id rows between current row \
+and unbounded following) from emp;
+select id, sum(id) over (order by salary range between 100 preceding and 50 following) from emp \
+where salary is not null;
 select id, sum(id) over (order by salary desc range between 100 preceding and current row) from emp;
 select id, count(*) over (order by hired range between '1 year' preceding and '1 month' following) from emp;
 select id, sum(id) over (order by dept_id groups between 1 preceding and 1 following) from emp;
 select id, sum(id) over (order by dept_id groups between 1 preceding and 1 following exclude group) from emp;
-select id, sum(id) over (order by dept_id rows between 2 preceding and 2 following exclude current row), array_agg(id) over (order by dept_id, id rows between 1 preceding and 1 following exclude ties) from emp;
+select id, sum(id) over (order by dept_id rows between 2 preceding and 2 following exclude current row), \
+array_agg(id) over (order by dept_id, id rows between 1 preceding and 1 following exclude ties) from emp;
 select id, array_agg(id) over (order by id rows between 2 preceding and 1 preceding) from emp;
-select id, max(id) over w, sum(salary) filter (where active) over w from emp window w as (partition by dept_id order by id);
+select id, max(id) over w, sum(salary) filter (where active) over w from emp window w as (partition by dept_id \
+order by id);
 select dept_id, sum(sum(salary)) over (order by dept_id) from emp group by dept_id;
 select id, sum(id) over (order by id rows between -1 preceding and current row) from emp;
-select id % 2, count(*) over (partition by id % 2), row_number() over (partition by id % 2 order by name desc) from emp order by id;
+select id % 2, count(*) over (partition by id % 2), row_number() over (partition by id % 2 order by name desc) \
+from emp order by id;
 select sum(f) over (order by id rows between 10 preceding and 10 following) > 0 from big where id < 50;
 select id from emp where id = (select min(id) from emp where active) for update;
 select ctid is not null, tableoid > 16000 from emp where id = 1;
@@ -340,7 +366,8 @@ select x, sum(y) from loose group by x order by sum(y) desc nulls last, x limit 
 select length(v), count(*) from big group by 1 order by 1;
 select k, string_agg(v, '' order by id) from big where id < 80 group by k order by k limit 5;
 select a.k, count(*) from big a join (select distinct dept_id from emp) b on a.k = b.dept_id group by a.k;
-select d.*, e.cnt from dept d join lateral (select count(*) cnt from emp where dept_id = d.id) e on e.cnt > 0 order by d.id;
+select d.*, e.cnt from dept d join lateral (select count(*) cnt from emp where dept_id = d.id) e on e.cnt > 0 \
+order by d.id;
 select id from emp where name > 'B' and name < 'E' order by name;
 select 'a' where 'abc' like 'a%';
 select id from emp where note in ('n1', 'n2', 'zz', 'n4', 'n6', 'x8');
@@ -353,7 +380,8 @@ select id from emp where hired < timestamp '2020-01-15 00:00';
 select avg(salary)::numeric(10,3), stddev(salary)::numeric(10,3) from emp;
 select t.* from (select id, name from emp where id < 3) t join (select id from emp where id > 1) u on t.id = u.id;
 select count(*) from emp e1 join emp e2 on e1.id = e2.id join emp e3 on e2.id = e3.id join dept d on d.id = e3.dept_id;
-select p.id, r.id, c.id from parent p left join child_r r on r.parent_id = p.id left join child_c c on c.parent_id = p.id order by 1, 2, 3;
+select p.id, r.id, c.id from parent p left join child_r r on r.parent_id = p.id left \
+join child_c c on c.parent_id = p.id order by 1, 2, 3;
 select id from big where f = 3.0;
 select id from big where id = 7.0;
 select id from big where id = '12';
@@ -368,7 +396,8 @@ select (select string_agg(v, ',') from (select v from big where k = d.id order b
 select json_build_object('id', id, 'n', name) from emp where id = 1;
 select e.id, c.n from emp e cross join lateral (values (e.id * 2), (e.id * 3)) c(n) where e.id < 3;
 select l.x from loose l where l.x in (select r.y from loose r where r.z = l.z);
-select l.x, l.z from loose l where (l.x, l.z) not in (select r.y, r.z from loose r where r.y is not null and r.z is not null);
+select l.x, l.z from loose l where (l.x, l.z) not in (select r.y, r.z from loose r where r.y is not null \
+and r.z is not null);
 select coalesce(d.name, 'none'), count(e.id) from emp e full join dept d on d.id = e.dept_id group by 1 order by 1;
 select id from big where id = 5;
 select id from big where id = 5::smallint;
@@ -376,11 +405,14 @@ select q.id from (select id, k from big union all select id, salary from emp) q 
 select b.id from big b join emp e on b.id = e.id where e.id = 2;
 select id from big where id in (1, 5, 7) and k = 5;
 select d.name, x.n from dept d, lateral (select count(*) n from loose l where l.x = d.id) x;
-select d.name, x.* from dept d left join lateral (select l.z, l.y from loose l where l.x = d.id order by l.y desc, l.z limit 2) x on true;
-select d.name, (select string_agg(z, ',' order by z) from loose l where l.x = d.id and l.y = d.id and l.y < 5) from dept d;
+select d.name, x.* from dept d left join lateral (select l.z, l.y from loose l where l.x = d.id \
+order by l.y desc, l.z limit 2) x on true;
+select d.name, (select string_agg(z, ',' order by z) from loose l where l.x = d.id and l.y = d.id and l.y < 5) \
+from dept d;
 select d.id from dept d where exists (select 1 from loose l where l.x = d.id and l.y < d.id) or d.id = 4;
 select d.id, (select count(*) from loose l where l.x = d.budget) from dept d;
-select d.id, x.c from dept d cross join lateral (select l.x c from loose l where l.x = d.id union all select y from loose m where m.y = d.id) x;
+select d.id, x.c from dept d cross join lateral (select l.x c from loose l where l.x = d.id union all select y \
+from loose m where m.y = d.id) x;
 select (2, 'x') not in (select x, z from loose), (9, null::text) not in (select x, z from loose);
 """
 
@@ -405,8 +437,10 @@ update acct set id = id + 1 where id > 1000;
 update acct set owner = default, balance = default where id = 1;
 update acct set (balance, owner) = (7, 'x') where id = 1 returning *;
 update acct set balance = (select max(balance) from acct) where id = 1 returning balance;
-update acct a set balance = e.salary from emp e where e.id = a.id and e.salary is not null returning a.id, balance, e.name;
-update acct set balance = x.n from (values (1, 5), (1, 6), (2, 7)) x(id, n) where x.id = acct.id and x.n > 5 returning acct.id;
+update acct a set balance = e.salary from emp e where e.id = a.id and e.salary is not null \
+returning a.id, balance, e.name;
+update acct set balance = x.n from (values (1, 5), (1, 6), (2, 7)) x(id, n) where x.id = acct.id and x.n > 5 \
+returning acct.id;
 update emp set salary = salary + 1 returning id, salary;
 update emp set salary = null where salary > 450 returning id;
 update emp set dept_id = 9 where dept_id = 1 returning id;
@@ -424,8 +458,10 @@ insert into gen values (3, 7) returning *;
 update gen set a = a + 1 returning *;
 insert into acct values (1, 99) on conflict do nothing returning *;
 insert into acct values (1, 99), (30, 1), (30, 2) on conflict (id) do nothing returning *;
-insert into acct values (1, 99), (31, 3) on conflict (id) do update set balance = acct.balance + excluded.balance returning *;
-insert into acct values (1, 99) on conflict (id) do update set balance = excluded.balance where acct.balance > 1000 returning *;
+insert into acct values (1, 99), (31, 3) on conflict (id) do update set balance = acct.balance + excluded.balance \
+returning *;
+insert into acct values (1, 99) on conflict (id) do update set balance = excluded.balance where acct.balance > 1000 \
+returning *;
 insert into acct values (40, 1), (40, 2) on conflict (id) do update set balance = excluded.balance;
 insert into uniq values (5, 1, 9, 9) on conflict (a) do update set c = 77 returning *;
 insert into uniq values (5, 5, 1, 1) on conflict (b, c) do nothing;
@@ -455,7 +491,8 @@ insert into tree values (20, 21), (21, 20);
 insert into tree values (20, 99);
 insert into defer_c values (1, 777);
 with x as (insert into acct values (60, 6) returning *) select * from x;
-with x as (update acct set balance = 0 where id = 1 returning *) select acct.balance, x.balance from acct, x where acct.id = 1;
+with x as (update acct set balance = 0 where id = 1 returning *) select acct.balance, x.balance from acct, x \
+where acct.id = 1;
 with x as (delete from acct where id < 3 returning *) insert into nopk select id, owner from x returning *;
 with x as (insert into parent values (50, 'c50') returning id) insert into child_r select id, id, 0 from x returning *;
 insert into loose (x) select generate_series(1, 5) returning x, y;

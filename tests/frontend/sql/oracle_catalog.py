@@ -24,10 +24,12 @@ from storage.catalog.objects import (
 )
 
 _COLUMNS = """
-select a.attrelid::int8, a.attnum, a.attname, a.atttypid::int8, a.atttypmod, a.attnotnull, a.attgenerated, a.attidentity,
+select a.attrelid::int8, a.attnum, a.attname, a.atttypid::int8, a.atttypmod, a.attnotnull, a.attgenerated, \
+a.attidentity,
        a.attisdropped, pg_get_expr(d.adbin, d.adrelid),
        (select s.objid::int8 from pg_depend s join pg_class c on c.oid = s.objid and c.relkind = 'S'
-         where s.classid = 'pg_class'::regclass and s.refobjid = a.attrelid and s.refobjsubid = a.attnum and s.deptype = 'i')
+         where s.classid = 'pg_class'::regclass and s.refobjid = a.attrelid and s.refobjsubid = a.attnum \
+and s.deptype = 'i')
   from pg_attribute a join pg_class r on r.oid = a.attrelid
   left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
  where a.attnum > 0 and r.relkind in ('r', 'v') and r.oid >= 16384 and r.relnamespace <> 'pg_toast'::regnamespace
@@ -42,7 +44,8 @@ select c.oid::int8, c.relname, c.relnamespace::int8, c.relkind::text, c.reltype:
 _INDEXES = """
 select i.indexrelid::int8, c.relname, c.relnamespace::int8, i.indrelid::int8, i.indkey::int2[]::int[], i.indnkeyatts,
        i.indisunique, i.indisprimary, pg_get_expr(i.indpred, i.indrelid),
-       array(select pg_get_indexdef(i.indexrelid, k, true) from generate_series(1, i.indnatts) k), i.indoption::int2[]::int[],
+       array(select pg_get_indexdef(i.indexrelid, k, true) from generate_series(1, i.indnatts) k), \
+i.indoption::int2[]::int[],
        i.indnullsnotdistinct
   from pg_index i join pg_class c on c.oid = i.indexrelid
  where i.indrelid >= 16384 and c.relnamespace <> 'pg_toast'::regnamespace

@@ -14,7 +14,8 @@ CREATE TABLE event (id int PRIMARY KEY, owner int NOT NULL, kind smallint NOT NU
     at timestamptz NOT NULL, local timestamp, day date, amount numeric(12,2), ratio real, name text, code varchar(20),
     state text NOT NULL, urgent boolean NOT NULL, parent int, doc jsonb, plain int);
 INSERT INTO event SELECT g, g * 7 % ({n} / 10), g % 4, g * 13 % {n},
-    date_trunc('day', now()) - g * interval '10 min', timestamp '2020-01-01' + g * interval '1 hour', date '2000-01-01' + g / 3,
+    date_trunc('day', now()) - g * interval '10 min', timestamp '2020-01-01' + g * interval '1 hour', \
+date '2000-01-01' + g / 3,
     g * 17 % {n} / 100.0, g * 0.5, 'name_' || (100000 + g * 11 % {n}), 'C' || (100000 + g),
     CASE WHEN g % 499 = 0 THEN 'open' WHEN g % 503 = 0 THEN 'failed' WHEN g % 3 = 0 THEN 'sent' ELSE 'done' END,
     g % 401 = 0, CASE WHEN g % 307 = 0 THEN g / 2 END, jsonb_build_object('key', 'k' || g), g % 100
@@ -35,7 +36,8 @@ CREATE INDEX ON event (parent);
 CREATE INDEX ON event (lower(code));
 CREATE INDEX ON event ((doc ->> 'key'));
 CREATE INDEX ON event ((seq + 10));
-CREATE TABLE archive (id int PRIMARY KEY, owner int NOT NULL, at timestamptz NOT NULL, state text, score int, deleted date);
+CREATE TABLE archive (id int PRIMARY KEY, owner int NOT NULL, at timestamptz NOT NULL, state text, score int, \
+deleted date);
 INSERT INTO archive SELECT {n} + g, g % ({n} / 10), date_trunc('day', now()) - g * interval '10 min' - interval '5 min',
     CASE WHEN g % 251 = 0 THEN 'open' WHEN g % 257 = 0 THEN 'held' ELSE 'done' END, g * 3 % {n},
     CASE WHEN g % 211 = 0 THEN date '2020-01-01' + g END FROM generate_series(1, {n}) g;

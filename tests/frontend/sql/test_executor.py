@@ -24,8 +24,8 @@ from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle
 
 TABLES = (
-    "acct", "emp", "nopk", "loose", "gen", "uniq", "parent", "child_r", "child_c", "child_n", "child_d", "tree", "defer_c",
-    "pair", "big",
+    "acct", "emp", "nopk", "loose", "gen", "uniq", "parent", "child_r", "child_c", "child_n", "child_d", "tree",
+    "defer_c", "pair", "big",
 )  # fmt: skip
 
 # Known differences: statement → reason.

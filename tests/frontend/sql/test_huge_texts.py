@@ -89,8 +89,9 @@ def test_chunked_tokenization_matches_single_pass_tokenization(monkeypatch: pyte
     """A chunk may end anywhere: inside a string, comment, number, dollar quote or operator."""
     chance = random.Random(1)
     pieces = [
-        *statements(), "$$a 'b' $x$ c$$", "$tag$ $$ ' $tag$", "$1+$2", "a$b$c", "$a b$", "E'a\\'b'", "'it''s'", "'a'\n 'b'", "/* a /* ' */ b */",
-        "-- '\n", "1.5e+10", "0x1F", ".5", "1..2", "a<=b", "@-@", "U&\"d\\0061t\"", '"a""b"', "é", "x'1f'", "::", ":=", "  " * 40, "'", "$$", "/*", '"',
+        *statements(), "$$a 'b' $x$ c$$", "$tag$ $$ ' $tag$", "$1+$2", "a$b$c", "$a b$", "E'a\\'b'", "'it''s'",
+        "'a'\n 'b'", "/* a /* ' */ b */", "-- '\n", "1.5e+10", "0x1F", ".5", "1..2", "a<=b", "@-@", "U&\"d\\0061t\"",
+        '"a""b"', "é", "x'1f'", "::", ":=", "  " * 40, "'", "$$", "/*", '"',
     ]  # fmt: skip
     for _ in range(400):
         text = chance.choice(["", " ", "\n"]).join(chance.choices(pieces, k=chance.randint(1, 6)))

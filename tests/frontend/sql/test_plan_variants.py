@@ -48,7 +48,8 @@ INSERT INTO item SELECT g, nullif(g % 7, 6), nullif(g % 311, 5), 'w' || g, g / 1
     FROM generate_series(1, 2000) g;
 INSERT INTO item (id, word, f) VALUES (-1, '', 'NaN'), (-2, 'w%', 'Infinity'), (-3, 'w_1', '-0'), (-4, 'w\', 0.1),
     (-5, chr(1114111) || 'a', NULL), (-6, chr(55295) || 'a', NULL), (-7, chr(57344), NULL), (-8, 'W1', NULL);
-CREATE INDEX ON item (a, b); CREATE INDEX ON item (b DESC, a DESC); CREATE INDEX ON item (word); CREATE INDEX ON item (f);
+CREATE INDEX ON item (a, b); CREATE INDEX ON item (b DESC, a DESC); CREATE INDEX ON item (word);
+CREATE INDEX ON item (f);
 CREATE INDEX ON item ((doc ->> 'x')); CREATE INDEX ON item (id) WHERE state = 'open';
 CREATE INDEX ON item (id) WHERE state IN ('held', 'lost'); CREATE INDEX ON item (id) WHERE NOT (id <= 1990);
 CREATE VIEW visible WITH (security_barrier) AS SELECT * FROM item WHERE id IN (SELECT 1) OR id % 2 = 0;

@@ -81,15 +81,19 @@ STATEMENTS = (
 )
 
 AGGREGATES = (
-    "count(*)", "sum(n)", "avg(n)", "avg(n::int)", "min(x)", "max(x::numeric)", "sum(x)", "sum(x::numeric)", "avg(x::numeric)", "sum(x::real)", "avg(x)",
-    "sum(n * interval '1 day')", "avg(n * interval '1 day')", "max(n::text::bpchar)", "min(array[n, 3])", "any_value(n)", "bool_and(n > 2)", "bool_or(n > 2)",
-    "every(n > 0)", "bit_and(n)", "bit_or(n::int)", "bit_xor(n::int::bit(9))", "string_agg(n::text, ',')", "string_agg(n::text::bytea, ',')", "array_agg(x)",
-    "array_agg(array[n])", "stddev(n)", "variance(x::numeric)", "var_pop(x)", "corr(x, n)", "regr_slope(x, n)", "regr_count(x, n)", "covar_samp(x, n)",
-    "json_agg(n)", "jsonb_agg(x)", "json_object_agg(n, x)", "jsonb_object_agg(n, x)", "range_agg(int8range(n, n + 2))", "range_intersect_agg(int8range(0, n))",
-    "count(distinct n % 9)", "sum(distinct n)", "string_agg(distinct n::text, ',')", "string_agg(distinct (n % 9)::text, '-' order by (n % 9)::text desc)",
-    "array_agg(n order by x desc, n)", "array_agg(distinct n % 7)", "mode() within group (order by n % 9)", "percentile_cont(0.3) within group (order by x)",
-    "percentile_disc(array[0.1, 0.9]) within group (order by n desc)", "percentile_cont(0.5) within group (order by n * interval '1 day')",
-    "rank(40) within group (order by n)", "dense_rank(40) within group (order by n desc)", "percent_rank(40) within group (order by n)",
+    "count(*)", "sum(n)", "avg(n)", "avg(n::int)", "min(x)", "max(x::numeric)", "sum(x)", "sum(x::numeric)",
+    "avg(x::numeric)", "sum(x::real)", "avg(x)", "sum(n * interval '1 day')", "avg(n * interval '1 day')",
+    "max(n::text::bpchar)", "min(array[n, 3])", "any_value(n)", "bool_and(n > 2)", "bool_or(n > 2)", "every(n > 0)",
+    "bit_and(n)", "bit_or(n::int)", "bit_xor(n::int::bit(9))", "string_agg(n::text, ',')",
+    "string_agg(n::text::bytea, ',')", "array_agg(x)", "array_agg(array[n])", "stddev(n)", "variance(x::numeric)",
+    "var_pop(x)", "corr(x, n)", "regr_slope(x, n)", "regr_count(x, n)", "covar_samp(x, n)", "json_agg(n)",
+    "jsonb_agg(x)", "json_object_agg(n, x)", "jsonb_object_agg(n, x)", "range_agg(int8range(n, n + 2))",
+    "range_intersect_agg(int8range(0, n))", "count(distinct n % 9)", "sum(distinct n)",
+    "string_agg(distinct n::text, ',')", "string_agg(distinct (n % 9)::text, '-' order by (n % 9)::text desc)",
+    "array_agg(n order by x desc, n)", "array_agg(distinct n % 7)", "mode() within group (order by n % 9)",
+    "percentile_cont(0.3) within group (order by x)", "percentile_disc(array[0.1, 0.9]) within group (order by n desc)",
+    "percentile_cont(0.5) within group (order by n * interval '1 day')", "rank(40) within group (order by n)",
+    "dense_rank(40) within group (order by n desc)", "percent_rank(40) within group (order by n)",
     "cume_dist(40) within group (order by n)",
 )  # fmt: skip
 

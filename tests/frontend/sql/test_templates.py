@@ -18,8 +18,9 @@ from storage.catalog.objects import CatalogObject, Database, DefaultAcl, Role
 NOT_OF_THE_DATABASE = {"acl", "collation", "database", "difference", "operator_class", "owner", "role", "roles"}
 """Fields that hold OIDs of roles, built-in objects or databases."""
 NUMBERS = {
-    "cache", "columns", "first", "foreign_columns", "generation", "include", "increment", "index_id", "maximum", "minimum", "next_index_id", "number",
-    "on_delete_columns", "owned_by_column", "row_key", "start", "statistics_target", "storage", "typmod", "version",
+    "cache", "columns", "first", "foreign_columns", "generation", "include", "increment", "index_id", "maximum",
+    "minimum", "next_index_id", "number", "on_delete_columns", "owned_by_column", "row_key", "start",
+    "statistics_target", "storage", "typmod", "version",
 }  # fmt: skip
 
 

@@ -128,13 +128,17 @@ STATEMENTS = """
 create table a (id int primary key, email text unique, n int)
 insert into a select g, 'e' || g, g from generate_series(1, 9) g
 update a set n = n + 1
-begin; update a set email = null where id = 1; update a set email = 'e1' where id = 2; update a set email = 'e2' where id = 1; commit
+begin; update a set email = null where id = 1; update a set email = 'e1' where id = 2; \
+update a set email = 'e2' where id = 1; commit
 begin; delete from a where id = 4; insert into a values (40, 'e4', 0); commit
-begin; insert into a values (41, 'e5x', 0); update a set email = 'e5y' where id = 5; update a set email = 'e5' where id = 41; commit
+begin; insert into a values (41, 'e5x', 0); update a set email = 'e5y' where id = 5; \
+update a set email = 'e5' where id = 41; commit
 update a set id = id + 100 where id > 5
-begin; update a set email = 'x' where id = 1; alter table a add column more int default 7; insert into a values (50, null, 1, 2); commit
+begin; update a set email = 'x' where id = 1; alter table a add column more int default 7; \
+insert into a values (50, null, 1, 2); commit
 alter table a alter column n type text using 'n' || n
-begin; alter table a alter column n type varchar(20); update a set n = 'later' where id = 2; delete from a where id = 3; commit
+begin; alter table a alter column n type varchar(20); update a set n = 'later' where id = 2; \
+delete from a where id = 3; commit
 begin; delete from a where id = 2; alter table a alter column n type text; commit
 begin; truncate a; insert into a values (1, 'again', 'x', 1); commit
 begin; insert into a values (2, 'two', 'x', 1); truncate a; commit

@@ -313,7 +313,8 @@ create table customers (region text, id int, note text)
 insert into customers select 'r', g from generate_series(1, 6) g
 alter table customers add primary key (region, id)
 update customers set id = 10 where id = 1
-begin; update customers set note = 'x' where id = 3; insert into customers values ('r', 7); delete from customers where id in (2, 3, 7); commit
+begin; update customers set note = 'x' where id = 3; insert into customers values ('r', 7); \
+delete from customers where id in (2, 3, 7); commit
 begin; delete from customers where id = 4; insert into customers values ('r', 4); commit
 insert into customers values ('r', 11)
 """

@@ -35,7 +35,8 @@ insert into t values (26, 1, 'twice')
 rollback to b
 update t set id = id + 10000 where id > 2990
 select id, v from t where id > 2980 order by id
-with moved as (delete from t where id in (7, 27, 2000) returning id, v) insert into t select id + 20000, v, 'moved' from moved returning *
+with moved as (delete from t where id in (7, 27, 2000) returning id, v) insert into t select id + 20000, v, 'moved' \
+from moved returning *
 insert into t select 30000, length(repeat('x', 20000000)), 'by a forked worker'
 update t set v = length(repeat('x', 20000000)) where id = 28
 delete from t where id = 29 and length(repeat('x', 20000000)) > 1

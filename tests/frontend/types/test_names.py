@@ -81,7 +81,13 @@ def test_invalid_modifiers_are_rejected_as_in_postgresql(oracle: Oracle, declara
 
 @pytest.mark.parametrize(
     "name",
-    ["int", "integer", "int8", "bigint", "smallint", "real", "float8", "double precision", "decimal", "numeric", "text", "varchar", "character varying", "char", "character", "bpchar", '"char"', "boolean", "bool", "date", "time", "timetz", "time with time zone", "timestamp", "timestamp without time zone", "timestamp with time zone", "timestamptz", "interval", "uuid", "json", "jsonb", "bytea", "int[]", "text[]", "character varying[]", "_int4", "oid", "name", "regclass", "float"],
+    [
+        "int", "integer", "int8", "bigint", "smallint", "real", "float8", "double precision", "decimal", "numeric",
+        "text", "varchar", "character varying", "char", "character", "bpchar", '"char"', "boolean", "bool", "date",
+        "time", "timetz", "time with time zone", "timestamp", "timestamp without time zone", "timestamp with time zone",
+        "timestamptz", "interval", "uuid", "json", "jsonb", "bytea", "int[]", "text[]", "character varying[]", "_int4",
+        "oid", "name", "regclass", "float",
+    ],
 )  # fmt: skip
 def test_type_names_resolve_as_in_postgresql(oracle: Oracle, name: str) -> None:
     with psycopg.connect(oracle.dsn) as connection:

@@ -128,9 +128,10 @@ NUMBERS = st.integers(0, 99).map("{:02}".format)
 ISO_TEXTS = st.builds(
     "".join,
     st.tuples(
-        st.integers(0, 9999).map("{:04}-".format), NUMBERS, st.sampled_from("-- /"), NUMBERS, st.sampled_from(" T_"), NUMBERS, st.sampled_from(": "), NUMBERS,
-        st.sampled_from(["", ":"]), NUMBERS, st.sampled_from(["", ".", ","]), st.text("0123456789", max_size=8),
-        st.sampled_from(["", "Z", "z", " UTC", "+", "-", " +"]), st.sampled_from(["", "02", "0230", "02:30", "15:59:59", "16", "23", "02:30:10.5"]),
+        st.integers(0, 9999).map("{:04}-".format), NUMBERS, st.sampled_from("-- /"), NUMBERS, st.sampled_from(" T_"),
+        NUMBERS, st.sampled_from(": "), NUMBERS, st.sampled_from(["", ":"]), NUMBERS, st.sampled_from(["", ".", ","]),
+        st.text("0123456789", max_size=8), st.sampled_from(["", "Z", "z", " UTC", "+", "-", " +"]),
+        st.sampled_from(["", "02", "0230", "02:30", "15:59:59", "16", "23", "02:30:10.5"]),
     ),
 )  # fmt: skip
 
@@ -256,7 +257,11 @@ def test_sort_and_hash_keys_match_postgresql(oracle: Oracle, name: str) -> None:
     entry = type_by_name(name)
     values = [entry.input(literal, -1, CONTEXT) for literal in ORDERED[name]]
     order, identity = sort_key(entry.oid), hash_key(entry.oid)
-    rows = ", ".join("({}, E'{}'::{})".format(place, literal.replace("\\", "\\\\"), name) for place, literal in enumerate(ORDERED[name]))  # fmt: skip
+    rows = ", ".join(
+        "({}, E'{}'::{})".format(
+            place, literal.replace("\\", "\\\\"), name,
+        ) for place, literal in enumerate(ORDERED[name])
+    )  # fmt: skip
     with psycopg.connect(oracle.dsn) as connection:
         ordered = connection.execute(f"select i from (values {rows}) as v(i, x) order by x, i".encode()).fetchall()
         equal = connection.execute(

@@ -153,7 +153,7 @@ def test_a_wrong_position_is_refused() -> None:
     log = opened(SimulatedDisk())
     with pytest.raises(NodeFatal, match="does not follow"):
         append(log, 1, 2)
-    with pytest.raises(NodeFatal, match="not the next one"):
+    with pytest.raises(NodeFatal, match="is out of sequence"):
         log.append_part(1, event(1, part=1), b"\x90")
 
 

@@ -177,7 +177,7 @@ def test_missing_segment_is_reported() -> None:
 def test_a_zeroed_sector_in_the_middle_is_not_taken_for_a_torn_end() -> None:
     disk = damaged_log()
     disk.open(SEGMENT).write(bytes(512), 1024)
-    with pytest.raises(CorruptData, match="later synchronized records follow"):
+    with pytest.raises(CorruptData, match="followed by records that were fsynced later"):
         opened(disk, segment_bytes=16384)
 
 

@@ -159,8 +159,14 @@ def test_comparison_of_characters_and_containers(connection: psycopg.Connection[
         "bpchar": texts,
         "char": ["", "a", "b", "\\377"],
         "bytea": ["", "\\x00", "\\x01ff", "\\xff"],
-        "uuid": ["00000000-0000-0000-0000-000000000000", "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11", "ffffffff-ffff-ffff-ffff-ffffffffffff"],
-        "jsonb": ["null", "true", "false", "1", "1.0", "2", '"a"', '"b"', "[]", "[1]", "[1,2]", "[[]]", "{}", '{"a":1}', '{"a":2}', '{"b":1}', '{"a":1,"b":2}', '[null]'],
+        "uuid": [
+            "00000000-0000-0000-0000-000000000000", "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11",
+            "ffffffff-ffff-ffff-ffff-ffffffffffff",
+        ],
+        "jsonb": [
+            "null", "true", "false", "1", "1.0", "2", '"a"', '"b"', "[]", "[1]", "[1,2]", "[[]]", "{}", '{"a":1}',
+            '{"a":2}', '{"b":1}', '{"a":1,"b":2}', '[null]',
+        ],
         "tid": ["(0,1)", "(0,2)", "(1,0)"],
         "pg_lsn": ["0/1", "1/0"],
         "xid8": ["1", "2"],

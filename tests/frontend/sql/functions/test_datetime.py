@@ -23,18 +23,23 @@ from tests.frontend.sql.functions.tables import differences, shared_functions
 frontend.sql.functions.load()
 
 _TIMESTAMPS = [
-    "2020-01-02 03:04:05.678901", "2020-02-29", "2020-03-08 02:30:00", "2020-11-01 01:30:00", "1999-12-31 23:59:59.999999", "0001-01-01 BC",
-    "4713-01-01 BC", "294276-12-31 23:59:59", "infinity", "-infinity", "1970-01-01", "2019-01-31 12:00", "1883-11-18 12:03:58", "9999-12-31",
+    "2020-01-02 03:04:05.678901", "2020-02-29", "2020-03-08 02:30:00", "2020-11-01 01:30:00",
+    "1999-12-31 23:59:59.999999", "0001-01-01 BC", "4713-01-01 BC", "294276-12-31 23:59:59", "infinity", "-infinity",
+    "1970-01-01", "2019-01-31 12:00", "1883-11-18 12:03:58", "9999-12-31",
 ]  # fmt: skip
 VALUES: dict[str, list[str]] = {
-    "date": ["2020-01-02", "2020-02-29", "2019-01-31", "0044-03-15 BC", "infinity", "-infinity", "5874897-12-31", "1999-12-31", "2020-03-08", "4713-01-01 BC"],
+    "date": [
+        "2020-01-02", "2020-02-29", "2019-01-31", "0044-03-15 BC", "infinity", "-infinity", "5874897-12-31",
+        "1999-12-31", "2020-03-08", "4713-01-01 BC",
+    ],
     "timestamp": _TIMESTAMPS,
     "timestamptz": [text if "infinity" in text or "BC" in text else text + " UTC" for text in _TIMESTAMPS],
     "time": ["00:00", "03:04:05.678", "23:59:59.999999", "24:00", "12:00"],
     "timetz": ["03:04:05.678+02", "23:59:59-08:30", "00:00+00", "12:00+15:59", "05:04:05.678+04"],
     "interval": [
-        "1 day", "-1 day", "1 mon", "-13 mons", "1 year 2 mons 3 days 04:05:06.7", "100:00:00", "-36:00:00", "1 mon -1 days", "35 days 23:59:59", "-35 days 25:00",
-        "0", "178000000 years", "0.000001 s", "1 mon -31 days 24:00", "24 hours", "30 days",
+        "1 day", "-1 day", "1 mon", "-13 mons", "1 year 2 mons 3 days 04:05:06.7", "100:00:00", "-36:00:00",
+        "1 mon -1 days", "35 days 23:59:59", "-35 days 25:00", "0", "178000000 years", "0.000001 s",
+        "1 mon -31 days 24:00", "24 hours", "30 days",
     ],
     "int4": ["0", "1", "-1", "100000", "2147483647"],
     "float8": ["0", "1", "1.5", "-0.3333", "1e10", "NaN", "Infinity", "1e-3"],
@@ -43,8 +48,9 @@ _CLOCK = frozenset(
     {"now", "transaction_timestamp", "statement_timestamp", "clock_timestamp", "pg_sleep_for", "pg_sleep_until"}
 )
 FIELDS = [
-    "microseconds", "milliseconds", "second", "minute", "hour", "day", "week", "month", "quarter", "year", "decade", "century", "millennium", "timezone", "timezone_hour",
-    "timezone_minute", "dow", "isodow", "doy", "epoch", "isoyear", "julian", "foo", "Y", "sec", "SECONDS",
+    "microseconds", "milliseconds", "second", "minute", "hour", "day", "week", "month", "quarter", "year", "decade",
+    "century", "millennium", "timezone", "timezone_hour", "timezone_minute", "dow", "isodow", "doy", "epoch", "isoyear",
+    "julian", "foo", "Y", "sec", "SECONDS",
 ]  # fmt: skip
 
 
@@ -107,32 +113,54 @@ def test_fields(connection: psycopg.Connection[Any], zone: str) -> None:
 
 
 def test_construction_and_zones(connection: psycopg.Connection[Any], zone: str) -> None:
-    zones = ["UTC", "America/New_York", "europe/berlin", "EST", "MSK", "PST8PDT", "+3", "-03:30", "UTC+3", "<X>-5:30", "Nowhere", "", "CEST", "<+03>-03", "5", "FOO5"]  # fmt: skip
+    zones = [
+        "UTC", "America/New_York", "europe/berlin", "EST", "MSK", "PST8PDT", "+3", "-03:30", "UTC+3", "<X>-5:30",
+        "Nowhere", "", "CEST", "<+03>-03", "5", "FOO5",
+    ]  # fmt: skip
     offsets = ["1 hour", "-08:30", "1 day", "00:00:01.5", "1 mon", "100:00:00"]
     report = differences(
         connection,
         {
             "make_date(int4,int4,int4)": [
-                ("2020", "2", "29"), ("2019", "2", "29"), ("0", "1", "1"), ("-44", "3", "15"), ("2020", "13", "1"), ("2020", "1", "0"), ("5874898", "1", "1"), ("-4714", "1", "1"), ("2147483647", "1", "1"),
+                ("2020", "2", "29"), ("2019", "2", "29"), ("0", "1", "1"), ("-44", "3", "15"), ("2020", "13", "1"),
+                ("2020", "1", "0"), ("5874898", "1", "1"), ("-4714", "1", "1"), ("2147483647", "1", "1"),
             ],
             "make_time(int4,int4,float8)": [
-                ("1", "2", "3.5"), ("24", "0", "0"), ("24", "0", "1"), ("25", "0", "0"), ("1", "60", "0"), ("1", "2", "60"), ("1", "2", "61"), ("-1", "2", "3"), ("1", "2", "NaN"), ("1", "2", "-1"), ("1", "2", "3.9999999"),
+                ("1", "2", "3.5"), ("24", "0", "0"), ("24", "0", "1"), ("25", "0", "0"), ("1", "60", "0"),
+                ("1", "2", "60"), ("1", "2", "61"), ("-1", "2", "3"), ("1", "2", "NaN"), ("1", "2", "-1"),
+                ("1", "2", "3.9999999"),
             ],
             "make_timestamp(int4,int4,int4,int4,int4,float8)": [
-                ("2020", "2", "29", "1", "2", "3.5"), ("-44", "3", "15", "0", "0", "0"), ("2020", "2", "30", "0", "0", "0"), ("2020", "1", "1", "25", "0", "0"), ("294277", "1", "1", "0", "0", "0"), ("0", "1", "1", "0", "0", "0"),
+                ("2020", "2", "29", "1", "2", "3.5"), ("-44", "3", "15", "0", "0", "0"),
+                ("2020", "2", "30", "0", "0", "0"), ("2020", "1", "1", "25", "0", "0"),
+                ("294277", "1", "1", "0", "0", "0"), ("0", "1", "1", "0", "0", "0"),
             ],
-            "make_timestamptz(int4,int4,int4,int4,int4,float8)": [("2020", "7", "1", "1", "2", "3.5"), ("2020", "3", "8", "2", "30", "0")],
-            "make_timestamptz(int4,int4,int4,int4,int4,float8,text)": [("2020", "7", "1", "1", "2", "3.5", name) for name in [*zones, "+05:30", "-8"]],
+            "make_timestamptz(int4,int4,int4,int4,int4,float8)": [
+                ("2020", "7", "1", "1", "2", "3.5"), ("2020", "3", "8", "2", "30", "0"),
+            ],
+            "make_timestamptz(int4,int4,int4,int4,int4,float8,text)": [
+                ("2020", "7", "1", "1", "2", "3.5", name) for name in [*zones, "+05:30", "-8"]
+            ],
             "make_interval(int4,int4,int4,int4,int4,int4,float8)": [
-                ("1", "2", "3", "4", "5", "6", "7.5"), ("0", "0", "0", "0", "0", "0", "0"), ("-1", "0", "0", "10", "0", "0", "-1.5"), ("0", "0", "0", "0", "0", "0", "NaN"),
+                ("1", "2", "3", "4", "5", "6", "7.5"), ("0", "0", "0", "0", "0", "0", "0"),
+                ("-1", "0", "0", "10", "0", "0", "-1.5"), ("0", "0", "0", "0", "0", "0", "NaN"),
             ],
-            "timezone(text,timestamp)": [(name, value) for name in zones for value in ("2020-07-01 12:00", "2020-01-01 12:00", "infinity", "2020-03-29 02:30", "2020-10-25 02:30")],
-            "timezone(text,timestamptz)": [(name, value) for name in zones for value in ("2020-07-01 12:00+00", "2020-01-01 12:00+00", "-infinity")],
+            "timezone(text,timestamp)": [
+                (name, value) for name in zones for value in (
+                    "2020-07-01 12:00", "2020-01-01 12:00", "infinity", "2020-03-29 02:30", "2020-10-25 02:30",
+                )
+            ],
+            "timezone(text,timestamptz)": [
+                (name, value) for name in zones for value in ("2020-07-01 12:00+00", "2020-01-01 12:00+00", "-infinity")
+            ],
             "timezone(text,timetz)": [("EST", "12:00+02"), ("UTC", "12:00+02"), ("+3", "12:00-01")],
             "timezone(interval,timestamp)": [(offset, "2020-07-01 12:00") for offset in offsets],
             "timezone(interval,timestamptz)": [(offset, "2020-07-01 12:00+00") for offset in offsets],
             "timezone(interval,timetz)": [(offset, "12:00+02") for offset in offsets],
-            "to_timestamp(float8)": [("0",), ("1.5",), ("-1.5",), ("1e9",), ("1e15",), ("NaN",), ("Infinity",), ("-Infinity",), ("1600000000.123456",), ("1284352323.5",), ("-3e11",)],
+            "to_timestamp(float8)": [
+                ("0",), ("1.5",), ("-1.5",), ("1e9",), ("1e15",), ("NaN",), ("Infinity",), ("-Infinity",),
+                ("1600000000.123456",), ("1284352323.5",), ("-3e11",),
+            ],
             "date_bin(interval,timestamp,timestamp)": [
                 (stride, value, origin)
                 for stride in ("15 min", "1 day", "7 days 01:00", "1 mon", "0", "-1 hour", "1 us")
@@ -161,7 +189,8 @@ def test_overlaps(connection: psycopg.Connection[Any]) -> None:
             (one, span, two, "5 days") for one in timestamps for span in spans for two in timestamps
         ],
         "overlaps(time,time,time,time)": [
-            ("01:00", "02:00", "02:00", "03:00"), ("01:00", "02:00", "01:30", "03:00"), ("03:00", "01:00", "02:00", "02:00"),
+            ("01:00", "02:00", "02:00", "03:00"), ("01:00", "02:00", "01:30", "03:00"),
+            ("03:00", "01:00", "02:00", "02:00"),
         ],
         "overlaps(timetz,timetz,timetz,timetz)": [("01:00+00", "02:00+00", "01:30+00", "03:00+00")],
     }  # fmt: skip

@@ -94,7 +94,10 @@ VALUES: dict[str, list[str]] = {
 }
 INSTEAD: dict[str, tuple[str, ...]] = {
     # Results that differ from call to call.
-    "array_sample": ("array_sample(array[1], 2)", "array[3, 1, 2] @> array_sample(array[3, 1, 2], 2)", "cardinality(array_sample(array[3, 1, 2], 2))"),
+    "array_sample": (
+        "array_sample(array[1], 2)", "array[3, 1, 2] @> array_sample(array[3, 1, 2], 2)",
+        "cardinality(array_sample(array[3, 1, 2], 2))",
+    ),
     "array_shuffle": ("(select array_agg(each order by each) from unnest(array_shuffle(array[3, 1, 2])) as each)",),
     "clock_timestamp": ("clock_timestamp() >= statement_timestamp()",),
     "gen_random_uuid": ("gen_random_uuid() <> gen_random_uuid()",),
@@ -108,34 +111,56 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "timeofday": ("timeofday() like to_char(now(), '%YYYY%')",),
     "transaction_timestamp": ("transaction_timestamp() <= clock_timestamp()",),
     # Results that differ from server to server.
-    "age": ("age('5'::xid) >= 0", "age('2024-02-29 10:20'::timestamp, '1999-12-31')", "age('2024-02-29 10:20+00'::timestamptz, '1999-12-31+00')"),
+    "age": (
+        "age('5'::xid) >= 0", "age('2024-02-29 10:20'::timestamp, '1999-12-31')",
+        "age('2024-02-29 10:20+00'::timestamptz, '1999-12-31+00')",
+    ),
     "current_schemas": ("current_schemas(true)", "current_schemas(false)"),
     "inet_client_addr": ("inet_client_addr() is null = (inet_client_port() is null)",),
     "inet_client_port": ("inet_client_port() > 0 or inet_client_port() is null",),
     "mxid_age": ("pg_typeof(mxid_age('5'::xid))",),
     "obj_description": ("obj_description('every'::regclass)", "obj_description('every'::regclass, 'pg_class')"),
     "pg_advisory_unlock_all": ("pg_typeof(pg_advisory_unlock_all())",),
-    "pg_available_extension_versions": ("(select made.version from pg_available_extension_versions() as made where name = 'plpgsql')",),
+    "pg_available_extension_versions": (
+        "(select made.version from pg_available_extension_versions() as made where name = 'plpgsql')",
+    ),
     "pg_available_extensions": ("(select made::text from pg_available_extensions() as made where name = 'plpgsql')",),
     "pg_hba_file_rules": ("(select count(*) > 0 and count(error) = 0 from pg_hba_file_rules())",),
     "pg_lock_status": ("(select count(*) from pg_lock_status() where not granted and pid = pg_backend_pid())",),
     "pg_ls_waldir": ("(select coalesce(sum(size), 0) >= 0 from pg_ls_waldir())",),
     "pg_show_all_settings": ("(select (setting, vartype) from pg_show_all_settings() where name = 'TimeZone')",),
-    "pg_stat_get_progress_info": ("(select count(*) from pg_stat_get_progress_info('VACUUM') where pid = pg_backend_pid())",),
-    "pg_stat_get_recovery_prefetch": ("(select (stats_reset < now(), prefetch, hit) from pg_stat_get_recovery_prefetch())",),
+    "pg_stat_get_progress_info": (
+        "(select count(*) from pg_stat_get_progress_info('VACUUM') where pid = pg_backend_pid())",
+    ),
+    "pg_stat_get_recovery_prefetch": (
+        "(select (stats_reset < now(), prefetch, hit) from pg_stat_get_recovery_prefetch())",
+    ),
     "pg_timezone_names": ("(select made::text from pg_timezone_names() as made where name = 'Asia/Tokyo')",),
     "pg_backend_pid": ("pg_backend_pid() > 0",),
     "pg_control_checkpoint": ("(select checkpoint_lsn > '0/0' and timeline_id = 1 from pg_control_checkpoint())",),
-    "pg_control_system": ("(select system_identifier > 0 and catalog_version_no > 202300000 from pg_control_system())", "(select pg_control_version from pg_control_system())"),
+    "pg_control_system": (
+        "(select system_identifier > 0 and catalog_version_no > 202300000 from pg_control_system())",
+        "(select pg_control_version from pg_control_system())",
+    ),
     "pg_current_wal_flush_lsn": ("pg_current_wal_flush_lsn() > '0/0'",),
     "pg_current_wal_insert_lsn": ("pg_current_wal_insert_lsn() > '0/0'",),
     "pg_current_wal_lsn": ("pg_current_wal_lsn() > '0/0'",),
     "pg_current_xact_id": ("pg_current_xact_id() = pg_current_xact_id()",),
-    "pg_current_xact_id_if_assigned": ("coalesce(pg_current_xact_id_if_assigned(), pg_current_xact_id()) = pg_current_xact_id()",),
-    "pg_database_size": ("pg_database_size('postgres') >= 0", "pg_database_size((select oid from pg_database where datname = 'postgres')) >= 0"),
-    "pg_logical_emit_message": ("pg_logical_emit_message(false, 'test', 'x') > '0/0'", "pg_logical_emit_message(true, 'test', '\\x00'::bytea) > '0/0'"),
+    "pg_current_xact_id_if_assigned": (
+        "coalesce(pg_current_xact_id_if_assigned(), pg_current_xact_id()) = pg_current_xact_id()",
+    ),
+    "pg_database_size": (
+        "pg_database_size('postgres') >= 0",
+        "pg_database_size((select oid from pg_database where datname = 'postgres')) >= 0",
+    ),
+    "pg_logical_emit_message": (
+        "pg_logical_emit_message(false, 'test', 'x') > '0/0'",
+        "pg_logical_emit_message(true, 'test', '\\x00'::bytea) > '0/0'",
+    ),
     "pg_my_temp_schema": ("pg_my_temp_schema()",),
-    "pg_stat_get_db_numbackends": ("pg_stat_get_db_numbackends((select oid from pg_database where datname = 'postgres')) > 0",),
+    "pg_stat_get_db_numbackends": (
+        "pg_stat_get_db_numbackends((select oid from pg_database where datname = 'postgres')) > 0",
+    ),
     "pg_tablespace_location": ("pg_tablespace_location(1663)",),
     "pg_tablespace_size": ("pg_tablespace_size('pg_default') >= 0", "pg_tablespace_size(1663) >= 0"),
     "pg_xact_status": ("pg_xact_status(pg_current_xact_id())",),
@@ -149,7 +174,10 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "nextval": ("nextval('counter')",),
     "pg_column_is_updatable": ("pg_column_is_updatable('every', 1::int2, true)",),
     "pg_describe_object": ("pg_describe_object('pg_class'::regclass, 'every'::regclass, 0)",),
-    "pg_get_expr": ("(select pg_get_expr(adbin, adrelid) from pg_attrdef where adrelid = 'every'::regclass)", "(select pg_get_expr(adbin, adrelid, true) from pg_attrdef where adrelid = 'every'::regclass)"),
+    "pg_get_expr": (
+        "(select pg_get_expr(adbin, adrelid) from pg_attrdef where adrelid = 'every'::regclass)",
+        "(select pg_get_expr(adbin, adrelid, true) from pg_attrdef where adrelid = 'every'::regclass)",
+    ),
     "pg_indexes_size": ("pg_indexes_size('every') >= 0",),
     "pg_postmaster_start_time": ("pg_postmaster_start_time() < now()",),
     "pg_relation_filenode": ("pg_relation_filenode('every') > 0",),
@@ -164,7 +192,10 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     # Functions that accept only a few argument values.
     "acldefault": tuple([f"acldefault('{kind}', 10)" for kind in "rcsdfnT"]),
     "array_fill": ("array_fill(3, array[2, 1])", "array_fill(3, array[2], array[1])"),
-    "has_type_privilege": ("has_type_privilege('int4', 'usage')", "has_type_privilege('postgres', 'text', 'usage')", "has_type_privilege(10, 23, 'usage')"),
+    "has_type_privilege": (
+        "has_type_privilege('int4', 'usage')", "has_type_privilege('postgres', 'text', 'usage')",
+        "has_type_privilege(10, 23, 'usage')",
+    ),
     "interval": ("'36:00:01.256'::interval(2)",),
     "pg_create_logical_replication_slot": ("pg_create_logical_replication_slot('Every', 'pgoutput')",),
     "pg_input_error_info": ("pg_input_error_info('x', 'int4')",),

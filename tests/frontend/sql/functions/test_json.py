@@ -116,10 +116,14 @@ def test_changing(connection: psycopg.Connection[Any], document: str) -> None:
 
 
 VALUES: list[tuple[str, str | None]] = [
-    ("int4", "5"), ("int8", "-9"), ("bool", "t"), ("float8", "1.5"), ("float8", "NaN"), ("float8", "1e300"), ("float4", "0.1"), ("numeric", "1.50"), ("numeric", "NaN"),
-    ("text", 'a"b\\c\n\x01é'), ("bpchar", "ab  "), ("date", "2024-02-29"), ("date", "infinity"), ("date", "0044-03-15 BC"), ("timestamp", "2024-02-29 12:34:56.7"), ("timestamp", "infinity"), ("timestamptz", "2024-02-29 12:34:56+02"),
-    ("timestamptz", "0044-03-15 00:00:00+00 BC"), ("time", "12:00:01"), ("interval", "1 day 02:00"), ("uuid", "A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11"), ("bytea", "\\x00ff"), ("json", ' {"a" : 1}'), ("jsonb", '{"b": 1, "a": 2}'),
-    ("_int4", "{1,NULL,3}"), ("_text", '{a,"b,c"}'), ("_int4", "{{1,2},{3,4}}"), ("_int4", "{}"), ("_json", '{"[1]","{\\"a\\":2}"}'), ("oid", "7"), ("name", "n"),
+    ("int4", "5"), ("int8", "-9"), ("bool", "t"), ("float8", "1.5"), ("float8", "NaN"), ("float8", "1e300"),
+    ("float4", "0.1"), ("numeric", "1.50"), ("numeric", "NaN"), ("text", 'a"b\\c\n\x01é'), ("bpchar", "ab  "),
+    ("date", "2024-02-29"), ("date", "infinity"), ("date", "0044-03-15 BC"), ("timestamp", "2024-02-29 12:34:56.7"),
+    ("timestamp", "infinity"), ("timestamptz", "2024-02-29 12:34:56+02"), ("timestamptz", "0044-03-15 00:00:00+00 BC"),
+    ("time", "12:00:01"), ("interval", "1 day 02:00"), ("uuid", "A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11"),
+    ("bytea", "\\x00ff"), ("json", ' {"a" : 1}'), ("jsonb", '{"b": 1, "a": 2}'), ("_int4", "{1,NULL,3}"),
+    ("_text", '{a,"b,c"}'), ("_int4", "{{1,2},{3,4}}"), ("_int4", "{}"), ("_json", '{"[1]","{\\"a\\":2}"}'),
+    ("oid", "7"), ("name", "n"),
 ]  # fmt: skip
 
 
@@ -186,7 +190,11 @@ _SCALAR = st.one_of(
     st.none(), st.booleans(), st.integers(-3, 3), st.sampled_from(["a", "b", ""]), st.sampled_from([1.5, 2.0])
 )
 _DOCUMENT = st.recursive(
-    _SCALAR, lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.sampled_from(["a", "b", "cc", ""]), inner, max_size=3), max_leaves=6
+    _SCALAR,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(
+        st.sampled_from(["a", "b", "cc", ""]), inner, max_size=3,
+    ),
+    max_leaves=6
 )  # fmt: skip
 _STEPS = st.lists(st.sampled_from(["a", "b", "cc", "0", "1", "-1", "-2", "5"]), max_size=3)
 

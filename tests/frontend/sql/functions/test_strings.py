@@ -212,9 +212,21 @@ BINARY: list[tuple[str, list[tuple[Argument, ...]]]] = [
     ("sha256(bytea)", [("\\x00",)]),
     ("sha384(bytea)", [("\\x00",)]),
     ("sha512(bytea)", [("\\x00",)]),
-    ("encode(bytea,text)", [("\\x" + "00ff5c41" * 30, "base64"), ("\\x00ff5c41", "hex"), ("\\x00ff5c417f80", "ESCAPE"), ("\\x", "base64"), ("\\x00", "foo")]),
-    ("decode(text,text)", [("YWJj", "base64"), ("YW Jj\nZA==", "base64"), ("YWJ", "base64"), ("Y*==", "base64"), ("Y=Jj", "base64"),
-                           ("=aaa", "base64"), ("a===", "base64"), ("0 1", "hex"), ("01 ff", "hex"), ("0g", "hex"), ("012", "hex"), ("a\\001\\\\", "escape"), ("\\x", "escape"), ("a\\9", "escape"), ("x", "foo")]),
+    (
+        "encode(bytea,text)",
+        [
+            ("\\x" + "00ff5c41" * 30, "base64"), ("\\x00ff5c41", "hex"), ("\\x00ff5c417f80", "ESCAPE"),
+            ("\\x", "base64"), ("\\x00", "foo"),
+        ],
+    ),
+    (
+        "decode(text,text)",
+        [
+            ("YWJj", "base64"), ("YW Jj\nZA==", "base64"), ("YWJ", "base64"), ("Y*==", "base64"), ("Y=Jj", "base64"),
+            ("=aaa", "base64"), ("a===", "base64"), ("0 1", "hex"), ("01 ff", "hex"), ("0g", "hex"), ("012", "hex"),
+            ("a\\001\\\\", "escape"), ("\\x", "escape"), ("a\\9", "escape"), ("x", "foo"),
+        ],
+    ),
     ("convert_from(bytea,name)", [("\\xe4", "latin1"), ("\\xc3a4", "UTF8"), ("\\xe4", "utf8"), ("\\xe4", "nope")]),
     ("convert_to(text,name)", [("ä", "LATIN1"), ("€", "latin1"), ("ä", "utf-8"), ("ä", "nope")]),
     ("length(bytea,name)", [("\\xc3a4", "UTF8")]),
@@ -290,16 +302,22 @@ def test_like_random(connection: psycopg.Connection[Any], text: str, pattern: st
 REGULAR_EXPRESSIONS: list[tuple[str, str]] = [
     ("foobar", "foo|foobar"), ("foobar", "o(b.)"), ("abcabc", "(abc)\\1"), ("XY1234Z", "Y*([0-9]{1,3})"),
     ("XY1234Z", "Y*?([0-9]{1,3})"), ("abc01234xyz", "(.*)(\\d+)(.*)"), ("abc01234xyz", "(.*?)(\\d+)(.*)"),
-    ("abc01234xyz", "(?:(.*?)(\\d+)(.*)){1,1}"), ("hello world", "\\mw\\w*"), ("hello world", "o\\M"), ("hello", "\\yhel"),
-    ("hello", "e\\Yl"), ("a\nb", "a.b"), ("a\nb", "(?n)a.b"), ("a\nb", "(?n)^b$"), ("a\nb", "^b"), ("a\n", "a$"), ("ABC", "(?i)abc"),
-    ("a b", "(?x)a\\ b # comment"), ("a.b", "(?q)a.b"), ("a.b", "***=a.b"), ("axb", "***=a.b"), ("x", "***:x"), ("a1_", "[[:alpha:]][[:digit:]]\\w"), ("]", "[]]"),
-    ("a-b", "[a\\-]+"), ("a^", "[a^]+"), ("b", "[^a]"), ("é", "\\w"), ("é", "[[:alpha:]]"), ("é", "[^a]"), ("é", "."), ("tab\t", "\\t"), ("a{", "a{"),
-    ("aaa", "a{2}"), ("aaa", "a{2,}"), ("aaa", "a{1,2}?"), ("aaa", "a{256}"), ("aaa", "a{2,1}"), ("a", "("), ("a", ")"), ("a", "["), ("a", "*a"), ("a", "a**"),
-    ("a", "a{1"), ("a", "\\"), ("a", "[b-a]"), ("a", "[[:foo:]]"), ("a", "(?z)a"), ("a", "\\2"), ("a", "a|*b"), ("a", "^*"), ("ab", "(?=a)ab"), ("ab", "(?!b)ab"), ("ab", "(?<=a)b"), ("ab", "(?<!a)b"),
-    ("a", "[[.hyphen.]]|a"), ("-", "[[.hyphen.]]"), ("a", "[[=a=]]"), ("foo.bar", "foo\\.bar"), ("\u20ac", "\\u20AC"), ("A", "\\x41"), ("a b", "\\s"), ("a b", "[\\s]b"), ("1", "\\D"), ("a", "[^\\d]"), ("x", "[\\w]+"),
-    ("abab", "(ab)*"), ("aab", "a*?b"), ("ab", "a||b"), ("", "^$"), ("abc", "a(?:b|bc)"), ("abcd", "(a|ab)(c|bcd)"), ("ab", "()"), ("word", "[[:<:]]word[[:>:]]"), ("a\\b", "a\\\\b"), ("x", "\\Ax\\Z"), ("aXb", "a(?i)b"), ("ab", "a(?#c)b"),
-    ("foo123bar", "\\d+?"), ("<a><b>", "<.*>"), ("<a><b>", "<.*?>"), ("12-34", "(\\d+)-(\\d+)"), ("John Smith", "^(\\w+)\\s(\\w+)$"), ("a@b.co", "^[A-Za-z0-9._%-]+@[A-Za-z0-9.-]+[.][A-Za-z]+$"),
-    ("a,b;c", "[,;]"), ("2024-01-05", "^\\d{4}-\\d{2}-\\d{2}$"), ("é", "É"), ("ab", "A|b"), ("a", "\\w{2}|a"), ("aaa", "(?:a|aa)+"),
+    ("abc01234xyz", "(?:(.*?)(\\d+)(.*)){1,1}"), ("hello world", "\\mw\\w*"), ("hello world", "o\\M"),
+    ("hello", "\\yhel"), ("hello", "e\\Yl"), ("a\nb", "a.b"), ("a\nb", "(?n)a.b"), ("a\nb", "(?n)^b$"), ("a\nb", "^b"),
+    ("a\n", "a$"), ("ABC", "(?i)abc"), ("a b", "(?x)a\\ b # comment"), ("a.b", "(?q)a.b"), ("a.b", "***=a.b"),
+    ("axb", "***=a.b"), ("x", "***:x"), ("a1_", "[[:alpha:]][[:digit:]]\\w"), ("]", "[]]"), ("a-b", "[a\\-]+"),
+    ("a^", "[a^]+"), ("b", "[^a]"), ("é", "\\w"), ("é", "[[:alpha:]]"), ("é", "[^a]"), ("é", "."), ("tab\t", "\\t"),
+    ("a{", "a{"), ("aaa", "a{2}"), ("aaa", "a{2,}"), ("aaa", "a{1,2}?"), ("aaa", "a{256}"), ("aaa", "a{2,1}"),
+    ("a", "("), ("a", ")"), ("a", "["), ("a", "*a"), ("a", "a**"), ("a", "a{1"), ("a", "\\"), ("a", "[b-a]"),
+    ("a", "[[:foo:]]"), ("a", "(?z)a"), ("a", "\\2"), ("a", "a|*b"), ("a", "^*"), ("ab", "(?=a)ab"), ("ab", "(?!b)ab"),
+    ("ab", "(?<=a)b"), ("ab", "(?<!a)b"), ("a", "[[.hyphen.]]|a"), ("-", "[[.hyphen.]]"), ("a", "[[=a=]]"),
+    ("foo.bar", "foo\\.bar"), ("\u20ac", "\\u20AC"), ("A", "\\x41"), ("a b", "\\s"), ("a b", "[\\s]b"), ("1", "\\D"),
+    ("a", "[^\\d]"), ("x", "[\\w]+"), ("abab", "(ab)*"), ("aab", "a*?b"), ("ab", "a||b"), ("", "^$"),
+    ("abc", "a(?:b|bc)"), ("abcd", "(a|ab)(c|bcd)"), ("ab", "()"), ("word", "[[:<:]]word[[:>:]]"), ("a\\b", "a\\\\b"),
+    ("x", "\\Ax\\Z"), ("aXb", "a(?i)b"), ("ab", "a(?#c)b"), ("foo123bar", "\\d+?"), ("<a><b>", "<.*>"),
+    ("<a><b>", "<.*?>"), ("12-34", "(\\d+)-(\\d+)"), ("John Smith", "^(\\w+)\\s(\\w+)$"),
+    ("a@b.co", "^[A-Za-z0-9._%-]+@[A-Za-z0-9.-]+[.][A-Za-z]+$"), ("a,b;c", "[,;]"),
+    ("2024-01-05", "^\\d{4}-\\d{2}-\\d{2}$"), ("é", "É"), ("ab", "A|b"), ("a", "\\w{2}|a"), ("aaa", "(?:a|aa)+"),
 ]  # fmt: skip
 
 
@@ -313,14 +331,35 @@ def test_regular_expressions(connection: psycopg.Connection[Any], text: str, pat
 
 
 FUNCTIONS: list[tuple[str, list[tuple[Argument, ...]]]] = [
-    ("regexp_replace(text,text,text)", [("foobarbaz", "b..", "X"), ("abc", "(b)", "[\\1\\\\\\&\\2\\x]"), ("abc", "z", "X")]),
-    ("regexp_replace(text,text,text,text)", [("foobarbaz", "b..", "X", "g"), ("foobarbaz", "B(..)", "X\\1Y", "gi"), ("aaa", "", "-", "g"), ("abc", "b", "x", "z"), ("abc", "b", "x", "1")]),
-    ("regexp_replace(text,text,text,int4,int4,text)", [("A PostgreSQL function", "a|e|i|o|u", "X", "1", "3", "i"), ("aaa", "a", "b", "2", "0", ""), ("aaa", "a", "b", "0", "0", ""), ("aaa", "a", "b", "1", "-1", "")]),
+    (
+        "regexp_replace(text,text,text)",
+        [("foobarbaz", "b..", "X"), ("abc", "(b)", "[\\1\\\\\\&\\2\\x]"), ("abc", "z", "X")],
+    ),
+    (
+        "regexp_replace(text,text,text,text)",
+        [
+            ("foobarbaz", "b..", "X", "g"), ("foobarbaz", "B(..)", "X\\1Y", "gi"), ("aaa", "", "-", "g"),
+            ("abc", "b", "x", "z"), ("abc", "b", "x", "1"),
+        ],
+    ),
+    (
+        "regexp_replace(text,text,text,int4,int4,text)",
+        [
+            ("A PostgreSQL function", "a|e|i|o|u", "X", "1", "3", "i"), ("aaa", "a", "b", "2", "0", ""),
+            ("aaa", "a", "b", "0", "0", ""), ("aaa", "a", "b", "1", "-1", ""),
+        ],
+    ),
     ("regexp_replace(text,text,text,int4)", [("aaa", "a", "b", "2")]),
     ("regexp_match(text,text,text)", [("ABC", "b", "i"), ("ABC", "b", "g"), ("abc", "(x)|b", "")]),
-    ("regexp_matches(text,text,text)", [("foobarbequebaz", "(b[^b]+)(b[^b]+)", "g"), ("abc", "", "g"), ("abc", "z", "g"), ("abab", "a", "")]),
+    (
+        "regexp_matches(text,text,text)",
+        [("foobarbequebaz", "(b[^b]+)(b[^b]+)", "g"), ("abc", "", "g"), ("abc", "z", "g"), ("abab", "a", "")],
+    ),
     ("regexp_matches(text,text)", [("abab", "b")]),
-    ("regexp_split_to_array(text,text)", [("hello world", "\\s+"), ("hello", ""), ("a,b,,c", ","), (",a,", ","), ("", ","), ("abc", "x*")]),
+    (
+        "regexp_split_to_array(text,text)",
+        [("hello world", "\\s+"), ("hello", ""), ("a,b,,c", ","), (",a,", ","), ("", ","), ("abc", "x*")],
+    ),
     ("regexp_split_to_array(text,text,text)", [("aXbxc", "x", "i"), ("a", "b", "g")]),
     ("regexp_split_to_table(text,text)", [("the quick", "\\s*"), ("ab", "")]),
     ("regexp_count(text,text)", [("123123", "\\d"), ("abc", "")]),
@@ -329,9 +368,18 @@ FUNCTIONS: list[tuple[str, list[tuple[Argument, ...]]]] = [
     ("regexp_instr(text,text)", [("foobar", "o"), ("foobar", "z")]),
     ("regexp_instr(text,text,int4,int4)", [("foobarobo", "o", "1", "3"), ("a", "a", "1", "0")]),
     ("regexp_instr(text,text,int4,int4,int4)", [("foobar", "ob", "1", "1", "1"), ("a", "a", "1", "1", "2")]),
-    ("regexp_instr(text,text,int4,int4,int4,text,int4)", [("foobar", "(o)(b)", "1", "1", "0", "i", "2"), ("a", "(a)", "1", "1", "0", "", "2"), ("a", "a", "1", "1", "0", "", "-1"), ("b", "(a)|b", "1", "1", "0", "", "1")]),
+    (
+        "regexp_instr(text,text,int4,int4,int4,text,int4)",
+        [
+            ("foobar", "(o)(b)", "1", "1", "0", "i", "2"), ("a", "(a)", "1", "1", "0", "", "2"),
+            ("a", "a", "1", "1", "0", "", "-1"), ("b", "(a)|b", "1", "1", "0", "", "1"),
+        ],
+    ),
     ("regexp_substr(text,text)", [("foobar", "o."), ("a", "b")]),
-    ("regexp_substr(text,text,int4,int4,text,int4)", [("foobarobo", "o(.)", "1", "2", "i", "1"), ("a", "a", "1", "1", "", "1"), ("a", "a", "1", "1", "g", "0")]),
+    (
+        "regexp_substr(text,text,int4,int4,text,int4)",
+        [("foobarobo", "o(.)", "1", "2", "i", "1"), ("a", "a", "1", "1", "", "1"), ("a", "a", "1", "1", "g", "0")],
+    ),
     ("regexp_like(text,text,text)", [("ABC", "b", "i"), ("a", "a", "g"), ("a", "a", "!")]),
 ]  # fmt: skip
 
@@ -360,8 +408,9 @@ def test_regular_expressions_random(connection: psycopg.Connection[Any], text: s
 # Catastrophic backtracking: PostgreSQL evaluates each of these immediately, while a backtracking matcher needs anywhere
 # from seconds to many years.
 HOSTILE: list[tuple[str, str]] = [
-    ("a" * 200, "a*a*a*a*a*b"), ("a" * 40 + "b", "^(a|aa)+$"), ("a" * 5000, "^(a*)*b$"), ("a" * 60, "(a+)+b|a{59}b"), ("word " * 20, "^(\\w+\\s?)*!$"),
-    (" " * 20000 + "x", "\\s+$"), ("all is well; " * 1500, ".*error.*"), ("é" * 300 + "ab", "(?i)(?:é|éé)*?(A+)b"), ("x" * 300, "(x+x+)+y|(x?){100}x{100}"),
+    ("a" * 200, "a*a*a*a*a*b"), ("a" * 40 + "b", "^(a|aa)+$"), ("a" * 5000, "^(a*)*b$"), ("a" * 60, "(a+)+b|a{59}b"),
+    ("word " * 20, "^(\\w+\\s?)*!$"), (" " * 20000 + "x", "\\s+$"), ("all is well; " * 1500, ".*error.*"),
+    ("é" * 300 + "ab", "(?i)(?:é|éé)*?(A+)b"), ("x" * 300, "(x+x+)+y|(x?){100}x{100}"),
 ]  # fmt: skip
 
 

@@ -21,12 +21,13 @@ from tests.oracle import Oracle, client
 SCHEMA = (Path(__file__).parent / "schema.sql").read_text()
 
 COMMANDS = [
-    r"\d", r"\dt", r"\di", r"\dv", r"\ds", r"\dn", r"\dn+", r"\d parent", r"\d+ parent", r"\d child", r"\d+ child", r"\d plain",
-    r"\d+ plain", r"\d parent_view", r"\d+ parent_view", r"\d counter", r"\d parent_pkey", r"\d plain_expr_idx",
-    r"\d extra.thing", r"\dt *.thing", r"\d+ child_created_idx", r"\du worker", r"\dp parent", r"\df lower", r"\df pg_get_con*",
-    r"\dT int4", r"\do @>", r"\dC", r"\dd", r"\db", r"\dp", r"\det", r"\dRp", r"\dRp+", r"\dRp+ few", r"\dn+ extra", r"\dy", r"\dD", r"\dE", r"\dm", r"\dAc btree int4",
-    r"\dT", r"\dT+", r"\dT+ mood", r"\dD+", r"\dD extra.*", r"\d visit", r"\d+ visit", r"\d place", r"\d+ place",
-    r"\dc xx", r"\dO default", r"\drds", r"\dL sql", r"\da max", r"\dti+", r"\ddp",
+    r"\d", r"\dt", r"\di", r"\dv", r"\ds", r"\dn", r"\dn+", r"\d parent", r"\d+ parent", r"\d child", r"\d+ child",
+    r"\d plain", r"\d+ plain", r"\d parent_view", r"\d+ parent_view", r"\d counter", r"\d parent_pkey",
+    r"\d plain_expr_idx", r"\d extra.thing", r"\dt *.thing", r"\d+ child_created_idx", r"\du worker", r"\dp parent",
+    r"\df lower", r"\df pg_get_con*", r"\dT int4", r"\do @>", r"\dC", r"\dd", r"\db", r"\dp", r"\det", r"\dRp",
+    r"\dRp+", r"\dRp+ few", r"\dn+ extra", r"\dy", r"\dD", r"\dE", r"\dm", r"\dAc btree int4", r"\dT", r"\dT+",
+    r"\dT+ mood", r"\dD+", r"\dD extra.*", r"\d visit", r"\d+ visit", r"\d place", r"\d+ place", r"\dc xx",
+    r"\dO default", r"\drds", r"\dL sql", r"\da max", r"\dti+", r"\ddp",
 ]  # fmt: skip
 
 # Not compared: comments on built-in objects are PostgreSQL's own text, and view definitions differ in layout and in

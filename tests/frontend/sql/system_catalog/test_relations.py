@@ -47,25 +47,31 @@ def test_every_relation_of_postgresql_exists_and_can_be_read(both: Pair) -> None
 
 
 BUILT_IN = {
-    "pg_proc": "oid, proname, pronamespace, prolang, procost, prorows, provariadic, prosupport::oid, prokind, prosecdef, "
-    "proleakproof, proisstrict, proretset, provolatile, proparallel, pronargs, pronargdefaults, prorettype, "
-    "proargtypes, "
-    "proallargtypes, proargmodes, proargnames, prosrc",
-    "pg_type": "oid, typname, typowner, typlen, typbyval, typtype, typcategory, typispreferred, typisdefined, typdelim, "
-    "typrelid, typsubscript::oid, typelem, typarray, typinput::oid, typoutput::oid, typreceive::oid, typsend::oid, "
-    "typmodin::oid, typmodout::oid, typanalyze::oid, typalign, typstorage, typnotnull, typbasetype, typtypmod, "
-    "typndims, "
-    "typcollation, typdefault",
-    "pg_operator": "oid, oprname, oprkind, oprcanmerge, oprcanhash, oprleft, oprright, oprresult, oprcom, oprnegate, oprcode::oid, "
-    "oprrest::oid, oprjoin::oid",
+    "pg_proc": (
+        "oid, proname, pronamespace, prolang, procost, prorows, provariadic, prosupport::oid, prokind, prosecdef, "
+        "proleakproof, proisstrict, proretset, provolatile, proparallel, pronargs, pronargdefaults, prorettype, "
+        "proargtypes, proallargtypes, proargmodes, proargnames, prosrc"
+    ),
+    "pg_type": (
+        "oid, typname, typowner, typlen, typbyval, typtype, typcategory, typispreferred, typisdefined, typdelim, "
+        "typrelid, typsubscript::oid, typelem, typarray, typinput::oid, typoutput::oid, typreceive::oid, typsend::oid,"
+        " typmodin::oid, typmodout::oid, typanalyze::oid, typalign, typstorage, typnotnull, typbasetype, typtypmod, "
+        "typndims, typcollation, typdefault"
+    ),
+    "pg_operator": (
+        "oid, oprname, oprkind, oprcanmerge, oprcanhash, oprleft, oprright, oprresult, oprcom, oprnegate, "
+        "oprcode::oid, oprrest::oid, oprjoin::oid"
+    ),
     "pg_cast": "*",
     "pg_am": "oid, amname, amhandler::oid, amtype",
     "pg_opclass": "*",
     "pg_opfamily": "*",
     "pg_amop": "*",
     "pg_amproc": "oid, amprocfamily, amproclefttype, amprocrighttype, amprocnum, amproc::oid",
-    "pg_aggregate": "aggfnoid::oid, aggkind, aggnumdirectargs, aggtransfn::oid, aggfinalfn::oid, aggcombinefn::oid, aggsortop, "
-    "aggtranstype, agginitval",
+    "pg_aggregate": (
+        "aggfnoid::oid, aggkind, aggnumdirectargs, aggtransfn::oid, aggfinalfn::oid, aggcombinefn::oid, aggsortop, "
+        "aggtranstype, agginitval"
+    ),
     "pg_collation": "*",
     "pg_range": "rngtypid, rngsubtype, rngmultitypid, rngcollation, rngsubopc, rngcanonical::oid, rngsubdiff::oid",
     "pg_tablespace": "*",

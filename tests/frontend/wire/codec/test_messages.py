@@ -134,11 +134,13 @@ def test_error_fields() -> None:
 def test_encoded_rows_match_postgresql(oracle: Oracle) -> None:
     """Every type with a specialized encoder is compared with PostgreSQL's DataRow, in text and binary format."""
     columns = [
-        (16, "true::bool", True), (16, "false::bool", False), (17, "'\\x00ff'::bytea", b"\0\xff"), (20, "'-9223372036854775808'::int8", -(2**63)),
-        (21, "-3::int2", -3), (23, "2147483647::int4", 2**31 - 1), (25, "'é'::text", "é"), (26, "4294967295::oid", 2**32 - 1),
-        (700, "0.1::float4", 0.1), (701, "'-infinity'::float8", -math.inf), (1043, "repeat('x', 5000)::varchar", "x" * 5000),
-        (23, "null::int4", None), (25, "null::text", None), (2278, "pg_sleep(0)", ""), (19, "'n'::name", "n"), (18, "'q'::\"char\"", "q"),
-        (28, "'7'::xid", 7), (1042, "'a'::char(3)", "a  "), (1700, "1.50::numeric", Decimal("1.50")),
+        (16, "true::bool", True), (16, "false::bool", False), (17, "'\\x00ff'::bytea", b"\0\xff"),
+        (20, "'-9223372036854775808'::int8", -(2**63)), (21, "-3::int2", -3), (23, "2147483647::int4", 2**31 - 1),
+        (25, "'é'::text", "é"), (26, "4294967295::oid", 2**32 - 1), (700, "0.1::float4", 0.1),
+        (701, "'-infinity'::float8", -math.inf), (1043, "repeat('x', 5000)::varchar", "x" * 5000),
+        (23, "null::int4", None), (25, "null::text", None), (2278, "pg_sleep(0)", ""), (19, "'n'::name", "n"),
+        (18, "'q'::\"char\"", "q"), (28, "'7'::xid", 7), (1042, "'a'::char(3)", "a  "),
+        (1700, "1.50::numeric", Decimal("1.50")),
     ]  # fmt: skip
 
     def encoder(format_code: int, oid: int) -> row_encoder.ValueEncoder | None:
