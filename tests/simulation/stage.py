@@ -155,7 +155,7 @@ class Stage:
                 node for node in self.others(other_than) if node.up and node.replica and node.replica.report().has_lease
             ]
 
-        await self._until(lambda: bool(leaders()), "nobody leads")
+        await self._until(lambda: bool(leaders()), "no leader")
         return leaders()[0]
 
     async def quiet(self) -> None:
@@ -248,8 +248,8 @@ class _Listener(RaftObserver):
 
 
 _ENTRIES = {
-    EntryKind.NO_OP: "the term begins", EntryKind.BLOCK: "a block", EntryKind.MEMBERSHIP: "a configuration", EntryKind.FRAGMENT: "a fragment",
-    EntryKind.CONCLUSION: "the end of a large transaction",
+    EntryKind.NO_OP: "the term begins", EntryKind.BLOCK: "a block", EntryKind.MEMBERSHIP: "a configuration",
+    EntryKind.FRAGMENT: "a fragment", EntryKind.CONCLUSION: "the end of a large transaction",
 }  # fmt: skip
 
 
