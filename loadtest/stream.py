@@ -113,12 +113,12 @@ def catching_up(target: Target, arguments: argparse.Namespace) -> float:
     """Print and return the transactions per second that a lagging consumer receives."""
     names = _with_slots(target, 1)
     done = 0
-    while done < arguments.after:
+    while done < arguments.behind:
         done += int(measure(target, arguments.script, "prepared", arguments.clients, 5)[0] * 5)
     client = ReplicationClient(target)
     client.start(names[0], PUBLICATION)
     began, count = time.perf_counter(), 0
-    while count < arguments.after:
+    while count < arguments.behind:
         count += client.receive()[0]
     seconds = time.perf_counter() - began
     client.close()
@@ -147,7 +147,7 @@ def main() -> None:
             run("psql", target, "-c", f"create publication {PUBLICATION} for all tables")
         for target in targets:
             costs(target, arguments)
-        if arguments.after:
+        if arguments.behind:
             reference, ours = [catching_up(target, arguments) for target in targets]
             print(f"catching up: {ours / reference:.2f} times PostgreSQL's rate")
 

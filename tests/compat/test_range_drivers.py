@@ -148,9 +148,7 @@ def test_sqlalchemy(boreal: Server) -> None:
             (meeting.c.during.contained_by(postgresql.Range(None, hours[2])), [0, 1]),
             (meeting.c.during >> second, [2]),
         ):
-            found = connection.execute(
-                sa.select(meeting.c.wait_for_capacity).where(condition).order_by(meeting.c.wait_for_capacity)
-            ).scalars()
+            found = connection.execute(sa.select(meeting.c.room).where(condition).order_by(meeting.c.room)).scalars()
             assert list(found) == rooms
     reflected = sa.inspect(engine).get_columns("meeting")
     assert [type(column["type"]) for column in reflected] == [sa.INTEGER, postgresql.TSRANGE, postgresql.DATEMULTIRANGE]

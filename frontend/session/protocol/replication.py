@@ -1,6 +1,6 @@
 """Sessions of replication connections (`replication=database`).
 
-    CREATE_REPLICATION_SLOT, IDENTIFY_SYSTEM, … ──▶ one row (`frontend.stream.replication_commands`, `frontend.stream.slots`)
+    CREATE_REPLICATION_SLOT, IDENTIFY_SYSTEM, … ──▶ one row (`frontend.stream.replication_commands`)
     START_REPLICATION ──▶ CopyBoth: `Sender` streams committed changes and receives the client's progress
     anything else ──▶ SQL, using the simple query protocol
 

@@ -50,8 +50,8 @@ class StatementRetry:
         self._connection = connection
         self._waited_for: list[LockKey] = []  # locks that the current statement has waited for
 
-    def wait_or_raise(self, error: BaseException) -> Generator[Signal, None, None]:
-        """Undo an attempt that ended with `error` and wait until it can be retried, or raise `error` if it is final.
+    def wait_if_blocked(self, error: BaseException) -> Generator[Signal, None, bool]:
+        """Undo an attempt that ended with `error` and wait until it can be retried. Return False if `error` is final.
 
         A unique or foreign key violation is not final while another transaction is changing the row concerned.
         """
@@ -65,8 +65,9 @@ class StatementRetry:
         ):
             conflict = transaction.blocking_lock_for(error.violating_key, is_duplicate=error.sqlstate == "23505")
         if conflict is None:
-            raise error
+            return False
         yield from self._undo_and_wait(conflict)
+        return True
 
     def undo_compound(self) -> Generator[Signal, None, None]:
         """Undo all statements of the innermost compound statement, and advance the snapshot.
@@ -134,7 +135,8 @@ class StatementRetry:
                 "40001",
                 "could not serialize access due to concurrent update",
                 detail=(
-                    "Another transaction has locked a row that this statement needs, and part of its result has been sent "
+                    "Another transaction has locked a row that this statement needs, and part of its result has been "
+                    "sent "
                     "already."
                 ),
             )

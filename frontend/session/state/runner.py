@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from time import perf_counter, thread_time
+from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Literal
 
 from frontend.errors import SqlError
@@ -132,18 +133,16 @@ class Runner:
         deadline, notices_mark = perf_counter() + RETRY_SECONDS_MAX, notices.mark()
         try:
             worker = offloaded_to(after)
-            if after is not None and worker is None:
-                yield from retry.wait_or_raise(after)
+            if after is not None and worker is None and not (yield from retry.wait_if_blocked(after)):
+                raise after
             while True:
                 work, worker = self._start(attempt, where) if worker is None else worker.follow(), None
                 try:
                     result = yield from work
                 except (LockConflict, SqlError) as error:
-                    if not is_compound:
-                        yield from retry.wait_or_raise(error)
-                    elif is_region_conflict(block, error) and perf_counter() < deadline:
+                    if is_compound and is_region_conflict(block, error) and perf_counter() < deadline:
                         yield from retry.undo_compound()
-                    else:
+                    elif is_compound or not (yield from retry.wait_if_blocked(error)):
                         raise
                 else:
                     if is_compound or not (yield from retry.undo_if_conflicting(deadline)):
@@ -151,6 +150,7 @@ class Runner:
                         return result
                 notices.begin_retry(notices_mark)
         finally:
+            after = None  # a reference cycle through its traceback would keep the attempt's memory
             if is_compound:
                 block.end_compound()
             self._end_statement()
@@ -373,12 +373,16 @@ INLINE_EXECUTORS.add(Runner.write_inline, Runner.run_short, Runner.write_short)
 def drain(batches: Iterable[Any], sink: Sink) -> Generator[Signal, None, int]:
     """Pass a plan's row batches to `sink` and its signals to the task, and return the number of rows."""
     count = 0
-    for batch in batches:
-        if not isinstance(batch, list):
-            yield batch
-            continue
-        count += len(batch)
-        yield from (sink(batch) if batch else None) or (TICK,)
+    try:
+        for batch in batches:
+            if not isinstance(batch, list):
+                yield batch
+                continue
+            count += len(batch)
+            yield from (sink(batch) if batch else None) or (TICK,)
+    finally:
+        if isinstance(batches, GeneratorType):
+            batches.close()  # a canceled plan must leave any lock queue now, not when the traceback is freed
     return count
 
 

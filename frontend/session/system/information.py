@@ -395,8 +395,9 @@ class SessionInformation:
         for job, commit_ts in self._client.gateway.index_builds.jobs():
             details = ": ".join(filter(None, (job.message, job.detail)))
             yield JobRow(
-                job.job_id, job.status, details, job.command, job.role, job.process_id, job.database, job.table, job.index, job.name,
-                max(job.rows_total, job.rows_done), job.rows_done, job.started_us, commit_ts + UNIX_EPOCH_MICROSECONDS,
+                job.job_id, job.status, details, job.command, job.role, job.process_id, job.database, job.table,
+                job.index, job.name, max(job.rows_total, job.rows_done), job.rows_done, job.started_us,
+                commit_ts + UNIX_EPOCH_MICROSECONDS,
             )  # fmt: skip
 
     @_in_node

@@ -122,7 +122,7 @@ def test_aggregates_check_the_size_of_their_final_result(signature: str) -> None
 
 def test_postgresql_size_limit_is_enforced() -> None:
     with pytest.raises(SqlError) as raised:
-        size_limits.check_value_size(1 << 30)
+        size_limits.check_result_size(1 << 30)
     assert raised.value.sqlstate == "54000"
 
 

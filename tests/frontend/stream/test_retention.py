@@ -37,7 +37,7 @@ class SomeSlots:
     def all(self) -> list[Slot]:
         return self.slots
 
-    def lose(self, slot: Slot, reason: str, done: Done) -> None:
+    def invalidate(self, slot: Slot, reason: str, done: Done) -> None:
         self.slots[self.slots.index(slot)] = msgspec.structs.replace(slot, lost=reason)
         done(Verdict(Outcome.COMMITTED))
 
