@@ -187,7 +187,7 @@ class SimulatedNode:
         assert self.process is None
         self.incarnation += 1
         self.process = Process(self.name)
-        self.cluster.trace(self.name, f"starts for the {self.incarnation}. time")
+        self.cluster.trace(self.name, f"starts (boot {self.incarnation})")
         self.cluster.loop.create_task(self._run(self.process), context=self.process.context)
 
     async def _run(self, process: Process) -> None:
@@ -220,7 +220,7 @@ class SimulatedNode:
         replica.subscribe(self.rows.apply, self.rows.position, self.rows)
         cluster.trace(
             self.name,
-            f"serves from position {replica.frontier.position}, term {replica.log.getCurrentTerm()}, "
+            f"recovered event position {replica.frontier.position}, term {replica.log.getCurrentTerm()}, "
             f"entries {replica.log.first_index} to {replica.log.last_index}",
         )
         cluster.on_started(self)
@@ -234,7 +234,7 @@ class SimulatedNode:
         self.cluster.stopped_by.append(error)
         if not process.alive:
             return
-        self.cluster.trace(self.name, f"stops by itself: {error}")
+        self.cluster.trace(self.name, f"stops with a fatal error: {error}")
         if not self.expected_failures:
             self.cluster.unexpected(f"{self.name} stopped by itself: {error}")
         self.cluster.count("stopped by itself")
@@ -261,7 +261,7 @@ class SimulatedNode:
         else:
             self.rows.crash()
         cluster.on_crashed(self)
-        cluster.trace(self.name, f"crashes, losing {loss.value} of what was not synchronized")
+        cluster.trace(self.name, f"crashes (lost from unsynced writes: {loss.value})")
 
     def crash_within(self, operations: int, loss: Loss) -> None:
         """Crash the node in the middle of its work, after `operations` more disk operations."""

@@ -102,7 +102,7 @@ class Operator:
             )
             if leader is not None and leader.replica is not None:
                 if _is_done(leader.replica, change, node.name):
-                    self._cluster.trace("-", f"{node.name}: {change.value} is done, says {leader.name}")
+                    self._cluster.trace("-", f"{change.value} {node.name}: confirmed by {leader.name}")
                     return
                 if change is Change.REMOVE and leader is node:
                     leader.call(leader.replica.members.transfer)
@@ -143,7 +143,7 @@ def replace(nemesis: Nemesis, cluster: Cluster) -> bool:
     if nemesis.operator.busy:
         return False
     node = nemesis.chance.choice(cluster.members)
-    cluster.trace(node.name, "is to be replaced")
+    cluster.trace(node.name, "will be replaced")
     nemesis.operator.replace(node, disk_first=nemesis.chance.random() < 0.5)
     return True
 
@@ -153,6 +153,6 @@ def grow(nemesis: Nemesis, cluster: Cluster) -> bool:
     spares = [node for node in cluster.nodes if node.absent]
     if nemesis.operator.busy or not spares:
         return False
-    cluster.trace(spares[0].name, "is to join")
+    cluster.trace(spares[0].name, "will join")
     nemesis.operator.grow(spares[0])
     return True

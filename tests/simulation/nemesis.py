@@ -74,7 +74,7 @@ class Nemesis:
         self._cluster.on_candidate = lambda node: None
         for node in self._cluster.nodes:
             node.start_unless_up()
-        self._cluster.trace("-", "everything is healed")
+        self._cluster.trace("-", "all faults have ended")
 
     # ---- helpers ----------------------------------------------------------------------------------------------------
 
@@ -136,7 +136,7 @@ class Nemesis:
 
         def resume() -> None:
             if process.alive:
-                cluster.trace(node.name, "goes on")
+                cluster.trace(node.name, "resumes")
                 cluster.loop.resume(process)
 
         self.last(self.seconds(), resume)
@@ -193,7 +193,7 @@ class Nemesis:
                 cluster.network.cut_between(source, target, "the firewall said so")
 
         def heal() -> None:
-            cluster.trace("-", f"over: {what}")
+            cluster.trace("-", f"ended: {what}")
             for source, target in ways:
                 cluster.network.unblock(source, target)
 

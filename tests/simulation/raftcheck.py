@@ -215,11 +215,11 @@ class RaftObserver:
         if state == _LEADER:
             self._observe_leader(node.name, seen, term, log)
         elif seen.leading:
-            self._trace(node.name, f"no longer leads term {seen.leading}")
+            self._trace(node.name, f"steps down as leader of term {seen.leading}")
             seen.leading = 0
         if state == _CANDIDATE and seen.standing != term:
             seen.standing = term
-            self._trace(node.name, f"stands in term {term}")
+            self._trace(node.name, f"becomes candidate in term {term}")
             self._cluster.on_candidate(node)
         if log.last_index < self._acknowledged_ends.get(node.name, 0):
             self._violation(f"{node.name} forgot entries after {log.last_index}, and had acknowledged them")
@@ -237,7 +237,7 @@ class RaftObserver:
     def _observe_leader(self, name: str, seen: _Seen, term: int, log: Any) -> None:
         last = log.last_index
         if seen.leading != term:
-            self._trace(name, f"leads term {term}, entries to {last}")
+            self._trace(name, f"becomes leader of term {term}, last entry {last}")
             other = self.leaders.setdefault(term, name)
             if other != name:
                 self._violation(f"election safety: {name} and {other} lead term {term}")

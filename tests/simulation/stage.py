@@ -98,7 +98,7 @@ class Stage:
         await self.commit(leader, "alice", 100)
         await self.quiet()
         del self._lines[before:]
-        self._trace("-", f"{leader.name} leads, and all have alice = 100")
+        self._trace("-", f"{leader.name} is the leader; all members have alice = 100")
         return leader
 
     async def commit(self, node: SimulatedNode, name: str, balance: int) -> int:
@@ -117,20 +117,20 @@ class Stage:
         """Ask for a transaction's status from a client on `node`, and trace the response."""
         assert node.replica is not None
         client = f"{node.name}.1"
-        self._trace(client, f"what became of {what}?")
+        self._trace(client, f"requests the status of {what}")
         status = await node.call(self._loop.create_task, node.replica.resolve(txid))
         self._trace(client, f"{what}: {status.value}")
 
     def cut_off(self, node: SimulatedNode) -> None:
         """Silently block all traffic between `node` and the other members."""
-        self._trace("-", f"nothing passes between {node.name} and the others")
+        self._trace("-", f"{node.name} is partitioned from the other members")
         for other in self.others(node):
             self.cluster.network.block(node.name, other.name)
             self.cluster.network.block(other.name, node.name)
 
     def reconnect(self, node: SimulatedNode) -> None:
         """Undo `cut_off`."""
-        self._trace("-", f"{node.name} and the others reach each other again")
+        self._trace("-", f"the partition of {node.name} ends")
         for other in self.others(node):
             self.cluster.network.unblock(node.name, other.name)
             self.cluster.network.unblock(other.name, node.name)
@@ -166,7 +166,7 @@ class Stage:
         """Wait until all members have applied the same entries, then check that their data is equal."""
         await self._until(self._agree, "the members do not agree")
         self.problems += check_logs(self.cluster)
-        self._trace("-", f"all have events 1 to {self.cluster.nodes[0].rows.position}, and the same rows")
+        self._trace("-", f"all members have events 1 to {self.cluster.nodes[0].rows.position} and the same rows")
 
     def others(self, node: SimulatedNode | None) -> list[SimulatedNode]:
         """Return all nodes except `node`."""
@@ -244,12 +244,12 @@ class _Listener(RaftObserver):
         super().publish(name, events)
         for event in events:
             rows = [f"{key.removeprefix(_TABLE).decode()} = {value.decode()}" for key, value, _ in event.writes]
-            self._publishes(name, f"applies event {event.position}: {', '.join(rows) or 'a transaction is given up'}")
+            self._publishes(name, f"applies event {event.position}: {', '.join(rows) or 'abort of a transaction'}")
 
 
 _ENTRIES = {
-    EntryKind.NO_OP: "the term begins", EntryKind.BLOCK: "a block", EntryKind.MEMBERSHIP: "a configuration", EntryKind.FRAGMENT: "a fragment",
-    EntryKind.CONCLUSION: "the end of a large transaction",
+    EntryKind.NO_OP: "no-op", EntryKind.BLOCK: "batch", EntryKind.MEMBERSHIP: "configuration", EntryKind.FRAGMENT: "fragment",
+    EntryKind.CONCLUSION: "end of a large transaction",
 }  # fmt: skip
 
 
@@ -258,19 +258,19 @@ def _message_in_words(message: dict[str, Any]) -> str:
     term = message.get("term")
     match message["type"]:
         case "pre_vote":
-            return f"would you vote for me in term {term}?"
+            return f"pre-vote request for term {term}"
         case "pre_vote_granted":
-            return f"I would, in term {term}"
+            return f"pre-vote granted for term {term}"
         case "request_vote":
-            return f"vote for me in term {term}"
+            return f"vote request for term {term}"
         case "response_vote":
-            return f"you have my vote in term {term}"
+            return f"vote granted for term {term}"
         case "stale_term":
-            return f"this is term {term}"
+            return f"stale term, the current term is {term}"
         case "append_entries" if message["entries"]:
             (command, first, _), (_, last, _) = message["entries"][0], message["entries"][-1]
             one = f"entry {first} ({_ENTRIES[EntryKind(command[0])]})"
             return one if first == last else f"entries {first} to {last}"
         case "next_node_idx" if message["success"]:
-            return f"I have entries to {message['next_node_idx'] - 1} on disk"
+            return f"acknowledges entries up to {message['next_node_idx'] - 1}"
     return ""

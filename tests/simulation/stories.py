@@ -30,13 +30,13 @@ _STORY_SECONDS_MAX = 120.0
 
 
 async def election(stage: Stage) -> None:
-    """The leader's machine stops. The others elect a leader, and lose nothing that was acknowledged."""
-    stage.chapter("Three members start, and elect a leader")
+    """The leader's machine stops. The other members elect a new leader and lose no acknowledged commit."""
+    stage.chapter("Three members start and elect a leader")
     stage.cluster.start()
     leader = await stage.leader()
     await stage.quiet()
 
-    stage.chapter("A client commits at a member that does not lead")
+    stage.chapter("A client commits on a follower")
     follower = stage.others(leader)[0]
     await stage.commit(follower, "alice", 100)
     await stage.quiet()
@@ -47,25 +47,25 @@ async def election(stage: Stage) -> None:
     await stage.commit(follower, "alice", 70)
     await stage.quiet()
 
-    stage.chapter("The machine starts again")
+    stage.chapter("The machine restarts")
     leader.start()
     await stage.end()
 
 
 async def partition(stage: Stage) -> None:
-    """The leader is cut off from the others. They go on; it cannot. When the line is whole again, it follows."""
+    """The leader is partitioned. The majority elects a new leader, and the old one rejoins as a follower."""
     old = await stage.started()
 
-    stage.chapter("The leader is cut off, and a client commits there")
+    stage.chapter("The leader is partitioned, and a client commits on it")
     stage.cut_off(old)
     committing = stage.cluster.loop.create_task(stage.commit(old, "alice", 70))
     new = await stage.leader(other_than=old)
 
-    stage.chapter("A client commits at the majority")
+    stage.chapter("A client commits on the majority side")
     await stage.commit(new, "alice", 90)
     lost = await committing
 
-    stage.chapter("The line is whole again")
+    stage.chapter("The partition ends")
     stage.reconnect(old)
     await stage.quiet()
     await stage.quiet()
@@ -74,7 +74,7 @@ async def partition(stage: Stage) -> None:
 
 
 async def replacement(stage: Stage) -> None:
-    """The disk of a member is lost. The member is removed, and joins again with an empty one."""
+    """A member loses its disk. It is removed, and joins again with an empty disk."""
     leader = await stage.started()
 
     stage.chapter("A member starts with an empty disk")
@@ -82,11 +82,11 @@ async def replacement(stage: Stage) -> None:
     await stage.lose_disk(member)
     await stage.commit(leader, "alice", 70)
 
-    stage.chapter("The operator removes it")
+    stage.chapter("The operator removes the member")
     operator = Operator(stage.cluster)
     await operator.change(Change.REMOVE, member)
 
-    stage.chapter("The operator empties its directory once more, and adds it")
+    stage.chapter("The operator empties the directory again and adds the member")
     member.expected_failures.clear()
     member.lose_disk()
     await operator.join(member)
