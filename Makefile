@@ -1,6 +1,6 @@
 # `make run` and `make test` do all their own set-up on a machine that has Python 3.11, make and git.
 # The distribution's Python first: it is built with profile-guided optimization, which those of version managers often are not, and
-# does up to 1.2 times as many transactions (docs/performance.md).
+# does up to 1.2 times as many transactions (docs/internals/experiments.md).
 USABLE := import ensurepip, sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(or $(shell for each in /usr/bin/python3 python3; do $$each -c '$(USABLE)' 2>/dev/null && echo $$each && break; done),python3)
 VENV := .venv

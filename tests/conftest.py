@@ -1,6 +1,7 @@
 """Fixtures that several test packages share.
 
-Two environment variables change every node that a test starts, and must not change any answer (docs/optimizations.md):
+Two environment variables change every node that a test starts, and must not change any answer
+(docs/internals/optimizations.md):
 `OPTIMIZATIONS_OFF=all` (or a list of names) and `TINY_THRESHOLDS=1`.
 """
 

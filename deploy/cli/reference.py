@@ -231,7 +231,7 @@ def optimizations_page() -> str:
     rows = [(_code(name), meanings[name]) for name in optimizations.NAMES]
     return f"""# Optimizations
 
-The names that the setting `optimizations_off` accepts. See [how they are tested](../optimizations.md).
+The names that the setting `optimizations_off` accepts. See [how they are tested](../internals/optimizations.md).
 
 {_table(("name", "what it does, and its precondition"), rows)}
 """

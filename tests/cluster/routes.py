@@ -4,7 +4,8 @@ The cluster has three members, one of them a witness. A client sends a point rea
 the other full member, while both nodes record the functions they call (`traced_node.py`). Calls that do not occur in
 every round, such as heartbeats and housekeeping, are omitted.
 
-docs/architecture.md shows the output, `--write` updates it there, and `test_routes.py` checks that it is current.
+docs/internals/architecture.md shows the output, `--write` updates it there, and `test_routes.py` checks that it is
+current. Run `--write` on an idle machine: under load, timers fire in every round and become part of the route.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ ANSWER_SECONDS_MAX = 60.0
 ARRIVALS = ("PostgresConnection.data_received", "PeerReader.feed_data")
 """The functions at which a route begins: the arrival of a message from the client or from another member."""
 
-DOCUMENT = Path(__file__).parent.parent.parent / "docs" / "architecture.md"
+DOCUMENT = Path(__file__).parent.parent.parent / "docs" / "internals" / "architecture.md"
 BEGINNING, END = "<!-- routes -->", "<!-- end of routes -->"
 
 Call = tuple[str, str]
@@ -155,19 +156,19 @@ def _common(statement: str, node: str, rounds: list[list[Call]]) -> Route:
 
 
 def as_text(routes: list[Route]) -> str:
-    """Format the routes as Markdown for docs/architecture.md."""
+    """Format the routes as Markdown for docs/internals/architecture.md."""
     lines = ["| statement | member | files | calls |", "| --- | --- | --- | --- |"]
     lines += [f"| {each.statement} | {each.node} | {len(each.entries)} | {each.calls_count} |" for each in routes]
     for route in routes:
         if route.statement.startswith("COMMIT at another"):
             width = max(len(file) for file, _ in route.entries)
-            lines += ["", f"{route.statement}, what {route.node} does:", ""]
+            lines += ["", f"{route.statement}, as executed by {route.node}:", ""]
             lines += [f"    {file:{width}}  {function}" for file, function in route.entries]
     return "\n".join(lines)
 
 
 def main() -> None:
-    """Print the routes. With --write, also update docs/architecture.md."""
+    """Print the routes. With --write, also update docs/internals/architecture.md."""
     text = as_text(measure())
     print(text)
     if "--write" in sys.argv[1:]:

@@ -1,4 +1,4 @@
-"""The code path of a COMMIT shown in docs/architecture.md matches a running cluster.
+"""The code path of a COMMIT shown in docs/internals/architecture.md matches a running cluster.
 
 Outside the journal, the client's node makes the same calls every time, so they must match the document in order. The
 calls inside the journal depend on timers and races, so for those the test only checks that every documented function

@@ -1,6 +1,7 @@
 """Random histories give PostgreSQL's results on nodes with all optimizations on, off, at tiny thresholds, and mixed.
 
-Method: `python -m tests.metamorphic` (docs/optimizations.md). `make test` runs two histories, `make soak` 200.
+Method: `python -m tests.metamorphic` (docs/internals/optimizations.md). `make test` runs two histories,
+`make soak` 200.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """python -m tests.simulation: replay one seed with its full trace, or run many seeds.
 
 --seed N             Run one seed and print its trace and result.
---story NAME         Run one of the scenarios in docs/stories.md. Add --seed to use a different seed.
+--story NAME         Run a scenario from docs/internals/failure-scenarios.md. Add --seed to use a different seed.
 --from A --count N   Run N seeds starting at A. Print one line per failed seed, then totals.
 --hashes             With --from and --count, print a hash of each seed's --seed output. A change that only
                      moves code leaves every hash unchanged.

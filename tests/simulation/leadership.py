@@ -36,7 +36,7 @@ def transfer(nemesis: Nemesis, cluster: Cluster) -> bool:
 
 def _hand_over(cluster: Cluster, leader: SimulatedNode, target: SimulatedNode) -> None:
     assert leader.replica is not None
-    cluster.trace(leader.name, f"is to hand over to {target.name}")
+    cluster.trace(leader.name, f"will transfer leadership to {target.name}")
 
     def ended(refusal: Verdict | None) -> None:
         cluster.trace(leader.name, "has handed over" if refusal is None else f"hands nothing over: {refusal.reason}")

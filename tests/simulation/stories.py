@@ -1,9 +1,9 @@
 """Three scripted cluster scenarios (stories): an election, a partition that heals, and a member replacement.
 
     python -m tests.simulation --story election     run one story; --seed N varies latencies, disks and delays
-    python -m tests.simulation.stories              write the output of all stories into docs/stories.md
+    python -m tests.simulation.stories              update the traces in docs/internals/failure-scenarios.md
 
-docs/stories.md explains the output. Each story is a function that drives a `Stage` and reads from top to bottom. Its
+That page explains the output. Each story is a function that drives a `Stage` and reads from top to bottom. Its
 docstring becomes the first line of its trace.
 """
 
@@ -22,7 +22,7 @@ from tests.simulation.members import Operator
 from tests.simulation.run import deterministic_world
 from tests.simulation.stage import Stage
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "stories.md"
+DOCUMENT = Path(__file__).parents[2] / "docs" / "internals" / "failure-scenarios.md"
 SEED = 2
 """The seed used in the document. It puts members tens of milliseconds apart, which makes waits visible."""
 

@@ -1,4 +1,4 @@
-"""Tests that the stories succeed under different seeds, and that docs/stories.md matches their output."""
+"""Tests that the stories succeed under different seeds, and that the documented traces match their output."""
 
 from __future__ import annotations
 

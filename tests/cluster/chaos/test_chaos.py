@@ -1,7 +1,7 @@
 """Under injected faults, no acknowledged transaction is lost, no anomaly occurs, and all event logs are equal.
 
 The default run takes seconds; with BOREAL_SOAK=1 the longest takes thirty minutes. Time limits are generous because the
-machine may be busy. Targets and measurements are in docs/performance.md.
+machine may be busy. Targets and measurements are in docs/internals/experiments.md.
 """
 
 from __future__ import annotations
