@@ -1,6 +1,6 @@
 # `make run` and `make test` need only Python 3.11, make and git, and install everything else.
 # Prefer the distribution's Python. It is built with profile-guided optimization, unlike many builds from version
-# managers, and runs up to 1.2 times as many transactions per second (docs/performance.md).
+# managers, and runs up to 1.2 times as many transactions per second (docs/internals/experiments.md).
 USABLE := import ensurepip, sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(or $(shell for each in /usr/bin/python3 python3; do \
 	$$each -c '$(USABLE)' 2>/dev/null && echo $$each && break; done),python3)

@@ -134,7 +134,7 @@ def test_horizon_is_never_behind_what_a_crash_leaves(tmp_path: Path) -> None:
     """Kill the process in `collect`, after the removal of a dropped table's rows has been flushed."""
     script = (
         "import os, sys; from pathlib import Path; from tests.storage.catalog.test_history import *\n"
-        "view = View(Path(sys.argv[1])); row = (keys.prefix(OID, 0) + b'k', b'value', int(WriteKind.INSERT))\n"
+        "view = StorageView(Path(sys.argv[1])); row = (keys.prefix(OID, 0) + b'k', b'value', int(WriteKind.INSERT))\n"
         "view.apply([catalog_event(1, OID, 1, WriteKind.INSERT)])\n"
         "view.apply([Event(2, 20, 2, (0, '', ''), [], [], 0, False, [], False, [row])])\n"
         "view.apply([catalog_event(3, OID, None, WriteKind.DELETE)])\n"
