@@ -600,7 +600,7 @@ def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:
     other = next(name for name in full_nodes(cluster) if name not in (leader, "n4"))
     with pytest.raises(ControlError, match=f"the leader is {leader}"):
         send_admin_request(cluster.data(other), MemberOrder("remove", "n4"))
-    with pytest.raises(ControlError, match=f"{leader} leads"):
+    with pytest.raises(ControlError, match=f"{leader} is the leader"):
         cluster.send_admin_request(MemberOrder("remove", leader))
     cluster.send_admin_request(MemberOrder("remove", "n4"))
     assert exit_status(cluster, "n4") == EXIT_JOURNAL

@@ -123,7 +123,7 @@ WITNESSES = {
     "column_pages": ("ColumnScan.fetch", "select sum(b) from c"),
     "batched_reads": ("VersionedStore._get_ascending", "select b from c where a = 1"),
     "row_hints": ("row_finder", "select b from c where id = 1"),
-    "row_counts": ("View._rows_at", "select count(*) from c"),
+    "row_counts": ("StorageView._rows_at", "select count(*) from c"),
     "plan_variants": ("_Variants._choose", "select id from t where %s::int is null or id = 5"),
     "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
