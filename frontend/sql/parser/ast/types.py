@@ -81,8 +81,8 @@ class AlterDomain(Statement):
 
     names: list[str]
     action: Literal[
-        "set default", "drop default", "set not null", "drop not null", "add constraint", "drop constraint", "validate constraint",
-        "rename constraint",
+        "set default", "drop default", "set not null", "drop not null", "add constraint", "drop constraint",
+        "validate constraint", "rename constraint",
     ]  # fmt: skip
     expression: Expression | None = None
     constraint: Constraint | None = None
