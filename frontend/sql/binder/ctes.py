@@ -49,7 +49,7 @@ def bind_with(query: Query, node: syntax.With) -> None:
     if node.recursive:
         for entry in list(query.common_tables.values()):
             if entry.definition is None:
-                _bind_recursive(query, entry)
+                _bind_entry(query, entry)
 
 
 def wrap_with(query: Query, plan: logical.Plan) -> logical.Plan:
@@ -69,6 +69,24 @@ def wrap_with(query: Query, plan: logical.Plan) -> logical.Plan:
 
 
 def _bind_entry(query: Query, entry: CommonTableEntry) -> None:
+    """Bind a WITH query, and record which of the statement's privilege requirements belong to it."""
+    start = len(query.binding.privileges)
+    is_visible = query.common_tables.get(entry.name) is entry  # only under RECURSIVE
+    if is_visible and _mentions(entry.node.query, entry.name):
+        _bind_recursive(query, entry)
+    else:
+        _bind_plain(query, entry)
+    # A forward reference binds another WITH query meanwhile. That one may run even if this one does not, so its
+    # requirements must not be discarded with ours.
+    foreign: set[int] = set()
+    level: Query | None = query
+    while level is not None:
+        foreign.update(id(one) for other in level.common_tables.values() for one in other.privileges)
+        level = level.parent
+    entry.privileges = tuple([one for one in query.binding.privileges[start:] if id(one) not in foreign])
+
+
+def _bind_plain(query: Query, entry: CommonTableEntry) -> None:
     """Bind a WITH query that does not refer to itself."""
     from frontend.sql.binder.dml import bind_modification
     from frontend.sql.binder.queries import bind_query
@@ -77,7 +95,6 @@ def _bind_entry(query: Query, entry: CommonTableEntry) -> None:
     binding = query.binding
     entry.state = "binding"
     modifies = False
-    start = len(binding.privileges)
     if isinstance(table.query, syntax.Select):
         plan = bind_query(binding, table.query, query).finish()
     elif isinstance(table.query, syntax.Insert | syntax.Update | syntax.Delete):
@@ -87,7 +104,6 @@ def _bind_entry(query: Query, entry: CommonTableEntry) -> None:
     else:
         what = type(table.query).__name__.upper()
         raise SqlError("0A000", f"{what} not supported in WITH query", position=table.position or None)
-    entry.privileges = tuple(binding.privileges[start:])
     _finish_entry(query, entry, plan.columns)
     entry.definition = logical.CteDefinition(
         id=entry.id, name=entry.name, plan=plan, materialized=table.materialized, modifies=modifies
@@ -115,13 +131,10 @@ def _renamed(entry: CommonTableEntry, columns: Sequence[logical.Column]) -> tupl
 
 
 def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
-    """Bind a WITH RECURSIVE entry. An entry that does not refer to itself is bound as a plain one."""
+    """Bind a WITH query that refers to itself."""
     from frontend.sql.binder.queries import bind_query, projected
 
     select = entry.node.query
-    if not _mentions(select, entry.name):
-        _bind_entry(query, entry)
-        return
     if not isinstance(select, syntax.Select):
         raise SqlError(
             "42P19",
@@ -141,15 +154,12 @@ def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
     positions = [target.position for target in base_body.targets]
     base = base_body.finish()
     entry.columns = _renamed(entry, base.columns)
-    entry.recursive = True
     step = bind_query(binding, select.right, outer, resolve_unknowns=False)
     columns = _unite(query, entry, base.columns, positions, step)
     recursive_step = projected(step)
     if outer is not query:
         # The recursive query has its own WITH clause, which both terms need.
-        inner = tuple([item.definition for item in outer.common_tables.values() if item.definition is not None])
-        base = logical.With(columns=base.columns, ctes=inner, body=base)
-        recursive_step = logical.With(columns=recursive_step.columns, ctes=inner, body=recursive_step)
+        base, recursive_step = wrap_with(outer, base), wrap_with(outer, recursive_step)
     entry.definition = logical.CteDefinition(
         id=entry.id,
         name=entry.name,
@@ -160,7 +170,6 @@ def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
     )
     entry.columns = columns
     entry.state = "bound"
-    entry.recursive = False
     entry.order = binding.new_id()
 
 
@@ -171,11 +180,11 @@ def _unite(
 
     The non-recursive term determines the types.
     """
-    if step.query.aggregates and isinstance(step.node, syntax.Select) and step.node.operation is None:
+    if entry.self_reference is not None and entry.self_reference.aggregates:
         raise SqlError(
             "42P19",
             "aggregate functions are not allowed in a recursive query's recursive term",
-            position=step.query.aggregate_position or None,
+            position=entry.self_reference.aggregate_position or None,
         )
     if len(step.targets) != len(base):
         raise SqlError(
@@ -208,6 +217,7 @@ def _unite(
 
 
 def _check_recursion(entry: CommonTableEntry, select: syntax.Select) -> None:
+    """Raise 42P19 or 0A000 unless the query is a UNION whose second term refers to it once, in an allowed place."""
     position = entry.node.position or None
     if select.operation != "union" or select.left is None or select.right is None:
         raise SqlError(
@@ -215,8 +225,6 @@ def _check_recursion(entry: CommonTableEntry, select: syntax.Select) -> None:
             f'recursive query "{entry.name}" does not have the form non-recursive-term UNION [ALL] recursive-term',
             position=position,
         )
-    if _mentions(select.left, entry.name):
-        raise _misplaced(entry, "its non-recursive term", select.left)
     for clause, what in (
         (select.order_by[0].expression if select.order_by else None, "ORDER BY"),
         (select.offset, "OFFSET"),
@@ -226,82 +234,60 @@ def _check_recursion(entry: CommonTableEntry, select: syntax.Select) -> None:
         if clause is not None:
             place = 0 if isinstance(clause, syntax.Locking) else clause.position
             raise SqlError("0A000", f"{what} in a recursive query is not implemented", position=place or None)
-    _check_terms(entry, select.right)
-    places = sorted(found.position for found in _references(select.right, entry.name))
-    if len(places) > 1:
-        raise SqlError(
-            "42P19",
-            f'recursive reference to query "{entry.name}" must not appear more than once',
-            position=places[1] or None,
-        )
-
-
-def _misplaced(entry: CommonTableEntry, where: str, within: object) -> SqlError:
-    position = next((found.position for found in _references(within, entry.name)), 0)
-    message = f'recursive reference to query "{entry.name}" must not appear within {where}'
-    return SqlError("42P19", message, position=position or None)
-
-
-def _check_terms(entry: CommonTableEntry, term: syntax.Select) -> None:
-    """Raise 42P19 if the recursive term refers to the query in a place where that is not allowed.
-
-    The single self-reference must be in FROM, outside expression subqueries and the nullable sides of outer joins.
-    """
-    if term.operation is not None:
-        assert term.left is not None
-        assert term.right is not None
-        if term.operation == "except" and _mentions(term.right, entry.name):
-            raise _misplaced(entry, "EXCEPT", term.right)
-        if term.operation == "intersect" and term.all_rows and _mentions(term, entry.name):
-            raise _misplaced(entry, "INTERSECT", term)
-        _check_terms(entry, term.left)
-        _check_terms(entry, term.right)
-        return
-    for part in (term.targets, term.where, term.having, term.group_by, term.order_by):
-        if _mentions(part, entry.name):
-            raise _misplaced(entry, "a subquery", part)
-    for item in term.from_:
-        _check_from(entry, item)
-
-
-def _check_from(entry: CommonTableEntry, item: syntax.FromItem) -> None:
-    if isinstance(item, syntax.JoinItem):
-        far = {
-            "left": [item.right],
-            "right": [item.left],
-            "full": [item.left, item.right],
-            "inner": [],
-        }[item.kind]
-        if any(_mentions(side, entry.name) for side in far):
-            raise _misplaced(entry, "an outer join", far)
-        if _mentions(item.condition, entry.name):
-            raise _misplaced(entry, "a subquery", item.condition)
-        _check_from(entry, item.left)
-        _check_from(entry, item.right)
+    found = [
+        *_references(select.with_, entry.name, "a subquery"),
+        *_references(select.left, entry.name, "its non-recursive term"),
+        *_references(select.right, entry.name),
+    ]
+    for count, (place, within) in enumerate(sorted(found)):
+        if within or count:
+            problem = f"within {within}" if within else "more than once"
+            message = f'recursive reference to query "{entry.name}" must not appear {problem}'
+            raise SqlError("42P19", message, position=place or None)
 
 
 def _mentions(node: object, name: str) -> bool:
     return next(_references(node, name), None) is not None
 
 
-def _references(node: object, name: str) -> Iterator[syntax.RelationName]:
-    """Yield the unqualified references to `name` in FROM, except where an inner WITH query shadows it."""
-    stack = [node]
+def _references(node: object, name: str, within: str = "") -> Iterator[tuple[int, str]]:
+    """Yield (position, within) for each reference to `name` in FROM that no inner WITH query shadows.
+
+    `within` names the enclosing construct that forbids a recursive reference, or is "" if there is none.
+    """
+    stack = [(node, within)]
     while stack:
-        item = stack.pop()
+        item, within = stack.pop()
         if isinstance(item, list | tuple):
-            stack.extend(item)
-        elif isinstance(item, syntax.TableItem):
-            if item.relation.schema is None and item.relation.name == name:
-                yield item.relation
-        elif (
-            isinstance(item, syntax.Select)
-            and item.with_ is not None
-            and any(table.name == name for table in item.with_.tables)
-        ):
-            continue
+            stack.extend((each, within) for each in item)
         elif isinstance(item, msgspec.Struct):
-            stack.extend(getattr(item, field) for field in item.__struct_fields__ if field != "position")
+            if isinstance(item, syntax.TableItem) and item.relation.schema is None and item.relation.name == name:
+                yield item.relation.position, within
+            clause: syntax.With | None = getattr(item, "with_", None)
+            if clause is not None and name in (names := [table.name for table in clause.tables]):
+                if not clause.recursive:  # the shadowing starts after the inner query's definition
+                    stack.append((clause.tables[: names.index(name) + 1], within))
+                continue
+            for field in item.__struct_fields__:
+                child = getattr(item, field)
+                if isinstance(child, syntax.Select) and isinstance(item, syntax.Expression):
+                    stack.append((child, "a subquery"))
+                elif isinstance(child, msgspec.Struct | list | tuple):
+                    stack.append((child, within or _forbidding_operation(item, field)))
+
+
+def _forbidding_operation(node: msgspec.Struct, side: str) -> str:
+    """Return the name of a join or set operation if its operand `side` must not be recursive, or else ""."""
+    if side not in ("left", "right"):
+        return ""
+    if isinstance(node, syntax.JoinItem) and node.kind not in ("inner", side):
+        return "an outer join"
+    if isinstance(node, syntax.Select):
+        if node.operation == "except" and (node.all_rows or side == "right"):
+            return "EXCEPT"
+        if node.operation == "intersect" and node.all_rows:
+            return "INTERSECT"
+    return ""
 
 
 def bind_reference(
@@ -313,7 +299,7 @@ def bind_reference(
     position = item.relation.position or item.position
     if entry.columns is None:
         if entry.state == "unbound":
-            _bind_recursive(owner, entry)
+            _bind_entry(owner, entry)
         else:
             raise SqlError(
                 "0A000", "mutual recursion between WITH items is not implemented", position=entry.node.position or None
@@ -325,7 +311,10 @@ def bind_reference(
             f'WITH query "{entry.name}" does not have a RETURNING clause',
             position=position or None,
         )
-    entry.references += 1
+    if entry.state == "binding":
+        entry.self_reference = query
+    else:
+        entry.references += 1
     alias = item.alias.name if item.alias is not None else item.relation.name
     shapes = query.binding.shapes
     columns = []

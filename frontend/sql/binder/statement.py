@@ -44,6 +44,8 @@ class CommonTableEntry:
     Attributes:
         columns: None until the query is bound. While the recursive term of a WITH RECURSIVE is being bound, the columns
             of the non-recursive term.
+        references: Number of references from outside the query itself.
+        self_reference: The query level whose FROM clause contains the recursive reference, if there is one.
         returning: Whether the query returns rows. An INSERT without RETURNING does not.
         order: Increases as entries finish binding, so that an entry is evaluated after those it refers to.
         privileges: The privileges that the query requires on relations.
@@ -55,7 +57,7 @@ class CommonTableEntry:
     columns: tuple[logical.Column, ...] | None = None
     state: Literal["unbound", "binding", "bound"] = "unbound"
     references: int = 0
-    recursive: bool = False
+    self_reference: Query | None = None
     returning: bool = True
     order: int = 0
     definition: logical.CteDefinition | None = None
@@ -357,7 +359,6 @@ class Query:
         self.windows: list[WindowSpecification] = []
         self.inside_set_returning: str | None = None
         self.set_returning: list[tuple[logical.SetReturningCall, logical.Column]] = []
-        self.resolve_unknowns = True
         self.single_row_insert = False
 
     @contextmanager
