@@ -180,6 +180,9 @@ class CatchUp:
                 except (OSError, FeedRefused) as error:
                     logger.warning("catching up from %s failed: %s", peer.name, error)
                     lacking += bool(lacking or (isinstance(error, FeedRefused) and error.begins_later))
+                    if lacking > 2 * len(sources):
+                        # No peer had a usable base snapshot. One that was unreachable may still retain the events.
+                        lacking = 0
             attempt += 1
             await asyncio.sleep(RETRY_SECONDS)
 

@@ -31,6 +31,7 @@ from journal.configuration import (
 from journal.errors import CorruptData, MemberRemoved, NodeFatal
 from journal.event import GENESIS_HASH, Event, Outcome, Proposal, Verdict
 from journal.feeds import catch_up
+from journal.feeds.base_transfer import BaseWanted
 from journal.feeds.catch_up import CatchUp, Mark, StillVoter, read_mark
 from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedRefused, follow_remote
 from journal.log.event_log import EventLog
@@ -606,6 +607,31 @@ def test_configuration_from_peers_without_a_leader_is_not_conclusive(monkeypatch
     feed = StaleFeed(current_after=50, is_newest=False)
     asyncio.run(CatchUp(cast(FeedClient, feed), feed, lambda: True).run())
     assert len(feed.asked) == 50
+
+
+class ReturningPeer(StaleFeed):
+    """Peer a has neither the events nor a base snapshot. Peer b has only the events, and is unreachable at first."""
+
+    base_wanted = BaseWanted.FILES
+
+    async def open(self, peer: Peer, *_: object, **options: object) -> AsyncIterator[object]:
+        self.asked.append(peer.name)
+        if peer.name == "b" and len(self.asked) < 10:
+            raise ConnectionRefusedError
+        if peer.name == "a" or "base" in options:
+            raise FeedRefused("not available", begins_later=peer.name == "a")
+        yield FeedCut(1, 1, 0, configuration_of([]), True)
+
+    async def take_base(self, peer: Peer, stream: AsyncIterator[object]) -> None:
+        await anext(stream)
+
+
+def test_events_are_requested_again_if_no_peer_has_a_base_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(catch_up, "RETRY_SECONDS", 0.0)
+    feed = ReturningPeer(current_after=0)
+    asyncio.run(CatchUp(cast(FeedClient, feed), feed, lambda: len(feed.asked) < 100).run())
+    assert len(feed.asked) < 20
+    assert feed.asked[-1] == "b"
 
 
 def test_member_reports_its_configuration_as_newest_only_with_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
