@@ -9,8 +9,7 @@
 
 All work that an unauthenticated client can trigger happens here, so all of it is limited: the packet length, the
 authentication messages, the time, and the number of such connections (`journal.pending_connections`). As in PostgreSQL,
-an
-invalid first packet gets no response. Later errors are sent as FATAL ErrorResponses.
+an invalid first packet gets no response. Later errors are sent as FATAL ErrorResponses.
 """
 
 from __future__ import annotations
@@ -192,6 +191,10 @@ class ClientStart(asyncio.Protocol):
                     return
                 self._advanced()
                 self._password_message(body)
+        if self._waits and self._buffer and not self._done:
+            # Reading continues during a wait, so that a disconnect is noticed, until the client sends more input.
+            assert self._transport is not None
+            self._transport.pause_reading()
 
     def _advanced(self) -> None:
         """Record that the connection has made progress, so that it does not count as silent."""
@@ -362,15 +365,9 @@ class ClientStart(asyncio.Protocol):
             authentication=self._rule.method,
         )
         if self._listener.awaits_roles(self._startup, self._roles_known):
-            self._wait()
+            self._waits = True
         else:
             self._begin_authentication(self._startup, self._rule)
-
-    def _wait(self) -> None:
-        """Stop reading from the client until `_resume` is called."""
-        assert self._transport is not None
-        self._waits = True
-        self._transport.pause_reading()
 
     def _resume(self, step: Callable[[], None]) -> None:
         """End a wait: run `step`, then process the input that is already buffered."""
@@ -434,7 +431,7 @@ class ClientStart(asyncio.Protocol):
         assert self._startup is not None
         user = self._startup.user
         if self._sends_secret:
-            self._wait()
+            self._waits = True
             self._proof = self._loop.create_task(self._prove(messages.parse_string(body)))
         elif self._exchange is None:
             mechanism, data = messages.parse_sasl_initial_response(body)
@@ -453,7 +450,7 @@ class ClientStart(asyncio.Protocol):
             if delay is None:
                 self._sasl_final(body)
             else:
-                self._wait()
+                self._waits = True
                 self._proof = delay
                 delay.add_done_callback(lambda _: self._resume(partial(self._sasl_final, body)))
 

@@ -28,6 +28,7 @@ WAITING_MAX = 16
 ROLES_MAX = 32
 ORIGINS_MAX = 2048
 
+_DOUBLINGS_MAX = 32  # keeps the pause within the range of a float
 _OTHERS = ""
 """Key of the queue shared by all roles beyond `ROLES_MAX`. It is not a valid role name."""
 
@@ -46,11 +47,14 @@ class AttemptQueue:
     @property
     def pause(self) -> float:
         """Return the required delay between the last attempt and the next one, in seconds."""
-        return (
-            0.0
-            if self.attempts < FREE_ATTEMPTS
-            else min(PAUSE_SECONDS * 2 ** (self.attempts - FREE_ATTEMPTS), PAUSE_SECONDS_MAX)
-        )
+        if self.attempts < FREE_ATTEMPTS:
+            return 0.0
+        return min(PAUSE_SECONDS * (1 << min(self.attempts - FREE_ATTEMPTS, _DOUBLINGS_MAX)), PAUSE_SECONDS_MAX)
+
+    def discard(self, waiter: asyncio.Future[None]) -> None:
+        """Free the slot of an attempt that was canceled because its client has disconnected."""
+        if waiter in self.waiting:
+            self.waiting.remove(waiter)
 
 
 class LoginThrottle:
@@ -84,6 +88,7 @@ class LoginThrottle:
             raise SqlError("53300", message, hint="Try again in a minute, or from another address.", severity="FATAL")
         waiter: asyncio.Future[None] = loop.create_future()
         queue.waiting.append(waiter)
+        waiter.add_done_callback(queue.discard)
         self._schedule_next(queue)
         return waiter
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import psycopg
 import pytest
 
+from frontend.wire.auth import throttling
 from frontend.wire.auth.scram import make_verifier
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
@@ -114,6 +116,39 @@ def test_callback_after_disconnect_or_timeout_is_ignored(served: Served, roles: 
     served.call(roles.waiting[0][2])
     with served_connection(served, "known") as connection:
         assert connection.execute("select 1").fetchone() is not None
+
+
+@pytest.mark.parametrize("method", ["password", "scram-sha-256"])
+def test_client_that_disconnects_leaves_the_throttle_queue(
+    method: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(throttling, "FREE_ATTEMPTS", 1)
+    monkeypatch.setattr(throttling, "PAUSE_SECONDS", 500.0)
+    monkeypatch.setattr(throttling, "PAUSE_SECONDS_MAX", 500.0)
+    gate = admission(f"local all all {method}")
+
+    def await_queue_length(count: int) -> None:
+        deadline = time.monotonic() + 60
+        while served.call(lambda: gate.throttle.waiting) != count:
+            assert time.monotonic() < deadline
+            time.sleep(0.005)
+
+    with Served(admission=gate, limits=WireLimits(authentication_seconds_max=500.0)) as served:
+        path = f"{tmp_path}/.s.PGSQL.5432"
+        served.run(served.listener.start_unix(path))
+        with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+            psycopg.connect(host=str(tmp_path), port=5432, user="postgres", password="wrong")
+        client = RawClient.to(path)
+        client.send(STARTUP)
+        client.read()
+        if method != "password":
+            first = b"n,,n=,r=nonce"
+            client.send(messages.message(b"p", b"SCRAM-SHA-256\0" + len(first).to_bytes(4) + first))
+            client.read()
+        client.send(messages.message(b"p", b"guess\0"))
+        await_queue_length(1)
+        client.socket.close()
+        await_queue_length(0)
 
 
 def served_connection(served: Served, user: str) -> psycopg.Connection[tuple[object, ...]]:

@@ -137,6 +137,33 @@ def test_canceled_attempt_does_not_delay_the_next() -> None:
     run(work)
 
 
+def test_canceled_attempts_free_their_slots() -> None:
+    async def work() -> None:
+        throttle = LoginThrottle()
+        for _ in range(FREE_ATTEMPTS):
+            await guess(throttle)
+        for _ in range(2 * WAITING_MAX):
+            waiter = throttle.begin_attempt("10.0.0.1", "postgres")
+            assert waiter is not None
+            waiter.cancel()
+            await asyncio.sleep(0)
+        assert throttle.waiting == 0
+
+    run(work)
+
+
+def test_pause_stays_at_its_maximum_after_thousands_of_failures() -> None:
+    async def work() -> None:
+        throttle = LoginThrottle()
+        for _ in range(2000):
+            await guess(throttle)
+        began = now()
+        await guess(throttle)
+        assert now() - began == pytest.approx(throttling.PAUSE_SECONDS_MAX)
+
+    run(work)
+
+
 def test_failed_attempts_expire() -> None:
     async def work() -> None:
         lines = LoginThrottle()
