@@ -295,7 +295,10 @@ def test_http_listener(server: Server) -> None:
 def test_queries_still_work_after_fuzzing(server: Server) -> None:
     """After the fuzzing tests above, a well-behaved client still gets results and errors normally."""
     with server.connect() as connection:
-        found = connection.execute("SELECT count(*), sum(amount) FROM fuzzed WHERE id BETWEEN 1 AND 50").fetchone()
-        assert found is not None
+        # A mutated statement may have changed any row of `fuzzed`, so only `witness` has known contents.
+        assert connection.execute("SELECT count(*), sum(id) FROM witness").fetchone() == (100, 5050)
+        rows = connection.execute("SELECT id, name, amount FROM fuzzed WHERE id + 0 BETWEEN 1 AND 50 ORDER BY id + 0")
+        by_key = connection.execute("SELECT id, name, amount FROM fuzzed WHERE id BETWEEN 1 AND 50 ORDER BY id")
+        assert by_key.fetchall() == rows.fetchall()
         with pytest.raises(psycopg.errors.UndefinedTable):
             connection.execute("SELECT * FROM nowhere")

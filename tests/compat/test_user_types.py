@@ -158,4 +158,4 @@ def test_types_survive_a_restart() -> None:
                 connection.execute("SELECT 0::positive")
             connection.execute("CREATE TYPE another AS ENUM ('x')")
         server.stop()
-        server.verify()
+        assert server.verify()["ok"]

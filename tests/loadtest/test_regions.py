@@ -54,7 +54,8 @@ def test_hot(tmp_path: Path) -> None:
 @soak
 def test_reads() -> None:
     output = run("loadtest.regions", "reads", "--settings", "plain by clock", "clock", "--count", "300")
-    assert "n2 off by" in output
+    assert "n2 set -100ms off" in output
+    assert "n2 started -100ms off" in output
 
 
 @soak

@@ -343,6 +343,5 @@ class SqlClient:
             unheard = sorted(str(token) for token in present - set(self._ledger.outcomes))
             if unheard:
                 self._history.violation(f"{node.name}: transfers nobody made: {unheard[:3]}")
-                self._history.violation(f"{node.name}: transfers nobody made: {unheard[:3]}")
             await self._ledger.allocations.judge(connection.query, node.name)
             connection.close()

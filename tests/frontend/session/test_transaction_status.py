@@ -98,8 +98,13 @@ def test_an_id_is_assigned_on_request_or_on_the_first_write(boreal: Server) -> N
 
 def test_a_statement_that_waits_can_be_cancelled(boreal: Server) -> None:
     with boreal.connect() as connection:
-        connection.execute("begin; set local statement_timeout = 100")
-        with pytest.raises(errors.QueryCanceled):
-            connection.execute("select pg_sleep(60)")
-        connection.execute("rollback")
+        txid = value(connection, "insert into status_of values (0) returning txid_current()")
+        # Every call waits for the journal for at least 2 ms, so the statement would take minutes.
+        lookups = f"select count(sys.transaction_status({txid} + 0 * n)) from generate_series(1, 100000) n"
+        for sql in ("select pg_sleep(60)", lookups):
+            connection.execute("begin; set local statement_timeout = 100")
+            with pytest.raises(errors.QueryCanceled):
+                connection.execute(sql)
+            connection.execute("rollback")
+        assert value(connection, "select sys.transaction_status(%s)", txid) == "committed"
         assert value(connection, "select pg_sleep(0.001)") == ""

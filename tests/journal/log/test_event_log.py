@@ -185,7 +185,7 @@ def test_a_replaced_event_breaks_the_chain() -> None:
     forged.hash = log.hash
     forged._segments[0] = log._segments[0]
     first = next(iter(forged.read(1)))
-    assert first.writes[0][1] == b"v" * 20 or True
+    assert first.writes[0][1] == b"v" * 21
     with pytest.raises(CorruptData, match="ends at position"):
         list(forged.verify())
 

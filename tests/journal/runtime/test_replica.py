@@ -22,7 +22,7 @@ from random import Random
 import pytest
 
 from journal.environment import Environment
-from journal.errors import BorealError, CorruptData, NodeFatal
+from journal.errors import BorealError, CorruptData
 from journal.event import FIRST_TABLE, Event, LockStrength, Outcome, Proposal, Verdict, Write
 from journal.feeds.feed import follow
 from journal.log.event_log import EventLog
@@ -66,8 +66,7 @@ def test_commit_conflict_and_order_of_callbacks() -> None:
         assert (await replica.submit(lock)).committed
         assert await replica.resolve(2) is TransactionStatus.COMMITTED
         await replica.stop()
-        with pytest.raises(NodeFatal):
-            raise replica.lifetime.failed.result() if replica.lifetime.failed.done() else NodeFatal("not failed")
+        assert not replica.lifetime.failed.done()
         assert (await replica.submit(put(9, 0, b"z"))).outcome is Outcome.NOT_LEADER
 
     run(work())
@@ -120,7 +119,7 @@ def test_acknowledged_commits_survive_crashes(loss: Loss) -> None:
 
     async def life(seed: int) -> None:
         replica, _ = await started(simulated(disk, seed))
-        assert len(list(replica.events.verify())) >= 0
+        assert list(replica.events.verify()) == list(range(1, replica.events.position + 1))
         found = {event.txid: event.position for event in replica.events.read(1)}
         for txid, position in acknowledged.items():
             assert found[txid] == position

@@ -402,8 +402,8 @@ def test_long_record_is_not_copied_repeatedly() -> None:
     chunk = (b"x" * 99 + b"\n") * 80
     for _ in range(1000):
         assert decoder.feed(chunk) == []
-    assert decoder.feed(b'"\n') == [] or True
-    assert len(str([*decoder.finish()][0][1])) == 8_000_000
+    rows = [*decoder.feed(b'"\n'), *decoder.finish()]  # either call may complete the record
+    assert [list(row) for row in rows] == [["3", chunk.decode() * 1000]]
 
 
 def test_line_bound(monkeypatch: pytest.MonkeyPatch) -> None:
