@@ -27,7 +27,6 @@ from journal.log.lookup import lsn_of, position_after, position_at_lsn
 HEARTBEAT_SECONDS = 10.0
 HEARTBEAT_SECONDS_MIN = 0.1
 HEARTBEAT_SECONDS_MAX = 300.0
-TABLES_MAX = 1000
 
 PARAMETERS = {
     "database": "the database to stream; `postgres` by default",

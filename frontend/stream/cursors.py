@@ -14,8 +14,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-LSN_MAX = (1 << 64) - 1
-
 
 class Cursor(NamedTuple):
     """A resume point in the change stream. The module docstring lists its text forms.

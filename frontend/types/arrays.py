@@ -407,7 +407,7 @@ def shape_items(items: list[Any], shape: list[int]) -> list[Any]:
     return items
 
 
-def vector_behavior(element_oid: int, element: TypeBehavior, type_name: str) -> TypeBehavior:
+def vector_behavior(element_oid: int, element: TypeBehavior) -> TypeBehavior:
     """Build the `TypeBehavior` of int2vector or oidvector: space-separated numbers with a lower bound of 0."""
 
     def input_vector(text: str, typmod: int, context: Context) -> list[Any]:

@@ -15,7 +15,6 @@ from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.interface import Decoder, Encoder, TypeBehavior, invalid_syntax, malformed_binary, out_of_range
 
-WHITESPACE = " \t\n\v\f\r"
 _INTEGER = re.compile(
     r"[ \t\n\v\f\r]*([+-]?)"
     r"(?:0[xX](_?[0-9a-fA-F]+(?:_[0-9a-fA-F]+)*)|0[oO](_?[0-7]+(?:_[0-7]+)*)|0[bB](_?[01]+(?:_[01]+)*)|"

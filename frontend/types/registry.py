@@ -54,7 +54,6 @@ class TypeEntry:
         name: The internal name (int4). `sql_name` is the name that format_type prints without a modifier (integer).
         length: The size in bytes, or -1 for varlena and -2 for cstring, as in pg_type.typlen.
         element: The element type OID of an array type, otherwise 0. `array` is the OID of this type's array type.
-        collatable: Whether COLLATE may be applied.
         input: Parses text under a type modifier. Raises SqlError (22P02, 22003, 22007, 22008, …).
         output: Formats a value as text.
         receive, send: The binary equivalents of `input` and `output`. Malformed data raises 22P03.
@@ -74,7 +73,6 @@ class TypeEntry:
     element: int
     array: int
     delimiter: str
-    collatable: bool
     input: Input
     output: Output
     receive: Receive
@@ -220,7 +218,7 @@ def _behavior_of(oid: int) -> TypeBehavior:
         return arrays.any_array_behavior(_behavior_of)
     if oid in arrays.VECTOR_ELEMENTS:
         element = arrays.VECTOR_ELEMENTS[oid]
-        return arrays.vector_behavior(element, _behavior_of(element), sql_name(oid))
+        return arrays.vector_behavior(element, _behavior_of(element))
     fact = type_facts()[oid]
     if is_array(oid) and is_supported(oid):
         return arrays.array_behavior(fact.element, fact.delimiter, _behavior_of(fact.element))
@@ -385,7 +383,6 @@ def _entry(fact: TypeFact, behavior: TypeBehavior) -> TypeEntry:
         element=(type_oids.element_of(fact.oid) or fact.element) if is_array(fact.oid) else 0,
         array=fact.array,
         delimiter=fact.delimiter,
-        collatable=fact.collation != 0,
         input=behavior.input,
         output=behavior.output,
         receive=behavior.receive,

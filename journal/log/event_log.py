@@ -144,7 +144,6 @@ class EventLog:
         self._reserved = 0
         self._spare = f"{directory}/{_SPARE_NAME}"
         self._has_spare = False
-        self._appends = 0
         self.position = 0
         self.commit_ts = 0
         self.hash = GENESIS_HASH
@@ -183,7 +182,7 @@ class EventLog:
         self.large_behind += 1
 
     def write_behind(self) -> None:
-        """Append all queued events. Events that cannot be appended because the disk is full stay queued."""
+        """Append all queued events. Raises NodeFatal if a write fails, after which the log must be reopened."""
         while self._behind:
             self._write_next()
 
@@ -628,7 +627,6 @@ class EventLog:
             except OSError as error:
                 raise NodeFatal(f"event log: cannot begin a segment in {self._directory}: {error}") from error
             active = self._segments[-1]
-        self._appends += 1
         record = encode_record(active.header.sequence, kind, 0, raft_index, position, stored)
         try:
             self._files.open(active).write(record, active.end)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -123,13 +123,12 @@ def deterministic_world() -> Iterator[None]:
         Node.__hash__ = original  # type: ignore[method-assign]
 
 
-def run_seed(seed: int, plan: Plan | None = None, on_line: Callable[[str], None] | None = None) -> Result:
+def run_seed(seed: int, plan: Plan | None = None) -> Result:
     """Run one seed and return its result.
 
     Args:
         seed: Determines everything that `plan` leaves open.
         plan: The workload and fault settings, or None for the defaults.
-        on_line: Not used. The trace is returned in the result.
     """
     plan = plan or Plan()
     chance = Random(f"{seed}/run")

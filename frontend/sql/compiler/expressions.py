@@ -148,8 +148,6 @@ class Expressions:
             return self._strict_test(expression, scope, "{}")
         if isinstance(expression, logical.InList):
             return self._in_list_test(expression, scope)
-        if isinstance(expression, logical.RowComparison | logical.CaseExpression | logical.Coalesce):
-            return self.code(expression, scope)
         return self.code(expression, scope)
 
     def fails(self, expression: logical.Expression, scope: Scope) -> str:
@@ -572,7 +570,7 @@ class Expressions:
 
     # ── lists ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _membership(self, comparison: logical.Expression, items: str, cache: str) -> str | None:
+    def _membership(self, comparison: logical.Expression, items: str) -> str | None:
         """Return source that builds (set of hash keys, whether a NULL is present) from `items`.
 
         The items must not change between rows, so that the caller can cache the result. Return None if the comparison
@@ -609,7 +607,7 @@ class Expressions:
             assert members is not None
             return self.module.bind(members, "members"), not members[1], hashing
         items = ", ".join([self.code(item, scope) for item in expression.items])
-        code = self._membership(expression.comparison, f"({items},)", "")
+        code = self._membership(expression.comparison, f"({items},)")
         assert code is not None
         return self.function.hoist(code), False, hashing
 
@@ -674,7 +672,7 @@ class Expressions:
             and self._is_fixed(expression.array)
         ):
             code = self._membership(
-                expression.comparison, f"{self.module.bind(values.flattened, 'flattened')}({array.code})", ""
+                expression.comparison, f"{self.module.bind(values.flattened, 'flattened')}({array.code})"
             )
             if code is not None:
                 members = self.module.fresh("t")

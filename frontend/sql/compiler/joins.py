@@ -88,15 +88,13 @@ def _key(
     return " and ".join(tests), key
 
 
-def _build(pipe: Pipeline, node: HashJoin, scope: Scope, wanted: Needed, keep_null: bool) -> tuple[str, Places, int]:
+def _build(pipe: Pipeline, node: HashJoin, scope: Scope, wanted: Needed) -> tuple[str, Places, int]:
     """Emit the build phase; return (name of the hash table, layout of its rows, row width)."""
     function, module = pipe.function, pipe.module
     table, entry, bucket = module.fresh("hash"), module.fresh("e"), module.fresh("u")
     places: Places = {}
     width = [0]
     function.line(f"{table} = {{}}")
-    if keep_null:
-        function.line(f"{table}_nulls = []")
     key_name = module.fresh("y")
 
     def insert(row: Scope) -> None:
@@ -121,9 +119,6 @@ def _build(pipe: Pipeline, node: HashJoin, scope: Scope, wanted: Needed, keep_nu
             return
         with function.block(f"if {tests}:"):
             store()
-        if keep_null:
-            with function.block("else:"):
-                function.line(f"{table}_nulls.append({code})")
 
     function.line(f"{entry} = None; {table}_rows = 0")
     spill = pipe.spilled(spilling.spill_buckets, table)
@@ -155,7 +150,7 @@ def produce_hash_join(pipe: Pipeline, node: HashJoin, scope: Scope, needed: Need
     function, module = pipe.function, pipe.module
     residual = node.residual
     wanted = (needed | (references(residual) if residual is not None else frozenset())) & produced(node.right)
-    table, places, width = _build(pipe, node, scope, wanted, keep_null=False)
+    table, places, width = _build(pipe, node, scope, wanted)
     left_needed = needed | references(node.left_keys) | (references(residual) if residual is not None else frozenset())
 
     def probe(row: Scope) -> None:
@@ -361,7 +356,7 @@ def produce_hash_lookup(pipe: Pipeline, node: HashLookup, scope: Scope, needed: 
         join = HashJoin(
             columns=node.columns, kind="inner", left=node.input, right=node.input, left_keys=node.keys, right_keys=node.keys, key_types=node.key_types,
         )  # fmt: skip
-        made, found, _ = _build(inner_pipe, join, inner, wanted, keep_null=False)
+        made, found, _ = _build(inner_pipe, join, inner, wanted)
         places.update(found)
         inner_pipe.function.line(f"{inner_pipe.function.need('frame')}[{slot}] = {made}")
         return made

@@ -399,8 +399,8 @@ class _WriterSource:
 
     def _entry(
         self, function: Function, bound: logical.BoundIndex, row: str, suffix: str, name: str
-    ) -> tuple[str, str, list[str]]:
-        """Emit code that assigns the index entry's key to `name`; return (unique test, "", key values).
+    ) -> tuple[str, list[str]]:
+        """Emit code that assigns the index entry's key to `name`; return (unique test, key values).
 
         The unique test is source that is true if the entry must be unique: "" for never, "True" for always. The caller
         tests the predicate of a partial index.
@@ -425,14 +425,14 @@ class _WriterSource:
         text = " + ".join([base, *codes])
         if not bound.index.exclusive:
             function.line(f"{name} = {text} + {suffix}")
-            return "", "", values
+            return "", values
         if bound.index.nulls_not_distinct or not tests:
             function.line(f"{name} = {text}")
-            return "True", "", values
+            return "True", values
         unique = self.module.fresh("unique")
         function.line(f"{unique} = {' and '.join(tests)}")
         function.line(f"{name} = {text} if {unique} else {text} + {suffix}")
-        return unique, "", values
+        return unique, values
 
     def _items(self, function: Function, bound: logical.BoundIndex, row: str) -> str:
         """Emit code that computes a row's inverted index entries without the row suffix; return the set's name."""
@@ -511,7 +511,7 @@ class _WriterSource:
         self, function: Function, bound: logical.BoundIndex, entry: str, puts: list[tuple[str, str, str]]
     ) -> None:
         """Emit code that computes an index entry's key and, if it is unique, checks for a duplicate."""
-        unique, _, values = self._entry(function, bound, "row", "suffix", entry)
+        unique, values = self._entry(function, bound, "row", "suffix", entry)
         if unique:
             test = f"transaction.find({entry}) is not None"
             if unique != "True":
@@ -551,7 +551,7 @@ class _WriterSource:
 
             def look(bound: logical.BoundIndex = bound) -> None:
                 entry = self.module.fresh("entry")
-                unique, _, _ = self._entry(function, bound, "row", "b''", entry)
+                unique, _ = self._entry(function, bound, "row", "b''", entry)
                 look_up = f"found = transaction.find({entry})"
                 function.line(look_up if unique == "True" else f"{look_up} if {unique} else None")
                 function.line(f"if found is not None: return {rows_at} + found")
@@ -565,7 +565,7 @@ class _WriterSource:
         function.line("suffix = key[6:]")
 
         def body() -> None:
-            unique, _, _ = self._entry(function, bound, "row", "suffix", "entry_key")
+            unique, _ = self._entry(function, bound, "row", "suffix", "entry_key")
             function.line(f"return entry_key, suffix, {unique or 'False'}")
 
         self._with_predicate(function, bound, "row", body)
@@ -627,7 +627,7 @@ class _WriterSource:
 
                 def add_entry(bound: logical.BoundIndex = bound) -> None:
                     entry = self.module.fresh("entry")
-                    unique, _, values = self._entry(function, bound, "row", "suffix", entry)
+                    unique, values = self._entry(function, bound, "row", "suffix", entry)
                     if unique:
                         known = is_taken(entry, bound.index.index_id)
                         test = known if unique == "True" else f"{unique} and {known}"
@@ -669,7 +669,7 @@ class _WriterSource:
 
             def add(bound: logical.BoundIndex = bound) -> None:
                 entry = self.module.fresh("entry")
-                unique, _, _ = self._entry(function, bound, "row", "suffix", entry)
+                unique, _ = self._entry(function, bound, "row", "suffix", entry)
                 kind = f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
                 function.line(f"append(({entry}, suffix, {kind}))")
 
@@ -692,7 +692,7 @@ class _WriterSource:
 
             def remove(bound: logical.BoundIndex = bound) -> None:
                 entry = self.module.fresh("entry")
-                unique, _, _ = self._entry(function, bound, "row", "suffix", entry)
+                unique, _ = self._entry(function, bound, "row", "suffix", entry)
                 kind = f"{UNIQUE_DELETE} if {unique} else {ENTRY_DELETE}" if unique else str(ENTRY_DELETE)
                 function.line(f"transaction.put({entry}, b'', {kind})")
 
@@ -734,11 +734,11 @@ class _WriterSource:
             function.line(f"{names.old} = {names.new} = None; {names.unique_old} = {names.unique_new} = False")
 
             def of_old(bound: logical.BoundIndex = bound, names: _Moved = names) -> None:
-                unique, _, _ = self._entry(function, bound, "old", "old_suffix", names.old)
+                unique, _ = self._entry(function, bound, "old", "old_suffix", names.old)
                 function.line(f"{names.unique_old} = {unique or 'False'}")
 
             def of_new(bound: logical.BoundIndex = bound, names: _Moved = names) -> None:
-                unique, _, values = self._entry(function, bound, "new", "suffix", names.new)
+                unique, values = self._entry(function, bound, "new", "suffix", names.new)
                 if unique:
                     function.line(f"{names.unique_new} = {unique}")
                     with function.block(f"if {names.new} != {names.old} and {names.unique_new}:"):

@@ -233,10 +233,6 @@ def require_no_pending(environment: DdlEnvironment, table: Table, command: str) 
         raise SqlError("55006", f'cannot {command} "{table.name}" because it has pending trigger events')
 
 
-def _article(kind: str) -> str:
-    return "an" if kind == "index" else "a"
-
-
 def not_a(item: Relation, kind: str) -> SqlError:
     """Build error 42809 for a relation of the wrong kind, such as `"x" is not a table`."""
     return SqlError("42809", f'"{item.name}" is not {"an" if kind == "index" else "a"} {kind}')

@@ -91,15 +91,6 @@ def _operator_name(name: str, schema: str | None) -> str:
     return f"OPERATOR({parts}.{name})"
 
 
-def _function_name(names: list[str]) -> str:
-    """Format a function name, quoting it if it is a keyword that requires quotes."""
-    if len(names) == 1:
-        category = KEYWORDS.get(names[0], "U")
-        if category == "T" and PLAIN_IDENTIFIER.match(names[0]):
-            return f'"{names[0]}"'
-    return qualified(names)
-
-
 PARENTHESISED_SYNTAX = ("is normalized", "at time zone", "overlaps")
 
 
@@ -364,7 +355,7 @@ class ExpressionDeparser:
     def _function(self, node: syntax.FunctionCall) -> str:
         if node.syntax:
             return self._special(node)
-        name = _function_name(node.names)
+        name = qualified(node.names)
         inside = "*" if node.star else self._list(node.arguments)
         if node.variadic:
             inside = ", ".join(

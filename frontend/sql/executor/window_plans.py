@@ -57,4 +57,3 @@ class WindowPlan:
     add: Callable[[Any, Any, Context], Any] | None = None
     order_key: Callable[[Any], Any] | None = None
     descending: bool = False
-    nulls_first: bool = False

@@ -220,7 +220,6 @@ def complementary_error_function(value: float) -> float:
 
 _SIN_30, _ONE_MINUS_COS_60 = math.sin(math.radians(30)), 1 - math.cos(math.radians(60))
 _ASIN_HALF, _ACOS_HALF, _ATAN_ONE = math.asin(0.5), math.acos(0.5), math.atan(1.0)
-_TAN_45 = 1.0
 
 
 def _sine_of_first_quadrant(degrees: float) -> float:

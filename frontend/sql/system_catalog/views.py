@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from frontend.builtin.keywords import quote_identifier
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import index_definition, schema_name, view_definition
@@ -115,8 +114,3 @@ def _pg_sequences(context: Context) -> Iterator[Row]:
 def _pg_rules(context: Context) -> Iterator[Row]:
     """Return no rows: the only rules are the _RETURN rules of views, which pg_rules omits."""
     return iter(())
-
-
-def column_reference(table: Table, number: int) -> str:
-    """Return a column as `table.column`, quoted, for use in descriptions."""
-    return f"{quote_identifier(table.name)}.{quote_identifier(table.columns[number - 1].name)}"

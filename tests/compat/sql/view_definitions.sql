@@ -40,3 +40,6 @@ LOCK TABLE circle_two IN EXCLUSIVE MODE;
 COMMIT;
 DROP VIEW circle_one CASCADE;
 DROP TABLE circle_t;
+-- Function names that are keywords are quoted.
+CREATE VIEW keyword_calls AS SELECT left(s, 1), "right"(s, 1), "substring"(s, 2), "current_schema"(), replace(s, s, s) FROM (SELECT 'abc'::text AS s) words;
+SELECT pg_get_viewdef('keyword_calls');
