@@ -27,7 +27,7 @@ from frontend.sql.ddl.columns import (
 )
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.indexes import check_indexable
+from frontend.sql.ddl.indexes import rebound_index
 from frontend.sql.ddl.sequences import altered
 from frontend.sql.parser import syntax, syntax_commands
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
@@ -351,8 +351,11 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         if _same_storage(column, changed):
             after = msgspec.structs.replace(after, columns=_with_missing(after, column))
     references: dict[int, tuple[int, Constraint]] = {}
+    for index in draft.catalog.indexes_of(source):
+        rebound = rebound_index(environment, index, source, after, {column.number for column, _ in changes})
+        if rebound != index:
+            draft.put(rebound)
     for _, changed in changes:
-        after = _reindexed(environment, source, after, changed)
         after = _rebound_checks(environment, after, changed)
         for child, constraint in constraints.check_reference_types(environment, after, changed):
             references[constraint.oid] = child, constraint
@@ -484,29 +487,13 @@ def _converted_default(environment: DdlEnvironment, before: Column, after: Colum
         ) from None
 
 
-def _reindexed(environment: DdlEnvironment, before: Table, after: Table, column: Column) -> Table:
-    """Update the column's type in the key of each index on it. Raise 42704 if the type is not indexable."""
-    for index in environment.draft.catalog.indexes_of(before):
-        parts = tuple(
-            msgspec.structs.replace(part, type=column.type, typmod=column.typmod)
-            if part.number == column.number
-            else part
-            for part in index.key
-        )
-        if parts == index.key:
-            continue
-        check_indexable(Types(environment.draft.catalog), column.type)
-        environment.draft.put(msgspec.structs.replace(index, key=parts))
-    return after
-
-
 def _rebound_checks(environment: DdlEnvironment, table: Table, column: Column) -> Table:
     """Return the table with the CHECK constraints on `column` bound again for the column's new type."""
     rebound = []
     for constraint in table.constraints:
         if constraint.kind == "c" and column.number in constraint.columns and constraint.expression is not None:
             node = expressions.parse_expression(constraint.expression)
-            bound = expressions.bind_row_expression(environment, node, table, "CHECK", None, target=(oids.BOOL, -1))
+            bound = expressions.bind_row_expression(environment, node, table, "CHECK", None)
             constraint = msgspec.structs.replace(constraint, expression=bound.text)
         rebound.append(constraint)
     return msgspec.structs.replace(table, constraints=tuple(rebound))

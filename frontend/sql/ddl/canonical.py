@@ -275,7 +275,7 @@ class _Printer:
             return str(value) if value >= 0 else f"'{value}'::integer"
         if type_oid == oids.NUMERIC and isinstance(value, Decimal) and value.is_finite() and node.typmod == -1:
             text = format(value, "f")
-            if "." in text or abs(value) > 2**63:
+            if "." in text or value.copy_abs() > 2**63:
                 return text if value >= 0 else f"'{text}'::numeric"
             return f"'{text}'::numeric"
         if type_oid == oids.REGCLASS:

@@ -19,7 +19,6 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, indexes, names, table_rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.transaction.write_only_buffer import make_readable
-from frontend.types import oids
 from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Schema, Table, is_temporary
 from storage.optimizations import ENABLED
 
@@ -218,7 +217,7 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: syntax_command
 
 def _add_check(environment: DdlEnvironment, table: Table, node: syntax_commands.Constraint, fresh: bool) -> Work:
     assert node.expression is not None
-    bound = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None, target=(oids.BOOL, -1))
+    bound = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None)
     name = node.name
     if name is None:
         used = sorted(bound.columns)

@@ -42,6 +42,7 @@ from storage.catalog.objects import (
     Domain,
     Extension,
     Index,
+    MaterializedView,
     Policy,
     Publication,
     Relation,
@@ -328,6 +329,9 @@ class Removal:
                     is_over = self.catalog.user_type(other.type) is record
                     if is_over or any(names_type(text, *name) for text in texts):
                         yield DropTarget("type", other.oid)
+                case View() | MaterializedView():  # before Table, of which MaterializedView is a subclass
+                    if any(map(is_of_type, other.columns)) or names_type(other.query, *name, is_query=True):
+                        yield DropTarget("relation", other.oid)
                 case Table():
                     for column in other.columns:
                         if is_of_type(column):
@@ -340,9 +344,6 @@ class Removal:
                     for policy in other.policies:
                         if names_type(policy.using, *name) or names_type(policy.check, *name):
                             yield DropTarget("policy", other.oid, policy.oid)
-                case View():
-                    if any(map(is_of_type, other.columns)) or names_type(other.query, *name, is_query=True):
-                        yield DropTarget("relation", other.oid)
                 case Index():
                     texts = [other.predicate, *[part.expression for part in other.key]]
                     if any(names_type(text, *name) for text in texts):
@@ -560,7 +561,7 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
                 found.setdefault((node.names[0], node.names[1]), []).append(caller)
 
     for item in catalog.objects.values():
-        if isinstance(item, View):
+        if isinstance(item, AnyView):
             look(DropTarget("relation", item.oid), parse_view(item.query))
         elif isinstance(item, Index):
             for text in (item.predicate, *[part.expression for part in item.key]):

@@ -133,10 +133,8 @@ def bind_row_expression(
     table: Table,
     kind: ExpressionKind,
     column: Column | None,
-    target: tuple[int, int] | None = None,
 ) -> BoundText:
     """Bind a CHECK, generation expression (of `column`), index key or index predicate over a table row."""
-    del target  # `kind` already implies that CHECK and index predicates are boolean.
     wanted = None if column is None else (column.name, column.type, column.typmod)
     return _described(_bind(environment, node, kind, table=table, target=wanted), node, environment, table)
 

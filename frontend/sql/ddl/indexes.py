@@ -159,12 +159,7 @@ def index_record(
         raise SqlError("54011", f"cannot use more than {KEY_COLUMNS_MAX} columns in an index")
     parts = [_key_part(environment, table, element, method) for element in elements]
     included = [_included(table, element) for element in including]
-    where = None
-    if predicate is not None:
-        bound = expressions.bind_row_expression(environment, predicate, table, "index predicate", None)
-        if bound.volatility != "i":
-            raise SqlError("42P17", "functions in index predicate must be marked IMMUTABLE")
-        where = bound.text
+    where = None if predicate is None else _predicate_text(environment, table, predicate)
     if name is None:
         name = invented_name(environment, table, elements, including, label)
     elif environment.draft.catalog.relation(table.schema, name) is not None:
@@ -187,6 +182,44 @@ def index_record(
         immediate=immediate,
         method=method,
     )
+
+
+def _predicate_text(environment: DdlEnvironment, table: Table, predicate: syntax.Expression) -> str:
+    bound = expressions.bind_row_expression(environment, predicate, table, "index predicate", None)
+    if bound.volatility != "i":
+        raise SqlError("42P17", "functions in index predicate must be marked IMMUTABLE")
+    return bound.text
+
+
+def rebound_index(environment: DdlEnvironment, index: Index, before: Table, after: Table, retyped: set[int]) -> Index:
+    """Return the index with its key and predicate bound again after ALTER COLUMN … TYPE.
+
+    Args:
+        retyped: The attribute numbers of the columns whose types differ between `before` and `after`.
+
+    Raises:
+        SqlError: The error that CREATE INDEX would raise for the new types.
+    """
+
+    def is_affected(text: str | None) -> bool:
+        return text is not None and not retyped.isdisjoint(expressions.columns_of_text(environment, text, before))
+
+    def rebound(part: KeyPart) -> KeyPart:
+        if part.number not in retyped and not is_affected(part.expression):
+            return part
+        element = syntax.IndexElement(
+            name=after.columns[part.number - 1].name if part.expression is None else None,
+            expression=None if part.expression is None else expressions.parse_expression(part.expression),
+            opclass=[part.operator_class] if part.operator_class else [],
+            descending=part.descending,
+            nulls_first=part.nulls_first,
+        )
+        return msgspec.structs.replace(_key_part(environment, after, element, index.method), collation=part.collation)
+
+    key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
+    if predicate is not None and is_affected(predicate):
+        predicate = _predicate_text(environment, after, expressions.parse_expression(predicate))
+    return msgspec.structs.replace(index, key=key, predicate=predicate)
 
 
 def invented_name(
@@ -258,7 +291,7 @@ def _key_part(environment: DdlEnvironment, table: Table, element: syntax.IndexEl
     extensions = environment.draft.catalog.extensions
     has_extended_class = method == "gin" and "btree_gin" in extensions and bool(default_operator_class(type_oid))
     if not element.opclass or not keys.is_indexable(type_oid):
-        check_indexable(types, type_oid, "btree" if has_extended_class else method)
+        _check_indexable(types, type_oid, "btree" if has_extended_class else method)
     return KeyPart(
         number=number,
         expression=expression,
@@ -271,7 +304,7 @@ def _key_part(environment: DdlEnvironment, table: Table, element: syntax.IndexEl
     )
 
 
-def check_indexable(types: Types, type_oid: int, method: IndexMethod = "btree") -> None:
+def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:
     """Raise an error if the type cannot be an index key.
 
     Raises:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import syntax
-from storage.catalog.objects import CatalogObject, Column, Domain, Index, Publication, Table, View
+from storage.catalog.objects import CatalogObject, Column, Domain, Index, MaterializedView, Publication, Table, View
 
 Change = Callable[[str], str]
 
@@ -28,14 +28,14 @@ def with_texts(item: CatalogObject, expression: Change, query: Change) -> Catalo
         case Domain():
             constraints = [replace(each, expression=changed(each.expression)) for each in item.constraints]
             return replace(item, default=changed(item.default), constraints=tuple(constraints))
+        case View() | MaterializedView():  # before Table, of which MaterializedView is a subclass
+            return replace(item, columns=columns(item.columns), query=query(item.query))
         case Table():
             constraints = [replace(each, expression=changed(each.expression)) for each in item.constraints]
             policies = [replace(each, using=changed(each.using), check=changed(each.check)) for each in item.policies]
             return replace(
                 item, columns=columns(item.columns), constraints=tuple(constraints), policies=tuple(policies)
             )
-        case View():
-            return replace(item, columns=columns(item.columns), query=query(item.query))
         case Index():
             key = [replace(part, expression=changed(part.expression)) for part in item.key]
             return replace(item, key=tuple(key), predicate=changed(item.predicate))

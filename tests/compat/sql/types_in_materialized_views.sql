@@ -1,0 +1,23 @@
+-- The query of a materialized view follows renamed types and labels, and depends on the types that it names.
+CREATE TYPE mood AS ENUM ('sad', 'ok');
+CREATE TYPE span AS RANGE (subtype = int);
+CREATE TABLE t (n int);
+INSERT INTO t VALUES (1);
+CREATE MATERIALIZED VIEW named AS SELECT n, 'ok'::mood::text AS word FROM t;
+CREATE MATERIALIZED VIEW typed AS SELECT n, 'sad'::mood AS felt FROM t;
+CREATE MATERIALIZED VIEW called AS SELECT upper(span(n, 5)) FROM t;
+ALTER TYPE mood RENAME VALUE 'ok' TO 'fine';
+REFRESH MATERIALIZED VIEW named;
+TABLE named;
+ALTER TYPE mood RENAME TO feeling;
+REFRESH MATERIALIZED VIEW named;
+REFRESH MATERIALIZED VIEW typed;
+SELECT pg_get_viewdef('typed');
+DROP TYPE feeling;
+DROP TYPE feeling CASCADE;
+SELECT matviewname FROM pg_matviews WHERE schemaname = current_schema ORDER BY 1;
+BEGIN;
+SET LOCAL client_min_messages = warning;
+DROP TYPE span CASCADE;
+COMMIT;
+SELECT matviewname FROM pg_matviews WHERE schemaname = current_schema ORDER BY 1;
