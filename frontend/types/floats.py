@@ -39,7 +39,6 @@ _SPECIAL = {
 _MIDPOINTS_FROM = 2.0**53
 _DIGITS_TRIED = (6, 7, 8, 9)
 _FLOAT4_NORMAL_MIN = 2.0**-126
-FLOAT4_MAX = float.fromhex("0x1.fffffep+127")
 
 
 def round_to_float4(value: float) -> float:
@@ -66,7 +65,8 @@ def _parse(text: str, type_name: str) -> tuple[float, str]:
 
 
 def _is_nonzero_literal(body: str) -> bool:
-    return any(digit in "123456789abcdfABCDF" for digit in re.split("[eEpP]", body)[0].replace("0x", ""))
+    mantissa = body.lower().partition("p" if _HEXADECIMAL.match(body) else "e")[0]
+    return bool(mantissa.strip("+-0x."))
 
 
 def parse_float8(text: str) -> float:

@@ -9,6 +9,7 @@ after).
 from __future__ import annotations
 
 import decimal
+import math
 import re
 import struct
 from collections.abc import Sequence
@@ -121,8 +122,10 @@ def parse_numeric(text: str) -> Decimal:
             raise invalid_syntax("numeric", text)
         sign, hexadecimal, octal, binary = based.groups()
         digits, base = (hexadecimal, 16) if hexadecimal else (octal, 8) if octal else (binary, 2)
-        value = Decimal(int(digits.replace("_", ""), base))
-        return value.copy_negate() if sign == "-" and value else value
+        integer = int(digits.replace("_", ""), base)
+        # The conversion takes quadratic time, so check a lower bound of the size first.
+        _check_digits(int((integer.bit_length() - 1) * math.log10(2)))
+        return normalize(Decimal(-integer if sign == "-" else integer))
     sign, whole, fraction, exponent_text = match.groups("")
     exponent = saturating_int(exponent_text.replace("_", "")) if exponent_text else 0
     if abs(exponent) >= _EXPONENT_CONSIDERED_MAX:

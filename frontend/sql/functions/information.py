@@ -362,7 +362,7 @@ def _in_units(size: int) -> tuple[int, str]:
 def pg_size_pretty_numeric(size: Decimal) -> str:
     if not size.is_finite():
         return f"{format_numeric(size)} {_SIZE_UNITS[-1][0]}" if not size.is_nan() else "NaN bytes"
-    if abs(size) < _SIZE_UNITS[0][1]:
+    if size.copy_abs() < _SIZE_UNITS[0][1]:
         return f"{format_numeric(size)} bytes"
     amount, unit = _in_units(int(size))
     # The amount may exceed Python's digit limit for converting an int to str.

@@ -355,7 +355,7 @@ def _not_a_number_scientific(template: Template) -> str:
 
 def _plain_digits(value: Decimal, decimals: int) -> str:
     rounded = EXACT.quantize(value, Decimal((0, (1,), -decimals)))
-    return f"{abs(rounded):f}"
+    return f"{rounded.copy_abs():f}"
 
 
 def _format_decimal(value: Decimal, template: Template) -> str:

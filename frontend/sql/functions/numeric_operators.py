@@ -428,7 +428,7 @@ def _power_special(base: Decimal, exponent: Decimal) -> Decimal:
         return NEGATIVE_INFINITY if base < 0 and int(exponent) % 2 else INFINITY
     if base == 0:
         return ZERO
-    magnitude = abs(base)
+    magnitude = base.copy_abs()
     if magnitude == 1:
         return ONE
     return INFINITY if (magnitude > 1) == (exponent > 0) else ZERO

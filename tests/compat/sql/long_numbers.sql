@@ -1,0 +1,19 @@
+-- Numbers with more digits than Python's default decimal context (28), and literals in other bases.
+SELECT to_char(1234567890123456789012345678901234567890.12, '9999999999999999999999999999999999999999.99');
+SELECT to_char(-0.1234567890123456789012345678901234567891, '0.9999999999999999999999999999999999999999');
+SELECT to_char(1234567890123456789012345678901234567891, '9.999999999999999999999999999999999999999EEEE');
+SELECT -n, +n, abs(n), @ n, n + 1, n - 1, n * 3, n / 7, n % 7, div(n, 7), round(n, 1), trunc(n, 1), ceil(n), floor(n), trim_scale(n), min_scale(n), gcd(n, 3), lcm(n, 7), sqrt(-n), ln(-n), log(-n), n ^ 2, width_bucket(n, n - 1, n + 1, 10), to_jsonb(n), pg_size_pretty(n) FROM (VALUES (-1234567890123456789012345678901234567891.250)) v (n);
+SELECT sum(n), avg(n), variance(n), stddev(n) FROM generate_series(1e40, 1e40 + 3) n;
+SELECT pg_size_bytes('1.00000000000000000000000000000000001 PB'), pg_size_bytes('0.99999999999999999999999999999999999 bytes');
+SELECT '0/10'::pg_lsn + 0.49999999999999999999999999999999999, '0/10'::pg_lsn - 0.49999999999999999999999999999999999;
+SELECT 0.49999999999999999999999999999999999::int, '1234567890123456789012345678901234567891'::jsonb = '1234567890123456789012345678901234567892';
+SELECT 1.00000000000000000000000000000000001 ^ 'Infinity'::numeric, 0.99999999999999999999999999999999999 ^ 'Infinity'::numeric;
+SELECT pg_size_pretty(10239.99999999999999999999999999999999999);
+
+SELECT '0xep-2000'::float8;
+SELECT '0x0.Ep-2000'::float8;
+SELECT '0xep-200'::float4;
+SELECT '0x0p-2000'::float8, '0X0.0P5'::float4, '0e-2000'::float8, '0xep-1'::float8;
+
+SELECT ('-0x' || repeat('f', 1000))::numeric;
+SELECT ('0x' || repeat('0', 2000) || 'f')::numeric, '-0x0'::numeric;

@@ -1,0 +1,29 @@
+"""Goal: numeric input in base 2, 8 or 16 has the same size limits as decimal input.
+
+Method: call the parser directly. PostgreSQL 16 rejects the same values, but needs seconds for each.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from frontend.errors import SqlError
+from frontend.types import numeric
+
+
+@pytest.mark.parametrize(
+    ("prefix", "digit", "count"), [("0x", "f", 108_853), ("-0o", "7", 146_000), ("0b", "1", 500_000)]
+)
+def test_too_many_digits_overflow(prefix: str, digit: str, count: int) -> None:
+    with pytest.raises(SqlError, match="value overflows numeric format"):
+        numeric.parse_numeric(prefix + digit * count)
+
+
+def test_size_is_checked_before_the_slow_conversion(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(digits: int) -> None:
+        raise MemoryError(digits)
+
+    monkeypatch.setattr(numeric, "check_numeric_size", refuse)
+    monkeypatch.delattr(numeric, "Decimal")
+    with pytest.raises(MemoryError, match="120411"):  # 16**100000 has 120,412 digits
+        numeric.parse_numeric("0x" + "f" * 100_000)
