@@ -352,8 +352,11 @@ class Estimates(SelectivityEstimator):
         if isinstance(part, logical.InList):
             share = self.among(part.operand, part.items)
             return 1.0 - share if part.negated else share
-        if isinstance(part, logical.Quantified) and not part.all:
-            return self.in_array(part.operand, part.array)
+        if isinstance(part, logical.Quantified) and isinstance(part.comparison, logical.Call):
+            if part.comparison.operator == "=" and not part.all:
+                return self.in_array(part.operand, part.array)
+            if part.comparison.operator == "<>" and part.all:
+                return 1.0 - self.in_array(part.operand, part.array)
         if isinstance(part, logical.NullTest):
             share = self.equal(part.operand, None)
             return 1.0 - share if part.negated else share

@@ -202,6 +202,16 @@ class CountingStatistics:
         return 100.0
 
 
+def test_only_equality_with_an_array_is_estimated_as_equality(engine: Engine) -> None:
+    def estimate(condition: str) -> Any:
+        compiled = engine.compile(f"select * from loose where {condition}")
+        return PlanDescriber(compiled, engine.catalog, engine.statistics).root["Plan Rows"]
+
+    equal = estimate("x = any ('{1,2}')")
+    assert estimate("x <> all ('{1,2}')") == pytest.approx(estimate("true") - equal, abs=1)
+    assert estimate("x > any ('{1,2}')") == estimate("x > all ('{1,2}')") > equal
+
+
 def test_each_plan_node_is_estimated_once(engine: Engine) -> None:
     """Estimating each subtree repeatedly would take minutes for a hundred UNIONs, as Django's test suite has."""
     compiled = engine.compile(" union ".join(["select id from emp"] * 50))
