@@ -49,6 +49,11 @@ class Times:
         self.mean = self.squares = self.longest = 0.0
         self.shortest = math.inf
 
+    @property
+    def query_id(self) -> int:
+        """Return the statement's `queryid`, a signed 64-bit hash of its text."""
+        return int.from_bytes(blake2b(self.text.encode(), digest_size=8).digest(), signed=True)
+
     def gather(self) -> None:
         """Merge the buffered timings into the aggregates.
 
@@ -129,15 +134,16 @@ class StatementStatistics:
             times.gather()
 
     def rows(self) -> Iterator[StatementRow]:
-        """Yield one pg_stat_statements row per entry."""
+        """Yield one pg_stat_statements row per statement that has been executed."""
         self._gather()
         for key, times in list(self._times.items()):
-            number = int.from_bytes(blake2b(times.text.encode(), digest_size=8).digest(), signed=True)
+            if not times.calls:
+                continue  # a session has looked the entry up, but no execution has finished yet
             deviation = math.sqrt(times.squares / times.calls)
             yield StatementRow(
                 key.role,
                 key.database,
-                number,
+                times.query_id,
                 times.text,
                 times.calls,
                 times.mean * times.calls,
@@ -149,7 +155,7 @@ class StatementStatistics:
 
     def reset(self, role: int, database: int, number: int) -> None:
         """Discard the entries that match a role OID, database OID and query id; 0 matches any."""
-        for key, row in zip(list(self._times), list(self.rows()), strict=True):
-            if role in (0, row.role) and database in (0, row.database) and number in (0, row.number):
+        for key, times in list(self._times.items()):
+            if role in (0, key.role) and database in (0, key.database) and number in (0, times.query_id):
                 self._times.pop(key).close()
         self._clear_text_cache()

@@ -28,6 +28,7 @@ _LITERAL, _COMPRESSED, _PROTECTED, _KEY, _CHECK = 11, 8, 18, 3, 19
 _CIPHERS = {"aes": 7, "aes128": 7, "aes192": 8, "aes256": 9}
 _KEY_BYTES = {7: 16, 8: 24, 9: 32}
 _DIGESTS = {1: "md5", 2: "sha1", 8: "sha256", 9: "sha384", 10: "sha512"}
+_KEY_PACKET_BYTES = {0: 4, 1: 12, 3: 13}  # By string-to-key type: simple, salted, iterated.
 _BLOCK_BYTES = 16
 _COUNT = 0x60  # Encoded iteration count: 65,536 bytes are hashed.
 
@@ -167,6 +168,14 @@ def _packets(data: bytes) -> list[tuple[int, bytes]]:
     return found
 
 
+def _first_packet(data: bytes) -> tuple[int, bytes]:
+    """Return (tag, body) of the first packet. Raises 39000 if there is none or its body is empty."""
+    packets = _packets(data)
+    if not packets or not packets[0][1]:
+        raise _corrupt()
+    return packets[0]
+
+
 def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]:
     """Decrypt a message and return (format byte, data) of the literal data packet inside."""
     check_value_size(len(message))
@@ -175,19 +184,21 @@ def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]
     head, body = packets.get(_KEY, b""), packets.get(_PROTECTED, b"")
     if len(head) < 4 or not body:
         raise _corrupt()
-    if head[1] not in _KEY_BYTES or head[3] not in _DIGESTS or head[2] not in (0, 1, 3) or len(head) > 13:
+    if head[1] not in _KEY_BYTES or head[3] not in _DIGESTS or head[2] not in _KEY_PACKET_BYTES or len(head) > 13:
         raise unsupported("this kind of OpenPGP message")
+    if len(head) < _KEY_PACKET_BYTES[head[2]]:
+        raise _corrupt()
     salt, count = head[4:12] if head[2] else b"", _count(head[12]) if head[2] == 3 else 0
     text = _deciphered(_key_of(password, _DIGESTS[head[3]], salt, count, _KEY_BYTES[head[1]]), body[1:])
     digest = hashlib.sha1(text[:-20], usedforsecurity=False).digest()
     if len(text) < 40 or text[14:16] != text[16:18] or not hmac.compare_digest(digest, text[-20:]):
         raise _corrupt()
-    tag, inner = _packets(text[18:-22])[0]
+    tag, inner = _first_packet(text[18:-22])
     if tag == _COMPRESSED:
         if inner[0] not in (1, 2):
             raise unsupported("this compression of an OpenPGP message")
-        tag, inner = _packets(_unpacked(inner[1:], -15 if inner[0] == 1 else 15))[0]
-    if tag != _LITERAL:
+        tag, inner = _first_packet(_unpacked(inner[1:], -15 if inner[0] == 1 else 15))
+    if tag != _LITERAL or len(inner) < 6 or len(inner) < 6 + inner[1]:
         raise _corrupt()
     return inner[:1], inner[6 + inner[1] :]
 

@@ -142,3 +142,15 @@ def test_no_secret_is_kept() -> None:
     statistics.add(1, 2, "alter role app password 'sesame'", 1)
     statistics.add(1, 2, "alter role app password $$sesame$$", 1)
     assert not any("sesame" in row.text for row in statistics.rows())
+
+
+def test_entry_without_executions_has_no_row() -> None:
+    """A session looks up the entry of a prepared statement before the first execution, which may then fail."""
+    statistics = StatementStatistics()
+    pending = statistics.times(10, 5, "select a from t")
+    statistics.add(10, 5, "select b from t", 0.001)
+    (row,) = statistics.rows()
+    assert (row.calls, pending.calls) == (1, 0)
+    statistics.reset(0, 0, row.number)
+    pending.latest.append(0.002)
+    assert [each.number for each in statistics.rows()] == [pending.query_id]
