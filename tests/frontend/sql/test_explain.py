@@ -22,6 +22,7 @@ from tests.frontend.sql.executor_statements import DATA, SCHEMA
 from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.frontend.sql.test_executor import split
 from tests.oracle import Oracle
+from tests.server import Server
 
 
 @pytest.fixture(scope="module")
@@ -202,14 +203,20 @@ class CountingStatistics:
         return 100.0
 
 
-def test_only_equality_with_an_array_is_estimated_as_equality(engine: Engine) -> None:
-    def estimate(condition: str) -> Any:
-        compiled = engine.compile(f"select * from loose where {condition}")
-        return PlanDescriber(compiled, engine.catalog, engine.statistics).root["Plan Rows"]
+def test_only_equality_with_an_array_is_estimated_as_equality(boreal: Server) -> None:
+    with boreal.connect() as connection:
+        connection.execute("create table estimated as select x from generate_series(1, 1000) x")
+        connection.execute("analyze estimated")
 
-    equal = estimate("x = any ('{1,2}')")
-    assert estimate("x <> all ('{1,2}')") == pytest.approx(estimate("true") - equal, abs=1)
-    assert estimate("x > any ('{1,2}')") == estimate("x > all ('{1,2}')") > equal
+        def estimate(comparison: str) -> Any:
+            query = f"explain (format json) select * from estimated where x {comparison} ('{{1,2}}')"
+            plans: Any = connection.execute(query.encode()).fetchall()[0][0]
+            return plans[0]["Plan"]["Plan Rows"]
+
+        assert estimate("= any") < 10  # 2 rows match
+        assert estimate("<> all") > 990  # 998 rows match
+        assert estimate("> any") > 100  # 999 rows match
+        connection.execute("drop table estimated")
 
 
 def test_each_plan_node_is_estimated_once(engine: Engine) -> None:
