@@ -17,7 +17,7 @@ from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError
 from frontend.sql.compiler.plan import can_run_inline
 from frontend.sql.executor.state import ExecutionState
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.plan.logical import Call, Constant, Insert, OneRow
 from frontend.sql.plan.value_identity import identity
 from frontend.sql.plan.walk import walk, walk_local
@@ -39,7 +39,7 @@ SKIPS_MAX = 63
 
 _SEQUENCE_FUNCTIONS = ("nextval(", "setval(", IDENTITY_VALUE)
 
-PLANNABLE = (syntax.Select, syntax.Insert, syntax.Update, syntax.Delete, syntax.Merge)
+PLANNABLE = (ast.Select, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 """Statement types that are bound and compiled. All others are utility commands."""
 
 
@@ -72,9 +72,8 @@ class PlannedStatement:
         nextval_sequences: OIDs of the sequences from which it takes exactly one value each, if known. It does not wait
             if the node has those values cached.
         has_side_effects: Whether it writes or uses sequences, and therefore needs an implicit transaction.
-        tries: How many more optimistic executions (`frontend.session.state.runner.Runner.briefly`) may turn out too
-            slow. At
-            0, the statement is not run optimistically.
+        tries: How many more optimistic executions (`Runner.run_short`) may turn out too slow. At 0, the statement is
+            not run optimistically.
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
     """
 

@@ -180,6 +180,9 @@ class CatchUp:
                 except (OSError, FeedRefused) as error:
                     logger.warning("catching up from %s failed: %s", peer.name, error)
                     lacking += bool(lacking or (isinstance(error, FeedRefused) and error.begins_later))
+                    if lacking > 2 * len(sources):
+                        # No peer had a usable base snapshot. One that was unreachable may still retain the events.
+                        lacking = 0
             attempt += 1
             await asyncio.sleep(RETRY_SECONDS)
 
@@ -254,9 +257,7 @@ class CatchUp:
         except StillVoter as error:
             if message.is_newest:
                 raise
-            raise FeedRefused(
-                f"{peer.name} may not know the newest configuration; as far as it knows, {error}"
-            ) from error
+            raise FeedRefused(f"{peer.name} may have an outdated configuration, according to which {error}") from error
         logger.info("caught up with %s at position %d, Raft entry %d", peer.name, events.position, message.raft_index)
 
 

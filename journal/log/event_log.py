@@ -144,7 +144,6 @@ class EventLog:
         self._reserved = 0
         self._spare = f"{directory}/{_SPARE_NAME}"
         self._has_spare = False
-        self._appends = 0
         self.position = 0
         self.commit_ts = 0
         self.hash = GENESIS_HASH
@@ -183,7 +182,7 @@ class EventLog:
         self.large_behind += 1
 
     def write_behind(self) -> None:
-        """Append all queued events. Events that cannot be appended because the disk is full stay queued."""
+        """Append all queued events. Raises NodeFatal if a write fails, after which the log must be reopened."""
         while self._behind:
             self._write_next()
 
@@ -255,7 +254,7 @@ class EventLog:
 
     def _append_part(self, raft_index: int, event: Event, packed: bytes) -> None:
         if event.position != self.position + 1 or event.part != self._open_part:
-            raise NodeFatal(f"event log: part {event.part} of position {event.position} is not the next one")
+            raise NodeFatal(f"event log: part {event.part} of position {event.position} is out of sequence")
         body = encode_event_body(
             event.position,
             event.commit_ts,
@@ -310,7 +309,7 @@ class EventLog:
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 return False
-            raise NodeFatal(f"event log: cannot begin a segment in {self._directory}: {error}") from error
+            raise NodeFatal(f"event log: cannot create a segment in {self._directory}: {error}") from error
         return True
 
     def _make_spare(self) -> bool:
@@ -328,7 +327,7 @@ class EventLog:
                 self._disk.remove(self._spare)
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 return False
-            raise NodeFatal(f"event log: cannot make {self._spare}: {error}") from error
+            raise NodeFatal(f"event log: cannot create {self._spare}: {error}") from error
         self._has_spare = True
         return True
 
@@ -353,7 +352,7 @@ class EventLog:
         try:
             self._files.open(active).fsync()
         except OSError as error:
-            raise NodeFatal(f"event log: cannot synchronize {active.path}: {error}") from error
+            raise NodeFatal(f"event log: cannot fsync {active.path}: {error}") from error
         return raft_index
 
     def close(self) -> None:
@@ -626,9 +625,8 @@ class EventLog:
             try:
                 self._roll(len(stored) + OVERHEAD_BYTES)
             except OSError as error:
-                raise NodeFatal(f"event log: cannot begin a segment in {self._directory}: {error}") from error
+                raise NodeFatal(f"event log: cannot create a segment in {self._directory}: {error}") from error
             active = self._segments[-1]
-        self._appends += 1
         record = encode_record(active.header.sequence, kind, 0, raft_index, position, stored)
         try:
             self._files.open(active).write(record, active.end)
@@ -645,7 +643,7 @@ class EventLog:
         try:
             self._files.open(active).fsync()
         except OSError as error:
-            raise NodeFatal(f"event log: cannot synchronize {active.path}: {error}") from error
+            raise NodeFatal(f"event log: cannot fsync {active.path}: {error}") from error
         self._files.save_index(active, self._files.active_index)
         self._create_segment(active.header.sequence + 1, size)
 

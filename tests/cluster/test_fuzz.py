@@ -124,7 +124,7 @@ CONVERSATIONS: tuple[list[bytes], ...] = (
     [struct.pack(">ii", 8, 80877104), START],
     [struct.pack(">iiii", 16, 80877102, 1234, 5678)],
     [b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(range(64))],
-    [startup("user", "nobody", "database", "nothing", "options", "-c geqo=off", "replication", "database")],
+    [startup("user", "absent", "database", "nothing", "options", "-c geqo=off", "replication", "database")],
 )
 
 REQUESTS: tuple[list[bytes], ...] = (
@@ -295,7 +295,10 @@ def test_http_listener(server: Server) -> None:
 def test_queries_still_work_after_fuzzing(server: Server) -> None:
     """After the fuzzing tests above, a well-behaved client still gets results and errors normally."""
     with server.connect() as connection:
-        found = connection.execute("SELECT count(*), sum(amount) FROM fuzzed WHERE id BETWEEN 1 AND 50").fetchone()
-        assert found is not None
+        # A mutated statement may have changed any row of `fuzzed`, so only `witness` has known contents.
+        assert connection.execute("SELECT count(*), sum(id) FROM witness").fetchone() == (100, 5050)
+        rows = connection.execute("SELECT id, name, amount FROM fuzzed WHERE id + 0 BETWEEN 1 AND 50 ORDER BY id + 0")
+        by_key = connection.execute("SELECT id, name, amount FROM fuzzed WHERE id BETWEEN 1 AND 50 ORDER BY id")
+        assert by_key.fetchall() == rows.fetchall()
         with pytest.raises(psycopg.errors.UndefinedTable):
             connection.execute("SELECT * FROM nowhere")

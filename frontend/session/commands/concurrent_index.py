@@ -18,7 +18,7 @@ from frontend.session.commands.transactions import require_alone
 from frontend.sql.ddl.index_jobs import defer
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import waiting
-from frontend.sql.parser import syntax_commands, syntax_upkeep
+from frontend.sql.parser import ast
 from frontend.transaction.locks import UPDATE, LockConflict
 from storage.catalog.objects import Index, Table
 
@@ -34,35 +34,30 @@ PAUSE_SECONDS_MAX = 1.0
 POLL_SECONDS_MIN = 0.002
 POLL_SECONDS_MAX = 0.1
 
-Concurrent = syntax_commands.CreateIndex | syntax_upkeep.Reindex
+Concurrent = ast.CreateIndex | ast.Reindex
 
 
-def is_concurrent(node: object) -> bool:
-    """Check whether the statement is CREATE INDEX or REINDEX with CONCURRENTLY (several transactions)."""
-    return isinstance(node, Concurrent) and node.concurrently
-
-
-def run(client: Client, node: Concurrent, text: str, arguments: Arguments) -> Generator[Signal, None, str]:
+def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Signal, None, str]:
     """Commit the DDL, wait for the index build, and return the command tag.
 
     Raises:
         SqlError: Any error of the DDL or of the build; 25001 inside a transaction block or pipeline; 57014 if canceled.
     """
     block = client.block
-    what = "CREATE INDEX CONCURRENTLY" if isinstance(node, syntax_commands.CreateIndex) else "REINDEX CONCURRENTLY"
+    what = "CREATE INDEX CONCURRENTLY" if isinstance(node, ast.CreateIndex) else "REINDEX CONCURRENTLY"
     require_alone(client, what)
     if block.transaction is not None and block.transaction.must_propose:
         raise SqlError("25001", f"{what} cannot be executed within a pipeline")
     # Use READ COMMITTED regardless of the session's level, so that the DDL waits instead of failing on a conflict.
     block.serializable, block.read_committed, block.is_used = False, True, True
     environment = SessionEnvironment(client, arguments)
-    tag = yield from client.retry.until_committed(lambda: _define(client, node, text, environment))
+    tag = yield from client.runner.until_committed(lambda: _define(client, node, environment))
     for job in environment.submitted:
         yield from _until_over(client, job)
     return str(tag)
 
 
-def must_defer(client: Client, node: syntax_commands.CreateIndex) -> bool:
+def must_defer(client: Client, node: ast.CreateIndex) -> bool:
     """Check whether a CREATE INDEX ASYNC is a transaction of its own that would have to wait for open writers."""
     block = client.block
     if block.has_several or block.read_only or (block.transaction is not None and block.transaction.must_propose):
@@ -71,9 +66,7 @@ def must_defer(client: Client, node: syntax_commands.CreateIndex) -> bool:
     return bool(client.gateway.row_locks.blockers(table.oid, block.current(), UPDATE))
 
 
-def run_deferred(
-    client: Client, node: syntax_commands.CreateIndex, text: str, arguments: Arguments
-) -> Generator[Signal, None, list[Job]]:
+def run_deferred(client: Client, node: ast.CreateIndex, arguments: Arguments) -> Generator[Signal, None, list[Job]]:
     """Commit a CREATE INDEX ASYNC without waiting for the table's writers.
 
     Return a list with its job, or an empty list if the statement was skipped.
@@ -82,28 +75,26 @@ def run_deferred(
 
     def define() -> Generator[Signal, None, None]:
         environment.submitted.clear()
-        yield from execute_ddl(client, node, text, environment)
+        yield from execute_ddl(client, node, environment)
         for job in environment.submitted:
             defer(environment, job, client.gateway.node_id)
 
-    yield from client.retry.until_committed(lambda: client.retry.run_statement(define))
+    yield from client.runner.until_committed(lambda: client.runner.execute(define))
     return environment.submitted
 
 
-def _define(
-    client: Client, node: Concurrent, text: str, environment: SessionEnvironment
-) -> Generator[Signal, None, str]:
+def _define(client: Client, node: Concurrent, environment: SessionEnvironment) -> Generator[Signal, None, str]:
     transaction = client.block.current()
     if transaction.read_only:
-        kind = "CREATE INDEX" if isinstance(node, syntax_commands.CreateIndex) else "REINDEX"
+        kind = "CREATE INDEX" if isinstance(node, ast.CreateIndex) else "REINDEX"
         raise SqlError("25006", f"cannot execute {kind} in a read-only transaction")
     yield from _lock_table_with_backoff(client, node)
 
     def define() -> Generator[Signal, None, str]:
         environment.submitted.clear()
-        return (yield from execute_ddl(client, node, text, environment))
+        return (yield from execute_ddl(client, node, environment))
 
-    return str((yield from client.retry.run_statement(define)))
+    return str((yield from client.runner.execute(define)))
 
 
 def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Signal, None, None]:
@@ -115,26 +106,26 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
     if node.relation is None:
         return
     relation = client.gateway.resolve_relation(client.context, node.relation)
-    if isinstance(node, syntax_upkeep.Reindex) and (not isinstance(relation, Index) or relation.valid):
+    if isinstance(node, ast.Reindex) and (not isinstance(relation, Index) or relation.valid):
         return  # no index has to be built
     oid = relation.table if isinstance(relation, Index) else relation.oid
     if not isinstance(client.context.catalog.objects.get(oid), Table):
         return  # the DDL statement reports the error
-    claims, transaction, lock_wait = client.gateway.row_locks, client.block.current(), client.lock_wait
+    row_locks, transaction, lock_wait = client.gateway.row_locks, client.block.current(), client.lock_wait
     pause = QUEUED_SECONDS
-    if not claims.blockers(oid, transaction, UPDATE):
+    if not row_locks.blockers(oid, transaction, UPDATE):
         return
     lock_wait.begin("relation")
     is_granted = False
     try:
         while not is_granted:
-            waiter = claims.wait(LockConflict(oid, UPDATE), transaction, _nothing)
+            waiter = row_locks.wait(LockConflict(oid, UPDATE), transaction, _nothing)
             try:
                 yield Sleep(min(lock_wait.pause(), QUEUED_SECONDS))
             finally:
                 is_granted = waiter.is_granted
                 if not is_granted:
-                    claims.cancel_wait(waiter)
+                    row_locks.cancel_wait(waiter)
             if not is_granted:
                 yield Sleep(min(lock_wait.pause(), pause))
                 pause = min(2 * pause, PAUSE_SECONDS_MAX)

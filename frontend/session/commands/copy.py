@@ -27,11 +27,12 @@ from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import COPY_WAIT, TICK, Signal
 from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
+from frontend.session.state.runner import drain
 from frontend.sql.compiler import bulk_foreign_keys
 from frontend.sql.compiler.bulk_foreign_keys import Gathered
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.ddl.utility_options import boolean_option
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.sql.plan.logical import (
     ApplyTypmod,
     Column,
@@ -83,7 +84,7 @@ ROWS_PER_YIELD = 500
 COPY_TO_BATCH_ROWS = 256  # batch size of COPY TO
 
 
-def run(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, bytes]:
+def run(client: Client, node: ast.Copy) -> Generator[Signal, None, bytes]:
     """Run COPY and return the CommandComplete message. Raise 0A000 for a server-side file or program."""
     if node.filename is not None:
         what = "a program" if node.program else "a file"
@@ -101,7 +102,7 @@ def run(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, b
 
 
 def _options(
-    node: syntax_commands.Copy, columns: Sequence[str], target: Table | None, client_encoding: str | None
+    node: ast.Copy, columns: Sequence[str], target: Table | None, client_encoding: str | None
 ) -> tuple[CopyOptions, Recoder | None]:
     """Parse the WITH list into codec options and a recoder for the data's encoding (None if not needed).
 
@@ -170,7 +171,7 @@ def _column_places(value: object, columns: Sequence[str], option: str, target: T
 # ── FROM ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _target(client: Client, node: syntax_commands.Copy) -> tuple[Table, list[TableColumn]]:
+def _target(client: Client, node: ast.Copy) -> tuple[Table, list[TableColumn]]:
     assert node.relation is not None
     relation = client.gateway.resolve_relation(client.context, node.relation)
     if isinstance(relation, MaterializedView):
@@ -208,7 +209,7 @@ def _chosen_columns(relation: Table, names: Sequence[str]) -> list[TableColumn]:
 
 
 def _prepared(
-    client: Client, node: syntax_commands.Copy
+    client: Client, node: ast.Copy
 ) -> Generator[Signal, None, tuple[CopyOptions, Recoder | None, Decoder[Row], _Inserter]]:
     """Build the options, recoder, decoder and inserter for COPY FROM.
 
@@ -225,11 +226,11 @@ def _prepared(
     return options, recoder, decoder, _Inserter(client, node.relation, table, columns, options, recoder)
 
 
-def _copy_in(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, int]:
+def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
     if node.where is not None:
         raise unsupported("COPY FROM … WHERE")
     transaction = client.block.current()
-    options, recoder, decoder, inserter = yield from client.retry.run_statement(lambda: _prepared(client, node))
+    options, recoder, decoder, inserter = yield from client.runner.execute(lambda: _prepared(client, node))
     if client.block.is_alone and inserter.writes_columns and not is_temporary(inserter.table.oid):
         transaction.write_only = WriteOnlyBuffer() if ENABLED.write_only_buffers else None
     code = 1 if options.format == "binary" else 0
@@ -286,7 +287,7 @@ class _Inserter:
     def __init__(
         self,
         client: Client,
-        name: syntax.RelationName | None,
+        name: ast.RelationName | None,
         table: Table,
         columns: list[TableColumn],
         options: CopyOptions,
@@ -294,7 +295,7 @@ class _Inserter:
     ) -> None:
         binary = options.format == "binary"
         self._client = client
-        self._name = name or syntax.RelationName(name=table.name)
+        self._name = name or ast.RelationName(name=table.name)
         self.table = table
         self.columns = columns
         self._convert = [_field_input(client, column, binary, recoder) for column in columns]
@@ -324,11 +325,11 @@ class _Inserter:
     def _planned(self, columns: Sequence[TableColumn]) -> PlannedStatement:
         """Plan a single-row INSERT with one parameter for each of `columns`."""
         client = self._client
-        values: list[syntax.Expression] = [syntax.Parameter(number=number) for number in range(1, len(columns) + 1)]
-        insert = syntax.Insert(
+        values: list[ast.Expression] = [ast.Parameter(number=number) for number in range(1, len(columns) + 1)]
+        insert = ast.Insert(
             relation=self._name,
-            columns=[syntax.InsertColumn(name=column.name) for column in columns],
-            query=syntax.Select(values=[values]) if columns else None,
+            columns=[ast.InsertColumn(name=column.name) for column in columns],
+            query=ast.Select(values=[values]) if columns else None,
             overriding="system" if any(column.identity for column in columns) else None,
         )
         planned = client.gateway.plan_node(client.context, insert, [column.type for column in columns])
@@ -360,17 +361,20 @@ class _Inserter:
             yield from self._with_lock_wait(partial(self._store, fields, row, decoder, number))
 
     def _with_lock_wait(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
-        """Call `insert`. On a lock conflict, wait for the other transaction to end, then retry."""
-        client = self._client
-        while True:
-            client.block.begin_statement()
-            try:
-                return insert()
-            except (LockConflict, SqlError) as end:
-                busy = client.retry.blocking_lock(end)
-                if busy is None:
-                    raise
-                yield from client.retry.undo_and_wait(busy)
+        """Call `insert` and return its result. On a lock conflict, wait for the other transaction and retry.
+
+        The first attempt keeps the snapshot: advancing it for each row would validate all earlier rows again.
+        """
+
+        def attempt() -> Generator[Signal, None, Any]:
+            yield from ()
+            return insert()
+
+        self._client.block.begin_statement()
+        try:
+            return insert()
+        except (LockConflict, SqlError) as error:
+            return (yield from self._client.runner.execute(attempt, after=error))
 
     def _read(self, fields: Row, decoder: Decoder[Row], number: int) -> Row:
         """Convert a row's fields to values, skipping DEFAULT markers."""
@@ -451,18 +455,18 @@ class _Inserter:
     def finish(self) -> Generator[Signal, None, None]:
         """Check the foreign keys of all rows inserted in bulk. Call this after the last row."""
         client, references = self._client, self._references
-        while references is not None:
-            client.block.begin_statement()
-            try:
-                for _ in references.finish(client.runner.execution(())):
-                    yield TICK
-            except (LockConflict, SqlError) as end:
-                busy = client.retry.blocking_lock(end)
-                if busy is None:
-                    raise
-                yield from client.retry.undo_and_wait(busy)
-            else:
-                return
+        if references is None:
+            return
+
+        def attempt() -> Generator[Signal, None, None]:
+            for _ in references.finish(client.runner.execution(())):
+                yield TICK
+
+        client.block.begin_statement()
+        try:
+            yield from attempt()
+        except (LockConflict, SqlError) as error:
+            yield from client.runner.execute(attempt, after=error)
 
 
 Assembler = Callable[[Sequence[Row]], list[Any]]
@@ -542,7 +546,7 @@ def _field_input(client: Client, column: TableColumn, binary: bool, recoder: Rec
 # ── TO ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _query(client: Client, node: syntax_commands.Copy) -> syntax.Statement:
+def _query(client: Client, node: ast.Copy) -> ast.Statement:
     if node.query is not None:
         return node.query
     assert node.relation is not None
@@ -557,23 +561,22 @@ def _query(client: Client, node: syntax_commands.Copy) -> syntax.Statement:
         kind = "sequence" if isinstance(relation, CatalogSequence) else "index"
         raise SqlError("42809", f'cannot copy from {kind} "{node.relation.name}"')
     columns = _chosen_columns(relation, node.columns)
-    return syntax.Select(
-        targets=[syntax.Target(expression=syntax.ColumnReference(names=[column.name])) for column in columns],
-        from_=[syntax.TableItem(relation=node.relation)],
+    return ast.Select(
+        targets=[ast.Target(expression=ast.ColumnReference(names=[column.name])) for column in columns],
+        from_=[ast.TableItem(relation=node.relation)],
     )
 
 
-def _copy_out(client: Client, node: syntax_commands.Copy) -> Generator[Signal, None, int]:
+def _copy_out(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
     query = _query(client, node)
-    if isinstance(query, syntax.AsOfQuery):
+    if isinstance(query, ast.AsOfQuery):
         yield from as_of.begin(client.context, query.as_of)
         query = query.query
-    client.block.current()
-    count: int = yield from client.retry.run_statement(lambda: run_offloadable(client, _copy_rows(client, node, query)))
+    count: int = yield from client.runner.execute(partial(_copy_rows, client, node, query), "anywhere")
     return count
 
 
-def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Statement) -> Generator[Signal, None, int]:
+def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generator[Signal, None, int]:
     """Plan the query of COPY … TO, send its rows, and return the row count."""
     planned = client.gateway.plan_inner(client.context, query, NO_ARGUMENTS)
     if isinstance(planned.bound.plan, Merge):
@@ -594,7 +597,9 @@ def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Stateme
     as_stored = _stored_columns(planned) if options.format != "binary" else None
     batches: Iterable[Any] = planned.steps(state) if as_stored is None else _stored_rows(state, as_stored[0])
     if planned.writes:  # buffer the rows, because the statement may be retried
-        batches = yield from _gathered(batches)
+        gathered: list[list[Any]] = []
+        yield from drain(batches, lambda rows: gathered.append(rows[:]))
+        batches = gathered
         state.transaction.results_sent = True
     connection = client.connection
     code = 1 if options.format == "binary" else 0
@@ -606,16 +611,7 @@ def _copy_rows(client: Client, node: syntax_commands.Copy, query: syntax.Stateme
     beginning = encoder.begin()
     if beginning:
         connection.send(beginning if text_recoder is None else copy_data_to_client(text_recoder, beginning))
-    count = 0
-    for batch in batches:
-        if not isinstance(batch, list):
-            yield batch
-            continue
-        if batch:
-            count += len(batch)
-            yield from client.replies.send_rows(encode, batch)
-        else:
-            yield TICK
+    count = yield from drain(batches, partial(client.replies.send_rows, encode))
     ending = encoder.finish()
     if ending:
         connection.send(ending)
@@ -694,18 +690,6 @@ def _encoder_of(
         return b"".join(pieces)
 
     return encode
-
-
-def _gathered(steps: Iterable[Any]) -> Generator[Signal, None, list[Any]]:
-    """Run a plan to completion and return all its row batches."""
-    batches: list[Any] = []
-    for batch in steps:
-        if isinstance(batch, list):
-            batches.append(batch[:])  # the plan may reuse the list
-            yield TICK
-        else:
-            yield batch
-    return batches
 
 
 def _field_output(client: Client, column: Column, recoder: Recoder | None) -> Callable[[Any], Any]:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.gateway.plan_cache import PlannedStatement
 from frontend.session.state.prepared import PreparedStatement, expand_formats
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.types.integers import SURE_BYTES, SURE_DIGITS
 from frontend.wire.codec import messages
 from storage.optimizations import ENABLED
@@ -60,7 +60,7 @@ class PreparedBatch:
         formats: Result format codes, one per column.
         described: BindComplete followed by RowDescription or NoData.
         run: The compiled statement.
-        is_brief: The plan is not inline, but is run optimistically as if it were, as long as it finishes quickly.
+        is_short: The plan is not inline, but is run optimistically as if it were, as long as it finishes quickly.
         was_long: The last optimistic run was abandoned, so the next one is skipped.
         encode: Encodes rows as DataRow messages; None if the statement returns no rows.
         tags: CommandComplete messages for small row counts.
@@ -69,8 +69,9 @@ class PreparedBatch:
     """
 
     __slots__ = (
-        "authority", "catalog", "counts_rows", "described", "encode", "formats", "head_bytes", "is_brief", "lasting", "node", "planned", "prepared",
-        "read", "relations", "run", "runs", "settings_version", "tags", "was_long",
+        "authority", "catalog", "counts_rows", "described", "encode", "formats", "has_side_effects", "head_bytes",
+        "is_short", "node", "planned", "prepared", "read", "relations", "run", "runs", "settings_version", "tags",
+        "was_long",
     )  # fmt: skip
 
     catalog: Catalog
@@ -83,12 +84,12 @@ class PreparedBatch:
     def __init__(self, prepared: PreparedStatement, head_bytes: int) -> None:
         self.prepared = prepared
         self.head_bytes = head_bytes
-        self.node: syntax_commands.Transaction | None = None
+        self.node: ast.Transaction | None = None
         self.settings_version = -1
         self.described = messages.BIND_COMPLETE + messages.NO_DATA
         self.encode: RowEncoder | None = None
         self.relations: tuple[tuple[int, int], ...] = ()
-        self.lasting = self.is_brief = self.was_long = False
+        self.has_side_effects = self.is_short = self.was_long = False
         self.tags: list[bytes] = []
         self.counts_rows = False
         self.runs: list[float] = []
@@ -113,9 +114,9 @@ class PreparedBatch:
         self.authority = authority
         self.described = messages.BIND_COMPLETE + planned.description(formats)
         self.run = planned.compiled.run_inline
-        self.is_brief = not planned.compiled.inline
+        self.is_short = not planned.compiled.inline
         self.relations = planned.relations
-        self.lasting = planned.has_side_effects
+        self.has_side_effects = planned.has_side_effects
         self.tags = [messages.command_complete(f"{planned.tag} {count}") for count in range(_TAGS_MAX)]
         self.counts_rows = planned.tag == "SELECT"
 
@@ -124,7 +125,7 @@ class PreparedBatch:
         if self.was_long:
             self.was_long = False  # this is the same message, delivered again
             return False
-        return (in_block or not self.lasting) and (self.planned.tries > 0 or self.planned.may_retry())
+        return (in_block or not self.has_side_effects) and (self.planned.tries > 0 or self.planned.may_retry())
 
     def complete(self, count: int) -> bytes:
         """Return CommandComplete for a row count too large for `tags`."""
@@ -140,7 +141,7 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
         return None
     bind = messages.parse_bind(body)
     prepared = client.statements.by_name.get(bind.statement)
-    if prepared is None or isinstance(prepared.node, syntax.AsOfQuery):
+    if prepared is None or isinstance(prepared.node, ast.AsOfQuery):
         return None
     batch = PreparedBatch(prepared, len(head))
     if client.timer is not None:
@@ -148,11 +149,7 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
     planned = prepared.planned
     node = prepared.node
     if planned is None:
-        if (
-            not isinstance(node, syntax_commands.Transaction)
-            or bind.parameters
-            or bind.result_formats not in ((), (0,))
-        ):
+        if not isinstance(node, ast.Transaction) or bind.parameters or bind.result_formats not in ((), (0,)):
             return None
         batch.node = node
     else:
@@ -178,7 +175,7 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
             client.block.catalog,
             client.block.authority,
         )
-        if batch.is_brief:
+        if batch.is_short:
             batch.run = partial(client.runner.run_short, planned)
     batches.put(head, batch)
     return batch

@@ -2,7 +2,7 @@
 
     settings ── block ── context          parameters; transaction, snapshot and schema; role, time and database
     limits ── tasks                       timeouts, memory limits and time slices
-    lock_wait ── retry ── runner          lock waits, statement retries and plan execution
+    lock_wait ── runner                   lock waits; statement execution, retries and commits
     statements ── portals ── replies      prepared statements, portals and cursors, responses
     slots                                 replication slot operations
     inbox, locks                          LISTEN channels; advisory locks
@@ -53,25 +53,23 @@ class Client:
         started_us, state_changed_us: Microseconds since 2000-01-01 UTC.
     """
 
-    def __init__(self, connection: Connection, gateway: Gateway, who: LoggedIn) -> None:
+    def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
         self.connection = connection
         self.gateway = gateway
         self.view = gateway.view
         self.workers = gateway.workers
         self.settings = Settings()
         self.tasks = TaskRunner(connection)
-        self.block = TransactionBlock(gateway, self.settings, who.database)
+        self.block = TransactionBlock(gateway, self.settings, login.database)
         self.context = SessionContext(
-            connection, gateway, self.settings, self.block, gateway.sequences.session(self.tasks), who.role
+            connection, gateway, self.settings, self.block, gateway.sequences.session(self.tasks), login.role
         )
         files = TemporaryFiles(gateway.temporary_directory, self.block.counts)
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)
-        self.retry = StatementRetry(
-            gateway.row_locks, self.lock_wait, self.block, self.tasks, connection, self.context.notices
-        )
-        self.runner = Runner(self, self.block, self.context, self.limits, self.retry)
+        retry = StatementRetry(gateway.row_locks, self.lock_wait, self.block, self.tasks, connection)
+        self.runner = Runner(self, self.block, self.context, self.limits, retry)
         self.statements = Statements(gateway, self.block, self.context)
         self.portals = Portals(self.block, self.runner)
         self.portals.of_others = self._portals_of_others
@@ -79,7 +77,7 @@ class Client:
         self.block.ended = self._transaction_ended
         self.block.oldest_cursor = lambda: self.portals.oldest_snapshot
         self.block.has_unstarted_plan = self.portals.has_unstarted_plan
-        self.inbox = SessionInbox(gateway.notifications, who.database, connection, self.block)
+        self.inbox = SessionInbox(gateway.notifications, login.database, connection, self.block)
         self.slots = SessionSlots(gateway, connection, self.context, self.tasks)
         self.locks = SessionLocks(gateway, self.slots, self.lock_wait, self.block, self.tasks)
         self.block.participants = (self.inbox, self.locks)

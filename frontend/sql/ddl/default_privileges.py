@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access import acl as access_lists
-from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, default_acl
+from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, default_acl, granted, merged, revoked
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.sql.ddl import names, privileges
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from typing import Literal
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import syntax_commands
+    from frontend.sql.parser import ast
 
     ObjectKind = Literal["r", "S", "f", "T", "n"]
 
@@ -43,7 +42,7 @@ def initial_acl(catalog: Catalog, kind: ObjectKind, owner: int, schema: int = 0)
     if everywhere is None and here is None:
         return None
     default = default_acl(_ACL_KINDS[kind], owner)
-    acl = access_lists.merged(default if everywhere is None else everywhere, here or ())
+    acl = merged(default if everywhere is None else everywhere, here or ())
     return None if set(acl) == set(default) else acl
 
 
@@ -55,7 +54,7 @@ def _stored(catalog: Catalog, kind: ObjectKind, role: int, schema: int) -> Acl |
 
 
 @as_generator
-def alter_default_privileges(environment: DdlEnvironment, node: syntax_commands.AlterDefaultPrivileges) -> str:
+def alter_default_privileges(environment: DdlEnvironment, node: ast.AlterDefaultPrivileges) -> str:
     """Execute ALTER DEFAULT PRIVILEGES [FOR ROLE …] [IN SCHEMA …] GRANT | REVOKE."""
     action = node.action
     kind, acl_kind = _KINDS[action.object_kind]
@@ -87,7 +86,7 @@ def alter_default_privileges(environment: DdlEnvironment, node: syntax_commands.
 def _changed(
     environment: DdlEnvironment,
     access: Access,
-    action: syntax_commands.Grant,
+    action: ast.Grant,
     grantees: tuple[int, ...],
     letters: frozenset[str],
 ) -> Acl:
@@ -98,9 +97,9 @@ def _changed(
 
     for grantee in grantees:
         if action.grant:
-            acl = access_lists.granted(access, role, grantee, letters, action.grant_option, held)
+            acl = granted(access, role, grantee, letters, action.grant_option, held)
         else:
-            acl = access_lists.revoked(access, role, grantee, letters, action.grant_option, action.cascade, held)
+            acl = revoked(access, role, grantee, letters, action.grant_option, action.cascade, held)
         access = access._replace(acl=acl)
     return access.acl
 
