@@ -38,16 +38,10 @@ from journal.errors import CorruptData
 from journal.event import Event, Write
 from journal.value_chunks import Joiner
 from storage.cache.column_pages import ReadAhead
+from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
 from storage.catalog.history import CatalogHistory
-from storage.catalog.objects import (
-    CATALOG_STORAGE_ID,
-    Catalog,
-    CatalogObject,
-    Index,
-    Table,
-    decode_object,
-)
+from storage.catalog.objects import CATALOG_STORAGE_ID, CatalogObject, Index, Table, decode_object
 from storage.encoding import keys
 from storage.encoding.versions import (
     SENTINEL,

@@ -13,7 +13,8 @@ from typing import Any
 from frontend.evaluation.context import plain_context
 from frontend.sql import functions
 from frontend.sql.ddl.table_rewrite import entries_maker
-from storage.catalog.objects import Catalog, Index, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Index, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 from storage.view import StorageView

@@ -14,7 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Literal, NamedTuple
 
-from storage.catalog.objects import DATABASE_OWNER_ROLE_OID, Catalog, Membership, Role
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import DATABASE_OWNER_ROLE_OID, Membership, Role
 
 Way = Literal["member", "inherit", "settable"]
 

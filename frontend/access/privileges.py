@@ -36,6 +36,7 @@ from frontend.access.acl import (
 )
 from frontend.builtin import catalog_rows
 from frontend.errors import SqlError
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     INFORMATION_SCHEMA_OID,
@@ -45,7 +46,6 @@ from storage.catalog.objects import (
     SYS_SCHEMA_OID,
     WRITE_ALL_DATA_ROLE_OID,
     AclEntry,
-    Catalog,
     CatalogObject,
     Index,
     Relation,

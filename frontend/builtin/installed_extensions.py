@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 from frontend.builtin.procs import Proc, extension_procs, procs_by_name
 
 if TYPE_CHECKING:
-    from storage.catalog.objects import Catalog, Extension
+    from storage.catalog.catalog import Catalog
+    from storage.catalog.objects import Extension
 
 
 def extension_function(catalog: Catalog, search_path: Collection[str], names: Sequence[str]) -> str | None:

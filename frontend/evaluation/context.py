@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from frontend.evaluation.system_information import SystemInformation
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
 
 
 class Context(Protocol):

@@ -71,7 +71,8 @@ if TYPE_CHECKING:
     from frontend.evaluation.system_information import SenderRow
     from frontend.stream.retention import SlotRetention
     from frontend.wire.session_contract import TransactionStatus
-    from storage.catalog.objects import Catalog, Relation
+    from storage.catalog.catalog import Catalog
+    from storage.catalog.objects import Relation
     from storage.view import StorageView
 
 PARSED_TEXT_MAX = 2000

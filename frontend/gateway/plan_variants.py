@@ -28,7 +28,7 @@ from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.sql.planner.statistics import TableStatistics
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
 
 CUSTOM_COST_MIN = 100_000.0
 """Estimated cost in microseconds above which a statement gets a custom plan. Planning takes a few milliseconds."""

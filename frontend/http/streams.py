@@ -39,7 +39,7 @@ from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.session_contract import Startup
 from journal.errors import NodeFatal
 from storage.before_images import HistoryRemoved
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 
 STREAMS_MAX = 200
 PRIVILEGE_CHECK_SECONDS = 0.5

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from frontend.sql.executor.temporary_files import Counts
     from frontend.transaction.transaction import Transaction
     from frontend.wire.session_contract import Connection
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
     from storage.view import StorageView
 
 

@@ -36,8 +36,8 @@ PREEMPTIBLE = frozenset(
         "frontend.access.acl", "frontend.access.memberships", "frontend.access.privileges", "frontend.builtin",
         "frontend.errors", "frontend.evaluation.context", "frontend.evaluation.large_values",
         "frontend.evaluation.system_information", "frontend.settings", "frontend.sql", "frontend.types",
-        "storage.catalog.objects", "storage.catalog.type_oids", "storage.encoding.ascii_case", "storage.encoding.keys",
-        "storage.encoding.records", "storage.encoding.rows",
+        "storage.catalog.catalog", "storage.catalog.objects", "storage.catalog.type_oids",
+        "storage.encoding.ascii_case", "storage.encoding.keys", "storage.encoding.records", "storage.encoding.rows",
         # The path from a message to a plan and from rows to a reply, which changes only one session's state.
         "frontend.gateway.bulk_values", "frontend.gateway.node_state", "frontend.gateway.plan_cache",
         "frontend.gateway.plan_variants", "frontend.session.commands.bulk_values",

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from frontend.offload.interruptible import Work
     from frontend.sql.ddl.sequence_allocator import SessionSequences, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
 
 _PR_SET_PDEATHSIG = 1
 _prctl = ctypes.CDLL(None, use_errno=True).prctl

@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from frontend.stream.relations import StreamedRelation
+from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
-from storage.catalog.objects import DATABASE_OID, Catalog
+from storage.catalog.objects import DATABASE_OID
 
 Row = Sequence[Any]
 """Column values indexed by attribute number - 1, as returned by `storage.encoding.rows.row_decoder`."""

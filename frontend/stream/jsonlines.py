@@ -23,7 +23,8 @@ from frontend.stream.jsonvalues import Mapping, object_encoder, utc_text
 from frontend.stream.relations import StreamedRelation
 from frontend.stream.selection import Selection
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Catalog, Column
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column
 
 INSERT = int(Operation.INSERT)
 UPDATE = int(Operation.UPDATE)

@@ -26,7 +26,7 @@ from frontend.types.datetime import (
 )
 from frontend.types.registry import is_array, type_by_oid
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 from storage.encoding.rows import Interval
 
 ObjectEncoder = Callable[[Sequence[Any]], bytes]

@@ -24,7 +24,7 @@ from frontend.stream.publications import Publications, PublishedTable
 from frontend.stream.relations import StreamedRelation
 from frontend.stream.text import value_encoder
 from frontend.wire.codec.row_encoder import TupleEncoder, compile_tuple_encoder
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 
 POSTGRES_EPOCH_US = 946_684_800_000_000
 """2000-01-01 UTC in µs since the Unix epoch."""

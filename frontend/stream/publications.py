@@ -22,7 +22,8 @@ from frontend.sql.compiler.row_functions import row_test
 from frontend.sql.system_catalog.publications import bound_filter, entry_of, published_columns, publishes
 
 if TYPE_CHECKING:
-    from storage.catalog.objects import Catalog, Publication, PublishedRelation, Table
+    from storage.catalog.catalog import Catalog
+    from storage.catalog.objects import Publication, PublishedRelation, Table
 
 Filter = Callable[[Sequence[Any]], bool]
 """A row filter. It takes values indexed by attribute number - 1 and returns True if the row is published.

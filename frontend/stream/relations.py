@@ -6,8 +6,9 @@ import copy
 from collections.abc import Collection
 from typing import Any, NamedTuple
 
+from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
-from storage.catalog.objects import Catalog, Column, Index, MaterializedView, Table, UserType
+from storage.catalog.objects import Column, Index, MaterializedView, Table, UserType
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 

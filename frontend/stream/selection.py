@@ -19,8 +19,9 @@ from frontend.sql.parser.token_stream import TokenStream
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.privileges import could_follow, could_read_messages, has_history, reads_messages
 from frontend.stream.relations import StreamedRelation
+from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
-from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Catalog, Role, Schema, Table
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
 from storage.view import StorageView
 
 OPERATIONS = frozenset({int(operation) for operation in Operation})

@@ -8,7 +8,7 @@ from frontend.evaluation.context import plain_context
 from frontend.types import oids
 from frontend.types.registry import binary_encoder, text_encoder
 from frontend.wire.codec.row_encoder import ValueEncoder
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 
 _INLINE_TYPES = (
     frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.XID, oids.CID, oids.BOOL}) | oids.STRING_TYPES

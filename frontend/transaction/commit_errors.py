@@ -8,7 +8,8 @@ from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
 from frontend.types.registry import type_by_oid
 from journal.event import Outcome, Verdict
-from storage.catalog.objects import FIRST_USER_STORAGE_ID, Catalog, Index, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import FIRST_USER_STORAGE_ID, Index, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 

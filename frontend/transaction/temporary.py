@@ -19,7 +19,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from frontend.errors import SqlError
-from storage.catalog.objects import Catalog, CatalogObject, Index, Sequence, Table, View, is_temporary
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import CatalogObject, Index, Sequence, Table, View, is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.write_spill import SpilledWrites, in_memory
 

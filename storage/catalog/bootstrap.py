@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     CHECKPOINT_ROLE_OID,
@@ -16,7 +17,6 @@ from storage.catalog.objects import (
     TEMPLATE0_OID,
     TEMPLATE1_OID,
     WRITE_ALL_DATA_ROLE_OID,
-    Catalog,
     CatalogObject,
     Database,
     Membership,

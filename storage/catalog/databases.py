@@ -16,17 +16,8 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from storage.catalog.bootstrap import bootstrap_catalogs
-from storage.catalog.objects import (
-    DATABASE_OID,
-    Catalog,
-    CatalogObject,
-    Database,
-    Extension,
-    Publication,
-    Role,
-    Schema,
-    Table,
-)
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import DATABASE_OID, CatalogObject, Database, Extension, Publication, Role, Schema, Table
 
 _SHARED: Final = 0
 """Stands in for the database OID of cluster-wide objects."""

@@ -9,7 +9,8 @@ from typing import Any
 
 from frontend.access.privileges import Principal
 from storage.catalog.bootstrap import bootstrap_catalog
-from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Catalog
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID
 
 MICROSECONDS_NOW = 650_000_000_000_000  # An arbitrary fixed timestamp on 2020-08-06.
 

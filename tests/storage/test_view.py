@@ -21,7 +21,8 @@ from rocksdict import AccessType, Options, Rdict
 
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, WriteKind
-from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Index, KeyPart, Table, encode_object
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import PUBLIC_OID, Column, Index, KeyPart, Table, encode_object
 from storage.comparison import compare, contents, replay
 from storage.encoding import keys
 from storage.encoding.versions import inverted

@@ -30,7 +30,8 @@ from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
-    from storage.catalog.objects import Catalog, CatalogObject, Relation
+    from storage.catalog.catalog import Catalog
+    from storage.catalog.objects import CatalogObject, Relation
 
 _NOTHING = ("access share", "row share")
 

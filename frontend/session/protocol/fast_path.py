@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from frontend.gateway.plan_cache import BoundedCache
     from frontend.session.state.client import Client
     from frontend.wire.codec.row_encoder import RowEncoder
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
 
 PARAMETERS_MAX = 100
 """Statements with more parameters do not use the fast path."""

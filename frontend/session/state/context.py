@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.sequence_allocator import SessionSequences
     from frontend.wire.session_contract import Connection
     from journal.event import Provenance
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
 
 _NOTICE_LEVELS = {
     "debug5": 0,

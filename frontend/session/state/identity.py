@@ -21,8 +21,8 @@ from storage.catalog.objects import DATABASE_OID, Role
 if TYPE_CHECKING:
     from frontend.settings.settings import Settings
     from frontend.wire.session_contract import Startup
+    from storage.catalog.catalog import Catalog
     from storage.catalog.databases import Catalogs
-    from storage.catalog.objects import Catalog
 
 NO_ROLE = 0
 

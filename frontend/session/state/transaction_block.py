@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.draft import DraftMark
     from frontend.wire.session_contract import TransactionStatus
     from journal.event import Provenance
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
     from storage.local.temporary_tables import AnyStore
 
 MODES = ("transaction_isolation", "transaction_read_only", "transaction_deferrable")

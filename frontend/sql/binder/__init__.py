@@ -53,7 +53,7 @@ from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelatio
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
 
 __all__ = [
     "BoundExpression",

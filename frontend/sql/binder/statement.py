@@ -31,8 +31,9 @@ if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.sql.binder.scopes import NamespaceItem, Source
     from frontend.sql.parser import ast
-    from storage.catalog.objects import Catalog, Table, View
+    from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence as SequenceRecord
+    from storage.catalog.objects import Table, View
 
 NESTED_VIEWS_MAX = 64
 

@@ -28,7 +28,8 @@ from frontend.types.registry import is_array, is_known_type
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.sql.plan.required_privileges import RequiredPrivileges
-    from storage.catalog.objects import Catalog, Column, Table
+    from storage.catalog.catalog import Catalog
+    from storage.catalog.objects import Column, Table
 
 ExpressionKind = Literal[
     "DEFAULT", "CHECK", "GENERATED AS", "index expression", "index predicate", "USING", "PUBLICATION WHERE"

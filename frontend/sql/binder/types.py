@@ -37,7 +37,8 @@ from storage.catalog.objects import (
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-    from storage.catalog.objects import Catalog, Column
+    from storage.catalog.catalog import Catalog
+    from storage.catalog.objects import Column
 
 POLYMORPHIC = frozenset(
     {

@@ -16,7 +16,8 @@ from frontend.sql.binder.stored_expressions import bind_expression, parse_stored
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import row_values
 from frontend.types.user_types import set_domain_check
-from storage.catalog.objects import Catalog, Column, Domain, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column, Domain, Table
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context

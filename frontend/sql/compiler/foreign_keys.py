@@ -26,7 +26,8 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.value_identity import identity
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
-from storage.catalog.objects import Catalog, Constraint, Index, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Constraint, Index, Table
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder

@@ -25,7 +25,8 @@ from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog.object_ddl import parenthesised
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
-from storage.catalog.objects import Catalog, Relation
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Relation
 from storage.catalog.type_oids import element_of, is_user_type
 
 _SPECIAL_FUNCTIONS = frozenset(

@@ -28,7 +28,7 @@ from storage.catalog.objects import Column, CompositeType, Domain, Table, UserMu
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
 
 
 @as_generator

@@ -14,7 +14,8 @@ from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.sql.ddl import names, privileges
 from frontend.sql.ddl.environment import as_generator
-from storage.catalog.objects import Catalog, DefaultAcl
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import DefaultAcl
 
 if TYPE_CHECKING:
     from typing import Literal

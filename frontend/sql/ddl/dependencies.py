@@ -32,9 +32,9 @@ from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import default_operator_class, operator_class_name
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
-    Catalog,
     Column,
     CompositeType,
     Constraint,

@@ -59,13 +59,13 @@ from frontend.transaction.transaction import (
     Transaction,
 )
 from storage.catalog import type_oids
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     CATALOG_STORAGE_ID,
     DATABASE_OID,
     FIRST_TEMPORARY_OID,
     FIRST_USER_OID,
     FIRST_USER_STORAGE_ID,
-    Catalog,
     CatalogObject,
     Database,
     Extension,

@@ -31,7 +31,8 @@ from frontend.sql.ddl import expressions
 from frontend.sql.ddl.table_rewrite import Row, entries_maker, index_key_text
 from frontend.sql.executor.key_types import in_parent_types, types_of
 from frontend.types import oids
-from storage.catalog.objects import Catalog, Column, Constraint, Index, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column, Constraint, Index, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 from storage.view import StorageView

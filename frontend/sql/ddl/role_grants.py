@@ -16,7 +16,8 @@ from frontend.access.memberships import best_grantor, has_privileges_of, is_admi
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import as_generator
-from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OWNER_ROLE_OID, Catalog, Membership, Role
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OWNER_ROLE_OID, Membership, Role
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

@@ -12,7 +12,8 @@ from frontend.evaluation.large_values import ValueTooLarge
 from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.planner.access_paths import bound_parts
 from frontend.sql.planner.sampling import Analysis, ColumnStatistics, IndexedExpression, analyzed_column
-from storage.catalog.objects import Catalog, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Table
 from storage.encoding.rows import table_decoder
 
 Item = TypeVar("Item")

@@ -41,7 +41,8 @@ from frontend.errors import SqlError
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
 from journal.event import Outcome, Proposal, Verdict, WriteKind
-from storage.catalog.objects import FIRST_TEMPORARY_OID, SEQUENCE_STORAGE_ID, Catalog, Sequence, is_temporary
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import FIRST_TEMPORARY_OID, SEQUENCE_STORAGE_ID, Sequence, is_temporary
 from storage.encoding import keys
 
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ from frontend.sql.ddl.sequence_allocator import state_row
 from frontend.sql.planner.statistics import statistics_key
 from frontend.transaction.transaction import ENTRY_PUT, INSERT
 from storage.catalog import type_oids
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     FIRST_USER_OID,
-    Catalog,
     CatalogObject,
     Database,
     Extension,

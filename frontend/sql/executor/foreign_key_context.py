@@ -11,7 +11,8 @@ from frontend.types import oids
 from frontend.types.pg_type import type_facts
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import is_array
-from storage.catalog.objects import Catalog, Constraint, Schema, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Constraint, Schema, Table
 from storage.catalog.type_oids import form_of, holds_labels
 
 

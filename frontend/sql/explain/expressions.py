@@ -15,7 +15,7 @@ from frontend.types.registry import format_type, type_by_oid
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
 
 _COMMUTED = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
 _NO_COLUMNS: frozenset[int] = frozenset()

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from frontend.sql.compiler.plan import CompiledPlan
     from frontend.sql.executor.instrumentation import Instrument
     from frontend.sql.executor.state import ExecutionState
-    from storage.catalog.objects import Catalog
+    from storage.catalog.catalog import Catalog
 
 Node = dict[str, Any]
 

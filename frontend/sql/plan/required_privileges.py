@@ -30,7 +30,8 @@ from frontend.access.privileges import (
 )
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
-from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Catalog, CatalogObject, Sequence, Table, View
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CatalogObject, Sequence, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.plan.virtual_relations import VirtualRelation

@@ -29,7 +29,8 @@ from frontend.sql.planner.negations import inward
 from frontend.sql.planner.probes import Probes
 from frontend.types import oids
 from frontend.types.pg_type import type_facts
-from storage.catalog.objects import Catalog, Index, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Index, Table
 from storage.encoding.keys import KeyColumn, is_indexable
 from storage.optimizations import ENABLED
 

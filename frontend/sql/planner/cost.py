@@ -52,7 +52,8 @@ from frontend.sql.planner.sampling import IndexedExpression, KnownColumn
 from frontend.sql.planner.statistics import TableStatistics
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Catalog, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Table
 
 FUNCTION_ROWS = 100.0
 REPEATED_ROWS = 1000.0  # assumed for VALUES whose rows are supplied with the parameters

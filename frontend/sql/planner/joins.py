@@ -27,7 +27,7 @@ from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import SEEK_COST, candidates, conjunction, filtered, shapes, stripped
 from frontend.sql.planner.cost import Estimates, fixed_columns, reference_to
 from frontend.sql.planner.equivalence_classes import implied, independent, separates_equal_values
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 from storage.optimizations import ENABLED
 
 BEGINNINGS_MAX = 3

@@ -57,7 +57,7 @@ from frontend.sql.planner.specialization import fold_optional_filters, match_ind
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
 from frontend.types import oids
 from storage import optimizations
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 from storage.optimizations import ENABLED
 
 GROUP_KEYS_TRIED = 2

@@ -25,9 +25,9 @@ from frontend.sql.system_catalog.relations import (
     default_oid,
     rule_oid,
 )
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
-    Catalog,
     CompositeType,
     Database,
     Domain,

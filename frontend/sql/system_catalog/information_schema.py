@@ -31,8 +31,8 @@ from frontend.sql.system_catalog.updatability import writable_columns
 from frontend.sql.system_catalog.views import owner_name
 from frontend.types.pg_type import type_facts
 from frontend.types.registry import format_type, type_by_oid
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
-    Catalog,
     Column,
     Constraint,
     Domain,

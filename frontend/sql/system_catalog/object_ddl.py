@@ -16,9 +16,9 @@ from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import extension_function
 from frontend.builtin.keywords import quote_identifier
 from frontend.sql.parser.ast import FunctionCall
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
-    Catalog,
     Column,
     Constraint,
     Domain,

@@ -17,8 +17,8 @@ from frontend.sql.binder.stored_expressions import BoundExpression, bind_express
 from frontend.sql.system_catalog.object_ddl import expression_text, relation_text, schema_name
 from frontend.sql.system_catalog.registry import Row, find_by_oid, rows_of
 from frontend.types.arrays import flatten
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
-    Catalog,
     Index,
     MaterializedView,
     Publication,

@@ -28,11 +28,11 @@ from frontend.evaluation.safepoints import SHARED_CACHE_BUILDERS
 from frontend.sql.plan.virtual_relations import Reading
 from frontend.sql.system_catalog.visibility import RULES, Shown, shown_to
 from frontend.types.arrays import flatten
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     INFORMATION_SCHEMA_OID,
     PG_CATALOG_OID,
     SYS_SCHEMA_OID,
-    Catalog,
     CatalogObject,
     CompositeType,
     Table,

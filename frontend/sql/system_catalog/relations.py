@@ -19,11 +19,11 @@ from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
 from frontend.types.casts import is_binary_coercible, is_preferred
 from frontend.types.registry import LIKE_BUILT_IN, is_known_type
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     SYS_SCHEMA_OID,
     AnyView,
-    Catalog,
     CatalogObject,
     Column,
     CompositeType,

@@ -13,8 +13,8 @@ from frontend.evaluation.context import Context
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object, rows_of
 from frontend.types.registry import LIKE_BUILT_IN
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
-    Catalog,
     CompositeType,
     Domain,
     EnumType,

@@ -8,7 +8,8 @@ from frontend.evaluation.context import Context
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import index_definition, schema_name, view_definition
 from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object, rows_of
-from storage.catalog.objects import Catalog, Index, MaterializedView, Sequence, Table, View
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Index, MaterializedView, Sequence, Table, View
 
 
 def owner_name(catalog: Catalog, oid: int) -> str:

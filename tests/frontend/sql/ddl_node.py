@@ -49,8 +49,9 @@ from frontend.transaction.transaction import Transaction
 from frontend.types.registry import text_encoder
 from journal.adjudication.adjudicator import Adjudicator
 from journal.event import NO_PROVENANCE, Event, Outcome, Proposal, Verdict
+from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
-from storage.catalog.objects import Catalog, Sequence, Table
+from storage.catalog.objects import Sequence, Table
 from storage.local.temporary_tables import TemporaryStore
 from storage.view import StorageView
 from tests.frontend.fake_context import FakeContext

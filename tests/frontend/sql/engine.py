@@ -29,7 +29,7 @@ from frontend.types import oids
 from frontend.types.pg_type import type_facts
 from frontend.types.registry import type_by_oid
 from journal.event import NO_PROVENANCE, Event
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 from storage.local.temporary_tables import TemporaryStore
 from storage.view import StorageView
 from tests.frontend.fake_context import FakeContext

@@ -10,18 +10,8 @@ from typing import Any
 import psycopg
 
 from storage.catalog.bootstrap import bootstrap_catalog
-from storage.catalog.objects import (
-    Catalog,
-    CatalogObject,
-    Column,
-    Constraint,
-    Index,
-    KeyPart,
-    Schema,
-    Sequence,
-    Table,
-    View,
-)
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import CatalogObject, Column, Constraint, Index, KeyPart, Schema, Sequence, Table, View
 
 _COLUMNS = """
 select a.attrelid::int8, a.attnum, a.attname, a.atttypid::int8, a.atttypmod, a.attnotnull, a.attgenerated, \

@@ -21,7 +21,7 @@ from frontend.sql.parser.statements import parse
 from frontend.sql.plan.logical import BoundStatement
 from frontend.sql.system_catalog import registry
 from frontend.types.reg_types import name_resolver, set_name_resolver
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 from tests.frontend.fake_context import Superuser
 from tests.frontend.sql import binder_statements
 from tests.frontend.sql.oracle_catalog import read_catalog

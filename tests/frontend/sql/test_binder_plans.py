@@ -20,7 +20,8 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.walk import free_columns, rewrite, substitute, walk
 from frontend.types import oids
 from storage.catalog.bootstrap import bootstrap_catalog
-from storage.catalog.objects import Catalog, Column, Constraint, Index, KeyPart, Table, View
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column, Constraint, Index, KeyPart, Table, View
 from tests.frontend.fake_context import Superuser
 
 

@@ -30,7 +30,8 @@ from frontend.transaction.transaction import (
 )
 from journal.event import LockStrength
 from storage.catalog.bootstrap import bootstrap_catalog
-from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Constraint, Index, KeyPart, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import PUBLIC_OID, Column, Constraint, Index, KeyPart, Table
 from tests.frontend.sql.engine import Engine
 
 ROWS = 20_000

@@ -12,7 +12,8 @@ import pytest
 
 from frontend.errors import SqlError
 from frontend.sql.ddl.draft import STRIDE, IdentifierAllocator
-from storage.catalog.objects import Catalog, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Table
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 

@@ -21,7 +21,7 @@ from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.registry import format_type, type_by_name
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 from tests.oracle import Oracle
 
 SIGNATURES = (

@@ -25,7 +25,8 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import JournalColumn, JournalRange
 from frontend.stream.journal_table import History
 from journal.log.lookup import some_records
-from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Catalog
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID
 from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server
 

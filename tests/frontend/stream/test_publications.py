@@ -17,7 +17,8 @@ import pytest
 
 from frontend.errors import SqlError
 from frontend.stream.publications import Publications, PublishedTable
-from storage.catalog.objects import Catalog, Table
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Table
 from tests.frontend.sql.ddl_node import Node, TestSession
 from tests.oracle import Oracle
 

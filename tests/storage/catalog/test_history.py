@@ -18,9 +18,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from journal.event import Event, WriteKind
+from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.history import CATALOGS_MAX, CatalogHistory
-from storage.catalog.objects import PUBLIC_OID, Catalog, Column, Table, encode_object
+from storage.catalog.objects import PUBLIC_OID, Column, Table, encode_object
 from storage.comparison import contents
 from storage.encoding import keys
 from storage.mvcc.garbage import HORIZON_KEY

@@ -9,10 +9,10 @@ from __future__ import annotations
 import random
 
 from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     FIRST_TEMPORARY_OID,
     PUBLIC_OID,
-    Catalog,
     CatalogObject,
     Publication,
     Schema,

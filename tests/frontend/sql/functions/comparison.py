@@ -21,7 +21,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.registry import type_by_name, type_by_oid
-from storage.catalog.objects import Catalog
+from storage.catalog.catalog import Catalog
 from tests.frontend.fake_context import Superuser
 
 Argument = str | tuple[str, str | None] | None  # Text of the declared type, or (type, text) for a polymorphic argument.

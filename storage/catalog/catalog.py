@@ -1,0 +1,249 @@
+"""The catalog: the relations, columns, constraints, sequences, views and roles that exist at one timestamp.
+
+A `Catalog` is an immutable snapshot. DDL builds a new one with `replace`-style methods and records which relation OIDs
+changed. The changed records are sent in the proposal like any other row (one msgpack record per object, in the reserved
+catalog relation, storage id 1). As a result, `AS OF` queries see the schema of their time, and a restart loads the
+catalog with one scan.
+
+    Catalog
+      ├─ schemas       oid → Schema
+      ├─ relations     oid → Relation: Table | View | Sequence | Index
+      │                (one OID space and one namespace, like pg_class)
+      ├─ types         oid → UserType: EnumType | Domain | CompositeType | UserRange | UserMultirange | ExtensionType
+      ├─ roles         oid → Role
+      ├─ publications  oid → Publication
+      ├─ extensions    name → Extension
+      └─ databases     oid → Database: its owner, and the ACLs of objects in it that have no record of their own
+
+One `Catalog` holds what the sessions of one database see: the cluster-wide roles and databases, and the objects of that
+database. `storage.catalog.databases` holds the catalogs of all databases. The record classes are in
+`storage.catalog.objects`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from storage.catalog import type_oids
+from storage.catalog.objects import (
+    DATABASE_OID,
+    FIRST_TEMPORARY_OID,
+    CatalogObject,
+    Database,
+    Extension,
+    ExtensionType,
+    Index,
+    Publication,
+    Relation,
+    Role,
+    Schema,
+    Table,
+    UserType,
+    View,
+    is_temporary,
+)
+
+_OFTEN_CHANGED = Relation | Schema | Database | None
+
+
+class Catalog:
+    """An immutable set of the catalog objects of one database, with the lookups that name resolution needs.
+
+    `version` is the newest version of any of its objects, and is part of plan cache keys. Names are matched exactly, so
+    callers must case-fold them first.
+
+    Attributes:
+        database_oid: OID of the database.
+        temporary_schema: The temporary schema of the session that owns this catalog, if it has one. The name `pg_temp`
+            also resolves to it.
+    """
+
+    __slots__ = (
+        "_by_name", "_publication_by_name", "_role_by_name", "_row_types", "_schema_by_name", "_type_by_name",
+        "database_oid", "extensions", "objects", "temporary_schema", "version",
+    )  # fmt: skip
+
+    def __init__(self, objects: dict[int, CatalogObject], version: int, database_oid: int = DATABASE_OID) -> None:
+        self.objects = objects
+        self.version = version
+        self.database_oid = database_oid
+        self.temporary_schema: Schema | None = None
+        self._schema_by_name: dict[str, Schema] = {}
+        self._role_by_name: dict[str, Role] = {}
+        self._publication_by_name: dict[str, Publication] = {}
+        self._by_name: dict[tuple[int, str], Relation] = {}
+        self._type_by_name: dict[tuple[int, str], UserType] = {}
+        self._row_types: dict[int, Table | View] | None = None
+        self.extensions: dict[str, Extension] = {}
+        for item in objects.values():
+            if isinstance(item, Schema):
+                self._schema_by_name[item.name] = item
+                if item.oid >= FIRST_TEMPORARY_OID:
+                    self.temporary_schema = self._schema_by_name["pg_temp"] = item
+            elif isinstance(item, Role):
+                self._role_by_name[item.name] = item
+            elif isinstance(item, Publication):
+                self._publication_by_name[item.name] = item
+            elif isinstance(item, UserType):
+                self._type_by_name[item.schema, item.name] = item
+            elif isinstance(item, Extension):
+                self.extensions[item.name] = item
+            elif not isinstance(item, Database):
+                self._by_name[item.schema, item.name] = item
+
+    def replace(self, changed: dict[int, CatalogObject | None], version: int) -> Catalog:
+        """Return a new catalog with the `changed` objects added, replaced or (if None) removed.
+
+        The types of changed extensions are added or removed with them.
+        """
+        before = self.objects
+        if any(isinstance(item, Extension) for oid, new in changed.items() for item in (before.get(oid), new)):
+            changed = self._with_extension_types(changed)
+        objects = dict(before)
+        for oid, item in changed.items():
+            if item is None:
+                objects.pop(oid, None)
+            else:
+                objects[oid] = item
+        former = {oid: before.get(oid) for oid in changed}
+        if not all(isinstance(item, _OFTEN_CHANGED) for item in (*changed.values(), *former.values())):
+            return Catalog(objects, version, self.database_oid)
+        # Only relation and schema lookups can differ. Copying the lookups is 100 times faster than rebuilding them.
+        new = Catalog.__new__(Catalog)
+        for name in Catalog.__slots__:
+            setattr(new, name, getattr(self, name))
+        new.objects, new.version, new._row_types = objects, version, None
+        new._by_name = by_name = dict(self._by_name)
+        for old in former.values():
+            if isinstance(old, Relation):
+                by_name.pop((old.schema, old.name), None)
+            elif isinstance(old, Schema):
+                new._set_schema(old, None)
+        for item in changed.values():
+            if isinstance(item, Relation):
+                by_name[item.schema, item.name] = item
+            elif isinstance(item, Schema):
+                new._set_schema(item, item)
+        return new
+
+    def _with_extension_types(self, changed: dict[int, CatalogObject | None]) -> dict[int, CatalogObject | None]:
+        complete = dict(changed)
+        for oid in changed:
+            former = self.objects.get(oid)
+            if isinstance(former, Extension):
+                complete.update(dict.fromkeys([made.oid for made in former.types]))
+        for item in changed.values():
+            if isinstance(item, Extension):
+                complete.update({made.oid: made for made in item.types})
+        return complete
+
+    def holder_of(self, oid: int) -> Extension | None:
+        """Return the extension whose record contains type `oid`, or None if the object has its own record."""
+        if not isinstance(self.objects.get(oid), ExtensionType):
+            return None
+        return next((item for item in self.extensions.values() if any(made.oid == oid for made in item.types)), None)
+
+    def _set_schema(self, names: Schema, item: Schema | None) -> None:
+        """Make the names of schema `names` resolve to `item`, or to nothing if `item` is None."""
+        by_name = self._schema_by_name = dict(self._schema_by_name)
+        for name in (names.name, "pg_temp") if is_temporary(names.oid) else (names.name,):
+            if item is None:
+                by_name.pop(name, None)
+            else:
+                by_name[name] = item
+        if is_temporary(names.oid):
+            self.temporary_schema = item
+
+    def schema(self, name: str) -> Schema | None:
+        """Look up a user schema by name. pg_catalog, information_schema and sys are in
+        `frontend/sql/system_catalog`.
+        """
+        return self._schema_by_name.get(name)
+
+    def relation(self, schema_oid: int, name: str) -> Relation | None:
+        """Return the table, view, index or sequence with this name in the schema, or None."""
+        return self._by_name.get((schema_oid, name))
+
+    def named(self, name: str) -> list[Relation | UserType]:
+        """Return the relations and types with this name in all schemas, ordered by OID."""
+        keys = {(schema.oid, name) for schema in self._schema_by_name.values()}
+        found = [item for key in keys for item in (self._by_name.get(key), self._type_by_name.get(key)) if item]
+        return sorted(found, key=lambda item: item.oid)
+
+    def type(self, schema_oid: int, name: str) -> UserType | None:
+        """Return the user-defined type with this name in the schema, or None.
+
+        Row types are not included: they are found under the names of their relations.
+        """
+        return self._type_by_name.get((schema_oid, name))
+
+    def user_type(self, oid: int) -> UserType | None:
+        """Return the record of a user-defined type (for an array type, of its element type), or None."""
+        item = self.objects.get(type_oids.element_of(oid) or oid) if type_oids.is_user_type(oid) else None
+        return item if isinstance(item, UserType) else None
+
+    @property
+    def types(self) -> Iterable[UserType]:
+        """Return all user-defined types."""
+        return self._type_by_name.values()
+
+    def relation_of_type(self, oid: int) -> Table | View | None:
+        """Return the relation whose row type, or array of the row type, is `oid`; None if there is none."""
+        if self._row_types is None:
+            found: dict[int, Table | View] = {}
+            for item in self._by_name.values():
+                if isinstance(item, Table | View) and item.type:
+                    found[item.type] = found[item.array_type or item.type] = item
+            self._row_types = found
+        return self._row_types.get(oid)
+
+    def table(self, oid: int) -> Table:
+        """Return the table with this OID. Raises KeyError if there is none."""
+        item = self.objects[oid]
+        if not isinstance(item, Table):
+            raise KeyError(oid)
+        return item
+
+    def index(self, oid: int) -> Index:
+        """Return the index with this OID. Raises KeyError if there is none."""
+        item = self.objects[oid]
+        if not isinstance(item, Index):
+            raise KeyError(oid)
+        return item
+
+    def indexes_of(self, table: Table) -> list[Index]:
+        """Return the table's indexes in OID order, including that of the primary key."""
+        return [self.index(oid) for oid in table.indexes]
+
+    def role(self, name: str) -> Role | None:
+        """Return the role with this name, or None."""
+        return self._role_by_name.get(name)
+
+    def publication(self, name: str) -> Publication | None:
+        """Return the publication with this name, or None."""
+        return self._publication_by_name.get(name)
+
+    @property
+    def publications(self) -> Iterable[Publication]:
+        """Return all publications of the database."""
+        return self._publication_by_name.values()
+
+    @property
+    def database(self) -> Database:
+        """Return the record of the database that this catalog describes."""
+        item = self.objects.get(self.database_oid)
+        return item if isinstance(item, Database) else _NAMELESS
+
+    @property
+    def databases(self) -> Iterable[Database]:
+        """Return all databases of the cluster, ordered by OID."""
+        found = [item for item in self.objects.values() if isinstance(item, Database)]
+        return sorted(found, key=lambda database: database.oid)
+
+    def database_named(self, name: str) -> Database | None:
+        """Return the database with this name, or None."""
+        return next((database for database in self.databases if database.name == name), None)
+
+
+_NAMELESS = Database(oid=DATABASE_OID, name="postgres")
+"""Placeholder for catalogs that have no database records, as built by tests."""
