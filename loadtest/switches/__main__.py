@@ -5,8 +5,8 @@
     python -m loadtest.switches --standard row_hints  run the standard benchmarks with all named switches off together
     python -m loadtest.switches --directory DIR       keep the loaded data in DIR and reuse it in the next run
 
-The results replace their rows in docs/reference/optimization-gains.md; those of `--standard` are only printed. The nodes
-run a commit (HEAD, unless `--commit` names another), not the working tree. Each starts on a copy of one data directory.
+The results replace their rows in docs/reference/optimization-gains.md; those of `--standard` are only printed. The
+nodes run a commit (HEAD, unless `--commit` names another), not the working tree, on copies of one data directory.
 """
 
 from __future__ import annotations

@@ -189,8 +189,8 @@ WORKLOADS: dict[str, Workload] = {
     "outer_join_reduction": APPLICATIONS["findMany, by a relation's field"],
     "implied_conditions": sql(
         "a customer's orders, each with the customer's total",
-        "SELECT o.id, s.total FROM customer_order o LEFT JOIN (SELECT customer_id, sum(total) total FROM customer_order "
-        "GROUP BY 1) s ON s.customer_id = o.customer_id WHERE o.customer_id = {active}",
+        "SELECT o.id, s.total FROM customer_order o LEFT JOIN (SELECT customer_id, sum(total) total "
+        "FROM customer_order GROUP BY 1) s ON s.customer_id = o.customer_id WHERE o.customer_id = {active}",
     ),
     "or_side_conditions": TPCH[19],
     "transitive_equalities": TPCH[5],
@@ -205,7 +205,8 @@ WORKLOADS: dict[str, Workload] = {
         "SELECT count(*) FROM review WHERE rating = 1 AND current_setting('application_name') = 'admin'",
     ),
     "early_stop": sql(
-        "first page of numbered rows", "SELECT * FROM (SELECT id, row_number() OVER (ORDER BY id) FROM review) q LIMIT 20"
+        "first page of numbered rows",
+        "SELECT * FROM (SELECT id, row_number() OVER (ORDER BY id) FROM review) q LIMIT 20",
     ),
     "repeated_limits": sql(
         "newest rows of a UNION ALL", "SELECT id FROM review UNION ALL SELECT id FROM article ORDER BY 1 DESC LIMIT 20"
@@ -250,7 +251,9 @@ WORKLOADS: dict[str, Workload] = {
     # Joins
     "join_reordering": APPLICATIONS["products that a customer bought"],
     "join_search": TPCH[7],
-    "hash_joins": sql("join without an index", "SELECT count(*) FROM category c JOIN product p ON p.stock = c.parent_id"),
+    "hash_joins": sql(
+        "join without an index", "SELECT count(*) FROM category c JOIN product p ON p.stock = c.parent_id"
+    ),
     "index_joins": APPLICATIONS["items with their products"],
     "unique_joins": sql(
         "average rating by country",
@@ -270,7 +273,8 @@ WORKLOADS: dict[str, Workload] = {
     "inline_plans": pgbench("select-only", "prepared", 200),
     "subquery_memoization": sql(
         "products that cost more than their category's average",
-        "SELECT count(*) FROM product p WHERE price > (SELECT avg(price) FROM product WHERE category_id = p.category_id)",
+        "SELECT count(*) FROM product p WHERE price > (SELECT avg(price) FROM product "
+        "WHERE category_id = p.category_id)",
     ),
     "hashed_subqueries": sql(
         "IN (SELECT …) under OR",
@@ -289,9 +293,9 @@ WORKLOADS: dict[str, Workload] = {
     "numeric_cache": sql(
         "sums of quantities and discounts", "SELECT sum(l_quantity), sum(l_discount) FROM tpch.lineitem"
     ),
-    "spilling": sql(
-        "sort of 150,000 rows", "SELECT * FROM customer_order ORDER BY total OFFSET 149990"
-    )._replace(measure="peak memory"),
+    "spilling": sql("sort of 150,000 rows", "SELECT * FROM customer_order ORDER BY total OFFSET 149990")._replace(
+        measure="peak memory"
+    ),
     # Writes
     "bulk_inserts": _COPY,
     "bulk_foreign_keys": _copy_items("COPY of 10,000 rows with a foreign key", 10_000, "REFERENCES product"),
@@ -331,7 +335,8 @@ WORKLOADS: dict[str, Workload] = {
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
     "plan_cache": Workload("five queries on a new connection", _new_session),
     "plan_variants": sql(
-        "optional filter, `$1 IS NULL OR …`", "SELECT id FROM review WHERE {product}::int IS NULL OR product_id = {product}"
+        "optional filter, `$1 IS NULL OR …`",
+        "SELECT id FROM review WHERE {product}::int IS NULL OR product_id = {product}",
     ),
     "custom_plans": sql(
         "report whose parameters decide the join order",
@@ -342,9 +347,10 @@ WORKLOADS: dict[str, Workload] = {
     "extended_fast_path": pgbench("select-only", "prepared", 200),
     "optimistic_execution": APPLICATIONS["does a customer have orders"],
     "forking": sql(
-        "regular expression over a long text", "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))"
+        "regular expression over a long text",
+        "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))",
     )._replace(measure="longest wait of another session"),
-}  # fmt: skip
+}
 
 SHARED_NODES = (
     "spilling",  # first, while the node with all switches on has used little memory

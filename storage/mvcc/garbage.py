@@ -77,7 +77,7 @@ class GarbageCollector:
         return version_archive.superseded_at(self._archived)
 
     def archive(self, limit: int, keys_max: int) -> int:
-        """Archive versions as `StorageView.archive` does. Return the number of RocksDB writes, 0 if there was no work."""
+        """Archive versions as `StorageView.archive` does. Return the number of RocksDB writes, which may be 0."""
         record, batch = version_archive.archive(self._database, self._archived, self._staged.bound(limit), keys_max)
         if record == self._archived:
             return 0

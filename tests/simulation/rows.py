@@ -15,7 +15,7 @@ from journal.value_chunks import Joiner
 
 
 class Rows:
-    """An in-memory stand-in for `storage.view.View`.
+    """An in-memory stand-in for `storage.view.StorageView`.
 
     Attributes:
         position, snapshot: The frontier.
