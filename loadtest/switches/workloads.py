@@ -73,6 +73,7 @@ _VALUES: dict[str, Callable[[Random], object]] = {
     "category": lambda chance: chance.randint(1, 100),
     "day": lambda chance: f"2023-{chance.randint(1, 12):02}-{chance.randint(1, 28):02}",
     "prefix": lambda chance: f"Title {chance.randint(100, 199)}",
+    "pattern": lambda _: "%twice%",
     "nothing": lambda _: None,
 }
 
@@ -250,7 +251,7 @@ WORKLOADS: dict[str, Workload] = {
     ),
     # Joins
     "join_reordering": APPLICATIONS["products that a customer bought"],
-    "join_search": TPCH[7],
+    "join_search": TPCH[5],
     "hash_joins": sql(
         "join without an index", "SELECT count(*) FROM category c JOIN product p ON p.stock = c.parent_id"
     ),
@@ -280,11 +281,7 @@ WORKLOADS: dict[str, Workload] = {
         "IN (SELECT …) under OR",
         "SELECT count(*) FROM product WHERE stock = 0 OR id IN (SELECT product_id FROM review WHERE id < 500)",
     ),
-    "hashed_lists": sql(
-        "NOT IN with 50 values",
-        f"SELECT count(*) FROM review WHERE product_id NOT IN ({', '.join(['{product}'] * 50)})",
-        in_text=True,
-    ),
+    "hashed_lists": sql("IN with 50 constants", f"SELECT count(*) FROM article WHERE score IN {(*range(0, 500, 10),)}"),
     "invariant_hoisting": sql(
         "filter on `now() - interval`", "SELECT count(*) FROM review WHERE created_at > now() - interval '30 days'"
     ),
@@ -301,7 +298,11 @@ WORKLOADS: dict[str, Workload] = {
     "bulk_foreign_keys": _copy_items("COPY of 10,000 rows with a foreign key", 10_000, "REFERENCES product"),
     "bulk_unique_checks": _COPY,
     "narrow_updates": sql(
-        "UPDATE of a column without an index", "UPDATE product SET stock = stock + 1 WHERE category_id = {category}"
+        "counter in 20 rows with a jsonb column under a GIN index",
+        "UPDATE profile SET visits = visits + 1 WHERE id BETWEEN 1 AND 20",
+        "CREATE TABLE profile (id bigint PRIMARY KEY, visits int, data jsonb); "
+        "CREATE INDEX ON profile USING gin (data); "
+        "INSERT INTO profile SELECT id, 0, to_jsonb(c) FROM customer c WHERE id <= 1000",
     ),
     "write_only_buffers": _INDEX,
     "clustered_keys": sql(
@@ -329,7 +330,11 @@ WORKLOADS: dict[str, Workload] = {
         "CREATE TABLE job (id bigserial PRIMARY KEY, task text); INSERT INTO job (task) SELECT name FROM product; "
         "DELETE FROM job WHERE id <= 2000",
     ),
-    "row_hints": pgbench("select-only", "prepared", 600),
+    "row_hints": sql(
+        "200 rows by a primary key that was added after loading",
+        "SELECT sum(abalance) FROM generate_series(1, 200) g JOIN pgbench_accounts "
+        f"ON aid = ({{order}}::int + g * 997) % {ACCOUNTS}",
+    ),
     "row_counts": APPLICATIONS["number of orders"],
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
@@ -339,9 +344,9 @@ WORKLOADS: dict[str, Workload] = {
         "SELECT id FROM review WHERE {product}::int IS NULL OR product_id = {product}",
     ),
     "custom_plans": sql(
-        "report whose parameters decide the join order",
-        "SELECT count(*) FROM customer_order o JOIN order_item i ON i.order_id = o.id JOIN product p "
-        "ON p.id = i.product_id WHERE o.total > 997 + {category} % 2 AND p.price > {category} % 2",
+        "join of two large tables, filtered by LIKE $1",
+        "SELECT count(*) FROM customer_order o JOIN order_item i ON i.order_id = o.id "
+        "WHERE note LIKE {pattern} AND quantity > {category} % 2",
     ),
     "bulk_values": _INSERT,
     "extended_fast_path": pgbench("select-only", "prepared", 200),
