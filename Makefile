@@ -9,7 +9,7 @@ BIN := $(VENV)/bin
 # Some environments keep Python from saving what it has compiled. The tests start some hundred processes, and each would compile all of it.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run check test lint soak hosts clean
+.PHONY: run check test lint soak hosts benchmarks clean
 
 $(VENV)/.run-ready: pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
@@ -59,6 +59,11 @@ soak: $(VENV)/.test-ready
 hosts: $(VENV)/.test-ready
 	$(BIN)/pip install -q --no-compile -e '.[soak]'
 	$(BIN)/python -m pytest tests/hosts
+
+# Measures Boreal and PostgreSQL, and rewrites docs/reference/benchmarks.md. Needs a quiet machine and a clean working tree.
+benchmarks: $(VENV)/.run-ready
+	$(BIN)/pip install -q -e '.[load]'
+	$(BIN)/python -m loadtest.report
 
 clean:
 	rm -rf $(VENV) build dist *.egg-info

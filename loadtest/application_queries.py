@@ -134,7 +134,7 @@ _SQLALCHEMY = (
         f"SELECT {_ALCHEMY_ORDER} FROM customer_order WHERE customer_order.id < %s ORDER BY customer_order.id DESC "
         "LIMIT %s"
     ), (100_000, 20)),
-    Query(_S, "outer join, nothing on the other side", (
+    Query(_S, "outer join, rows without a match", (
         "SELECT product.id, product.name FROM product LEFT OUTER JOIN review ON review.product_id = product.id AND "
         "review.customer_id = %s WHERE product.category_id = %s AND review.id IS NULL ORDER BY product.id LIMIT %s"
     ), (4711, 42, 20)),
@@ -265,7 +265,7 @@ _RAILS = (
         'GROUP BY "customer_order"."status"'
     )),
     Query(_R, "average rating of a product", 'SELECT AVG("review"."rating") FROM "review" WHERE "review"."product_id" = %s', (815,)),
-    Query(_R, "or: two ways to be found", 'SELECT "customer".* FROM "customer" WHERE ("customer"."email" = %s OR "customer"."id" = %s)', ("customer4711@example.com", 12)),
+    Query(_R, "or: either of two conditions", 'SELECT "customer".* FROM "customer" WHERE ("customer"."email" = %s OR "customer"."id" = %s)', ("customer4711@example.com", 12)),
     Query(_R, "best sold of a category", (
         'SELECT "product"."id", SUM("order_item"."quantity") AS sold FROM "product" INNER JOIN "order_item" ON '
         '"order_item"."product_id" = "product"."id" WHERE "product"."category_id" = %s GROUP BY "product"."id" ORDER '

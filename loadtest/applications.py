@@ -4,10 +4,12 @@
     python -m loadtest.applications --only "order list"   run the queries whose names contain this text
     python -m loadtest.applications --directory DIR       keep the data in DIR and reuse it in the next run
     python -m loadtest.applications --boreal-alone        run without PostgreSQL and without a comparison
+    python -m loadtest.applications --against 679c49a5    compare the working tree with a commit (`loadtest.builds`)
 
 Both servers have the same rows and must return the same results. Each query runs on them alternately for several
 rounds. The table shows the CPU time of the server's processes and the client's latency, both in ms and the lowest of
-all rounds, and the ratios between the servers.
+all rounds, and the ratios between the servers. With --against, the commit takes the place of PostgreSQL, and the last
+line gives the median speed of the working tree relative to it, where more than 1 means faster.
 """
 
 from __future__ import annotations
@@ -16,15 +18,15 @@ import argparse
 import json
 import statistics
 import time
-from collections.abc import Iterator
 from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
 
 import psycopg
 
 from loadtest.application_queries import QUERIES, Query
-from loadtest.cpu_time import Times, cpu_time_seconds
-from loadtest.datasets import loaded_servers
+from loadtest.cpu_time import Times, cpu_time_seconds, lowest
+from loadtest.datasets import loaded_builds, loaded_servers
 from loadtest.shop import ORDERS, Shop, load
 from loadtest.target import Target
 
@@ -76,43 +78,46 @@ class Side:
 
 @dataclass
 class Line:
-    """The results of one query: a row of the output table."""
+    """The results of one query: a row of the output table. `reference` is PostgreSQL or another build of Boreal."""
 
     mapper: str
     name: str
     boreal: Times
-    postgresql: Times | None
+    reference: Times | None = None
 
     def __str__(self) -> str:
         text = f"{self.mapper:10} {self.name:42} {self.boreal.processor:9.2f} {self.boreal.wall:9.2f}"
-        if self.postgresql is None:
+        if self.reference is None:
             return text
-        ours, theirs = self.boreal, self.postgresql
-        return f"{text} {theirs.processor:9.2f} {theirs.wall:9.2f} {self.ratio:7.1f} {ours.wall / theirs.wall:7.1f}"
+        theirs = self.reference
+        return f"{text} {theirs.processor:9.2f} {theirs.wall:9.2f} {self.ratio:7.2f} {1 / self.speed:7.2f}"
 
     @property
     def ratio(self) -> float:
-        """Return Boreal's CPU time divided by PostgreSQL's, or 0 if PostgreSQL was not measured."""
-        return self.boreal.processor / self.postgresql.processor if self.postgresql else 0.0
+        """Return Boreal's CPU time divided by the reference's, or 0 without a reference."""
+        return self.boreal.processor / self.reference.processor if self.reference else 0.0
+
+    @property
+    def speed(self) -> float:
+        """Return the reference's latency divided by Boreal's, or 0 without a reference."""
+        return self.reference.wall / self.boreal.wall if self.reference else 0.0
 
 
-def compared(queries: list[Query], boreal: Side, postgresql: Side | None, rounds: int) -> Iterator[Line]:
-    """Measure each query on both servers alternately. Raise RuntimeError if their results differ."""
-    for query in queries:
-        ours = boreal.answer(query)
-        if postgresql is not None and ours != (theirs := postgresql.answer(query)):
-            raise RuntimeError(f"{query.name}: answers differ\nBoreal     {ours[:3]}\nPostgreSQL {theirs[:3]}")
-        found: list[list[Times]] = [[], []]
-        for _ in range(rounds):
-            for side, times in zip((boreal, postgresql), found, strict=True):
-                if side is not None:
-                    times.append(side.measure(query))
-        best = [
-            Times(min(each.processor for each in times), min(each.wall for each in times)) if times else None
-            for times in found
-        ]
-        assert best[0] is not None
-        yield Line(query.mapper, query.name, best[0], best[1])
+def measure_rounds(query: Query, sides: list[Side], rounds: int) -> list[list[Times]]:
+    """Measure a query on the servers alternately, and return each server's times in ms, one per round.
+
+    Raises:
+        RuntimeError: The servers returned different results.
+    """
+    answers = {side.target.name: side.answer(query) for side in sides}
+    if len(set(map(tuple, answers.values()))) > 1:
+        shown = "".join(f"\n{name:12} {rows[:3]}" for name, rows in answers.items())
+        raise RuntimeError(f"{query.name}: answers differ{shown}")
+    times: dict[Side, list[Times]] = {side: [] for side in sides}
+    for number in range(rounds):
+        for side in reversed(sides) if number % 2 else sides:
+            times[side].append(side.measure(query))
+    return list(times.values())
 
 
 def main() -> None:
@@ -123,22 +128,40 @@ def main() -> None:
     parser.add_argument("--only", default="", help="run only queries whose names contain this text")
     parser.add_argument("--directory", type=Path, help="keep the data here and reuse it in the next run")
     parser.add_argument("--boreal-alone", action="store_true")
+    parser.add_argument(
+        "--against",
+        metavar="COMMIT",
+        help="compare with this commit instead of PostgreSQL; the fixed baseline is 679c49a5",
+    )
     parser.add_argument("--json", type=Path, help="also write the times to this file")
     arguments = parser.parse_args()
+    if arguments.against and (arguments.directory or arguments.boreal_alone):
+        parser.error("--against starts two new nodes; omit --directory and --boreal-alone")
     queries = [query for query in QUERIES if arguments.only in f"{query.mapper} {query.name}"]
-    shop = Shop(arguments.orders)
-    with loaded_servers(
-        f"a shop with {shop.orders} orders", lambda connection: load(connection, shop), arguments.directory,
-        boreal_alone=arguments.boreal_alone,
-    ) as sides:  # fmt: skip
-        print(f"{'':53} {'Boreal':>9} {'':9} {'PostgreSQL':>10} {'':8} {'ratio':>7}")
+    if not queries:
+        parser.error(f"no query has {arguments.only!r} in its name; the names are in loadtest/application_queries.py")
+    fill = partial(load, shop=Shop(arguments.orders))
+    with (
+        loaded_builds(arguments.against, fill)
+        if arguments.against
+        else loaded_servers(
+            f"a shop with {arguments.orders} orders", fill, arguments.directory, boreal_alone=arguments.boreal_alone
+        )
+    ) as targets:
+        print(f"{'':53} {targets[0].name:>19} {arguments.against or 'PostgreSQL':>19} {'ratio':>15}")
         print(f"{'':53} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
-        boreal, postgresql = Side(sides[0]), Side(sides[1]) if len(sides) > 1 else None
+        sides = [Side(target) for target in targets]
         lines = []
-        for line in compared(queries, boreal, postgresql, arguments.rounds):
-            lines.append(line)
-            print(line, flush=True)
-    if postgresql is not None and lines:
+        for query in queries:
+            lines.append(Line(query.mapper, query.name, *map(lowest, measure_rounds(query, sides, arguments.rounds))))
+            print(lines[-1], flush=True)
+    if arguments.against:
+        speeds = [line.speed for line in lines]
+        print(
+            f"median ratio {statistics.median(speeds):.2f} (speed, from {min(speeds):.2f} to {max(speeds):.2f}); "
+            f"CPU time per query {statistics.median(line.ratio for line in lines):.2f}"
+        )
+    elif not arguments.boreal_alone:
         ratios = sorted(line.ratio for line in lines)
         below = sum(ratio <= 3 for ratio in ratios)
         print(

@@ -10,7 +10,6 @@ and the ratios between the servers.
 from __future__ import annotations
 
 import argparse
-import contextlib
 import subprocess
 import tempfile
 import time
@@ -19,10 +18,10 @@ from pathlib import Path
 
 import psycopg
 
-from loadtest.compare import boreal_server
+from loadtest.compare import boreal_server, postgresql_server
 from loadtest.cpu_time import Times, cpu_time_seconds
-from loadtest.postgresql import PostgresServer, client
-from loadtest.target import Target, free_port
+from loadtest.postgresql import client
+from loadtest.target import Target
 
 COLUMNS = (
     "id int, customer int, name text, city text, born date, score numeric, visits bigint, is_open boolean, note text, "
@@ -102,10 +101,10 @@ def restore(target: Target, rows: int, directory: Path) -> None:
 
 
 STEPS: dict[str, Step] = {
-    "COPY, ten columns": copy,
-    "INSERT of 1,000 rows, a tenth of them": insert,
+    "COPY into a table": copy,
+    "Multi-row INSERT": insert,
     "ADD PRIMARY KEY": primary_key,
-    "CREATE INDEX on a text": index,
+    "CREATE INDEX on a text column": index,
     "pg_dump": dump,
     "pg_restore": restore,
 }
@@ -126,18 +125,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m loadtest.bulk", description="bulk work on both servers")
     parser.add_argument("--rows", type=int, default=1_000_000)
     rows = parser.parse_args().rows
-    with contextlib.ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="boreal-bulk-")))
-        boreal = stack.enter_context(boreal_server())
-        port = free_port()
-        settings = {"shared_buffers": "256MB", "max_wal_size": "4GB", "timezone": "UTC"}
-        server = stack.enter_context(PostgresServer(settings, port=port))
-        assert server.process is not None
-        postgresql = Target("PostgreSQL", "127.0.0.1", port, server.process.pid)
+    with (
+        tempfile.TemporaryDirectory(prefix="boreal-bulk-") as directory,
+        boreal_server() as boreal,
+        postgresql_server() as postgresql,
+    ):
         print(f"{'':40} {'Boreal':>9} {'':9} {'PostgreSQL':>10} {'':8} {'ratio':>7}")
         print(f"{'':40} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
         for name, step in STEPS.items():
-            ours, theirs = (measure(step, target, rows, directory) for target in (boreal, postgresql))
+            ours, theirs = (measure(step, target, rows, Path(directory)) for target in (boreal, postgresql))
             print(
                 f"{name:40} {ours.processor:9.1f} {ours.wall:9.1f} {theirs.processor:9.1f} {theirs.wall:9.1f} "
                 f"{ours.processor / max(theirs.processor, 0.01):7.1f} {ours.wall / theirs.wall:7.1f}",

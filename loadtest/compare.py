@@ -27,13 +27,14 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, dataclass, replace
 from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
+from loadtest import replicated as three_nodes
 from loadtest.builds import ROOT, checkout, start_command, wait_until_idle
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.postgresql import PostgresServer, client
@@ -42,6 +43,7 @@ from loadtest.target import Target, foreign_environment, free_port
 SCRIPTS = {"select-only": ["-S"], "tpcb-like": [], "simple-update": ["-N"]}
 PROTOCOLS = ("simple", "prepared")
 CLIENTS = (1, 8, 32)
+POSTGRESQL_SETTINGS = {"shared_buffers": "256MB", "max_wal_size": "4GB", "timezone": "UTC"}
 
 _TPS = re.compile(r"^tps = ([0-9.]+)", re.MULTILINE)
 _PROCESSED = re.compile(r"^number of transactions actually processed: (\d+)", re.MULTILINE)
@@ -106,6 +108,27 @@ def boreal_server(
                 process.kill()
 
 
+@contextmanager
+def build_server(tree: Path, name: str) -> Iterator[Target]:
+    """Run `boreal start` from a source tree, on a temporary directory, and yield it as a target called `name`."""
+    with boreal_server(start_command(tree)) as target:
+        yield replace(target, name=name)
+
+
+@contextmanager
+def postgresql_server(kept: Path | None = None) -> Iterator[Target]:
+    """Run PostgreSQL with durable commits for the duration of the `with` block. Its startup time includes initdb.
+
+    The data directory is temporary, unless `kept` names a directory to use and keep.
+    """
+    port = free_port()
+    server = PostgresServer(POSTGRESQL_SETTINGS, port=port, kept=kept)
+    began = time.perf_counter()
+    with server:
+        assert server.process is not None
+        yield Target("PostgreSQL", "127.0.0.1", port, server.process.pid, time.perf_counter() - began)
+
+
 def run(program: str, target: Target, *arguments: str) -> str:
     """Run a PostgreSQL client program against `target` and return its output. Raise RuntimeError on failure."""
     done = subprocess.run(
@@ -140,17 +163,25 @@ def measure(target: Target, script: str, protocol: str, clients: int, seconds: i
     return rate_of(output), float(retried[2]) if retried else 0.0, int(failed[1]) if failed else 0
 
 
-def measure_cell(
-    postgresql: Target, boreal: Target, script: str, protocol: str, clients: int, arguments: argparse.Namespace
-) -> Cell:
-    """Measure both servers alternately for several rounds and return the round with the median ratio."""
-    rounds = []
-    for _ in range(arguments.rounds):
-        reference, _, _ = measure(postgresql, script, protocol, clients, arguments.seconds)
-        ours, retried, failed = measure(boreal, script, protocol, clients, arguments.seconds)
-        rounds.append(Cell(script, protocol, clients, reference, ours, retried, failed))
-    rounds.sort(key=lambda cell: cell.ratio)
-    return rounds[len(rounds) // 2]
+def measure_workloads(
+    postgresql: Target, boreal: Target, workloads: Iterable[tuple[str, str, int]], rounds: int, seconds: int
+) -> Iterator[list[Cell]]:
+    """Run each (script, protocol, clients) on both servers alternately, and yield a list with one cell per round.
+
+    Raises:
+        RuntimeError: pgbench failed, or Boreal's TPC-B totals differ afterward.
+    """
+    branches_agree = True
+    for script, protocol, clients in workloads:
+        cells = []
+        for _ in range(rounds):
+            reference, _, _ = measure(postgresql, script, protocol, clients, seconds)
+            ours, retried, failed = measure(boreal, script, protocol, clients, seconds)
+            cells.append(Cell(script, protocol, clients, reference, ours, retried, failed))
+        branches_agree = branches_agree and script != "simple-update"
+        if script == "tpcb-like":
+            check_totals(boreal, branches_agree)
+        yield cells
 
 
 def check_totals(target: Target, branches_too: bool) -> None:
@@ -161,49 +192,37 @@ def check_totals(target: Target, branches_too: bool) -> None:
 
 
 @contextmanager
-def _servers(replicated: bool, peer_tls: str) -> Iterator[tuple[Target, Target]]:
-    """Start the servers and yield (PostgreSQL, Boreal), with three instances of each if `replicated`."""
-    settings = {"shared_buffers": "256MB", "max_wal_size": "4GB", "timezone": "UTC"}
-    if replicated:
-        from loadtest import replicated as three  # avoids an import cycle
-
-        with three.postgresql(settings) as primary, three.boreal({"peer_tls": peer_tls}) as leader:
-            yield primary, leader
-        return
-    port = free_port()
-    with PostgresServer(settings, port=port), boreal_server() as boreal:
-        yield Target("PostgreSQL", "127.0.0.1", port), boreal
+def pgbench_servers(scale: int, *, replicated: bool, peer_tls: str = "off") -> Iterator[tuple[Target, Target]]:
+    """Start the servers, run `pgbench -i` and yield (PostgreSQL, Boreal), with three of each if `replicated`."""
+    with (
+        three_nodes.postgresql(POSTGRESQL_SETTINGS) if replicated else postgresql_server() as postgresql,
+        three_nodes.boreal({"peer_tls": peer_tls}) if replicated else boreal_server() as boreal,
+    ):
+        for target in (postgresql, boreal):
+            began = time.perf_counter()
+            run("pgbench", target, "-i", "-q", "-s", str(scale))
+            print(f"{target.name}: pgbench -i -s {scale} took {time.perf_counter() - began:.1f} s", flush=True)
+        wait_until_idle(boreal)
+        yield postgresql, boreal
 
 
 def compare(arguments: argparse.Namespace) -> list[Cell]:
     """Measure the requested workloads on both servers, printing each result as it completes."""
     cells = []
-    with _servers(arguments.replicated, arguments.peer_tls) as (postgresql, boreal):
-        for target in (postgresql, boreal):
-            began = time.perf_counter()
-            run("pgbench", target, "-i", "-q", "-s", str(arguments.scale))
-            print(
-                f"{target.name}: pgbench -i -s {arguments.scale} took {time.perf_counter() - began:.1f} s", flush=True
-            )
+    with pgbench_servers(arguments.scale, replicated=arguments.replicated, peer_tls=arguments.peer_tls) as servers:
         print(
             f"{'script':14} {'protocol':9} {'clients':>7} {'PostgreSQL':>11} {'Boreal':>9} {'ratio':>6} "
             f"{'retried':>8} {'failed':>7}"
         )
-        touched_branches = True
-        for script in arguments.scripts:
-            touched_branches = touched_branches and script != "simple-update"
-            for protocol in arguments.protocols:
-                for clients in arguments.clients:
-                    cell = measure_cell(postgresql, boreal, script, protocol, clients, arguments)
-                    cells.append(cell)
-                    print(
-                        f"{script:14} {protocol:9} {clients:7} {cell.postgresql_tps:11.0f} {cell.boreal_tps:9.0f} "
-                        f"{cell.ratio:6.2f} "
-                        f"{cell.boreal_retried_percent:7.1f}% {cell.boreal_failed:7}",
-                        flush=True,
-                    )
-            if script != "select-only":
-                check_totals(boreal, touched_branches)
+        workloads = product(arguments.scripts, arguments.protocols, arguments.clients)
+        for rounds in measure_workloads(*servers, workloads, arguments.rounds, arguments.seconds):
+            cell = sorted(rounds, key=lambda cell: cell.ratio)[len(rounds) // 2]
+            cells.append(cell)
+            print(
+                f"{cell.script:14} {cell.protocol:9} {cell.clients:7} {cell.postgresql_tps:11.0f} "
+                f"{cell.boreal_tps:9.0f} {cell.ratio:6.2f} {cell.boreal_retried_percent:7.1f}% {cell.boreal_failed:7}",
+                flush=True,
+            )
     worst = min(cells, key=lambda cell: cell.ratio)
     print(f"lowest ratio {worst.ratio:.2f} ({worst.script}, {worst.protocol}, {worst.clients} clients)")
     return cells
@@ -239,8 +258,8 @@ def compare_builds(arguments: argparse.Namespace) -> list[Workload]:
     workloads = []
     with (
         checkout(arguments.against) as tree,
-        _node(tree, arguments.against) as old,
-        _node(ROOT, "working tree") as new,
+        build_server(tree, arguments.against) as old,
+        build_server(ROOT, "working tree") as new,
     ):
         for target in (old, new):
             run("pgbench", target, "-i", "-q", "-s", str(arguments.scale))
@@ -267,12 +286,6 @@ def compare_builds(arguments: argparse.Namespace) -> list[Workload]:
         f"CPU time per transaction {statistics.median(each.cpu_ratio for each in workloads):.2f}"
     )
     return workloads
-
-
-@contextmanager
-def _node(tree: Path, name: str) -> Iterator[Target]:
-    with boreal_server(start_command(tree)) as target:
-        yield replace(target, name=name)
 
 
 def _measure_builds(

@@ -9,13 +9,11 @@ from pathlib import Path
 
 import psycopg
 
-from loadtest.compare import boreal_server
-from loadtest.postgresql import PostgresServer
-from loadtest.target import Target, free_port
+from loadtest.builds import ROOT, checkout, wait_until_idle
+from loadtest.compare import boreal_server, build_server, postgresql_server
+from loadtest.target import Target
 
 Connection = psycopg.Connection[tuple[object, ...]]
-
-POSTGRESQL_SETTINGS = {"shared_buffers": "256MB", "max_wal_size": "4GB", "timezone": "UTC"}
 
 
 @contextmanager
@@ -33,13 +31,21 @@ def loaded_servers(
         homes = [None if directory is None else directory / name for name in ("boreal", "postgresql")]
         servers = [stack.enter_context(boreal_server(kept=homes[0]))]
         if not boreal_alone:
-            port = free_port()
-            server = stack.enter_context(PostgresServer(POSTGRESQL_SETTINGS, port=port, kept=homes[1]))
-            assert server.process is not None
-            servers.append(Target("PostgreSQL", "127.0.0.1", port, server.process.pid))
+            servers.append(stack.enter_context(postgresql_server(homes[1])))
         for target, home in zip(servers, homes, strict=False):
             _load(target, None if home is None else home / "rows", what, load)
+        wait_until_idle(servers[0])
         yield servers
+
+
+@contextmanager
+def loaded_builds(commit: str, load: Callable[[Connection], None]) -> Iterator[list[Target]]:
+    """Start Boreal from the working tree and from `commit`, fill each with `load`, and yield them in that order."""
+    with checkout(commit) as tree, build_server(ROOT, "working tree") as new, build_server(tree, commit) as old:
+        for target in (new, old):
+            _load(target, None, "", load)
+            wait_until_idle(target)
+        yield [new, old]
 
 
 def _load(target: Target, note: Path | None, what: str, load: Callable[[Connection], None]) -> None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 
 from loadtest.postgresql import PostgresServer
 from loadtest.regions.cluster import Regions
@@ -67,6 +68,6 @@ def _wait_for_standbys(primary: PostgresServer) -> None:
 
 @contextmanager
 def boreal(settings: dict[str, str]) -> Iterator[Target]:
-    """Run a three-node cluster without WAN delays and yield its leader."""
+    """Run a three-node cluster without WAN delays and yield its leader, with the process ID of the whole cluster."""
     with Regions(settings, wan="") as cluster:
-        yield cluster.nodes["n1"].target
+        yield replace(cluster.nodes["n1"].target, process=cluster.process_id)

@@ -19,8 +19,10 @@ Both servers use durable commits and run on this machine, one after the other. T
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import random
+import re
 import statistics
 import subprocess
 import tempfile
@@ -31,7 +33,8 @@ from pathlib import Path
 
 import psycopg
 
-from loadtest.compare import boreal_server
+from loadtest.compare import POSTGRESQL_SETTINGS, boreal_server
+from loadtest.cpu_time import process_tree
 from loadtest.postgresql import PostgresServer, client
 from loadtest.target import Target, free_port
 
@@ -60,6 +63,20 @@ def memory_bytes(process: int, field: str) -> int:
         if line.startswith(field):
             return int(line.split()[1]) * 1024
     raise RuntimeError(f"no {field} for process {process}")
+
+
+def total_memory_mib(target: Target) -> float:
+    """Return the resident memory of all of a server's processes, in MiB.
+
+    Private memory is summed. Mapped files and shared memory count once, for the process that has the most of them.
+    """
+    private_kib = shared_kib = 0
+    for place in process_tree(target.process):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the process has just exited
+            sizes = dict(re.findall(r"^Rss(\w+):\s+(\d+) kB", (place / "status").read_text(), re.MULTILINE))
+            private_kib += int(sizes.pop("Anon", 0))
+            shared_kib = max(shared_kib, sum(map(int, sizes.values())))
+    return (private_kib + shared_kib) / 1024
 
 
 def accounts(rows: int) -> Iterator[bytes]:
@@ -207,7 +224,7 @@ def main() -> None:
     with boreal_server() as boreal:
         ours = measure(boreal, arguments.rows, arguments.seconds)
     port = free_port()
-    with PostgresServer({"shared_buffers": "256MB", "max_wal_size": "4GB", "timezone": "UTC"}, port=port):
+    with PostgresServer(POSTGRESQL_SETTINGS, port=port):
         theirs = measure(Target("PostgreSQL", "127.0.0.1", port), arguments.rows, arguments.seconds)
     print(report(arguments.rows, ours, theirs))
     if arguments.json:

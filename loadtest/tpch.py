@@ -27,7 +27,7 @@ from pathlib import Path
 
 import psycopg
 
-from loadtest.cpu_time import Times, cpu_time_seconds
+from loadtest.cpu_time import Times, cpu_time_seconds, lowest
 from loadtest.datasets import Connection, connect, loaded_servers
 from loadtest.target import Target
 from loadtest.tpch_queries import TPCH_QUERIES, TpchQuery, text
@@ -126,27 +126,27 @@ def explain(target: Target, sql: str) -> None:
     print(f"{target.name}:", *[line for (line,) in lines], sep="\n    ", flush=True)
 
 
-def compared(query: TpchQuery, targets: list[Target], scale: float, rounds: int) -> list[Times | None]:
-    """Run a query on each server and return the lowest times of each, or None where it always timed out.
+def measure_rounds(query: TpchQuery, targets: list[Target], scale: float, rounds: int) -> list[list[Times]]:
+    """Run a query on the servers alternately. Return each server's times in seconds, without rounds that timed out.
 
     Raises:
         RuntimeError: The servers returned different results.
     """
-    asked = text(query, scale)
-    best: list[Times | None] = []
-    answers = []
-    for target in targets:
-        found = [answer(target, asked) for _ in range(rounds)]
-        answers.append(found[0][0])
-        times = [each for rows, each in found if rows is not None]
-        best.append(
-            Times(min([each.processor for each in times]), min([each.wall for each in times])) if times else None
-        )
+    times: list[list[Times]] = [[] for _ in targets]
+    for _ in range(rounds):
+        found = [answer(target, text(query, scale)) for target in targets]
+        _check_answers(query, [rows for rows, _ in found])
+        for collected, (rows, each) in zip(times, found, strict=True):
+            if rows is not None:
+                collected.append(each)
+    return times
+
+
+def _check_answers(query: TpchQuery, answers: list[list[str] | None]) -> None:
     if len(answers) == 2 and None not in answers and answers[0] != answers[1]:
         ours, theirs = [each or [] for each in answers]
         different = sorted(set(ours) ^ set(theirs))[:4]
         raise RuntimeError(f"query {query.number}: answers differ ({len(ours)}, {len(theirs)} rows): {different}")
-    return best
 
 
 def main() -> None:
@@ -172,7 +172,7 @@ def main() -> None:
         for query in TPCH_QUERIES:
             if arguments.only and query.number not in arguments.only:
                 continue
-            times = compared(query, targets, scale, arguments.rounds)
+            times = [lowest(each) if each else None for each in measure_rounds(query, targets, scale, arguments.rounds)]
             line = f"{query.number:2} {query.name:35}"
             for each in times:
                 line += f" {each.processor:9.3f} {each.wall:9.3f}" if each else f" more than {SECONDS_MAX:9}"

@@ -123,6 +123,12 @@ class Regions:
             shutil.rmtree(self.directory, ignore_errors=True)
 
     @property
+    def process_id(self) -> int:
+        """Return the process ID of `boreal cluster start`, which is the parent of the nodes that it started."""
+        assert self._process is not None
+        return self._process.pid
+
+    @property
     def nodes(self) -> dict[str, NodeAddress]:
         """Return the cluster's current nodes by name."""
         state = json.loads((self.directory / "cluster.json").read_text())

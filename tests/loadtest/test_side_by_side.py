@@ -18,14 +18,14 @@ from loadtest.target import foreign_environment
 ROOT = Path(__file__).parent.parent.parent
 
 
-def run(module: str, *arguments: str) -> str:
+def run(module: str, *arguments: str, timeout_seconds: int = 110) -> str:
     done = subprocess.run(
         [sys.executable, "-m", module, *arguments],
         capture_output=True,
         text=True,
         check=False,
         cwd=ROOT,
-        timeout=110,
+        timeout=timeout_seconds,
         env=foreign_environment(),
     )
     assert done.returncode == 0, done.stdout + done.stderr[-4000:]
@@ -76,3 +76,13 @@ def test_compare_against_a_commit(tmp_path: Path) -> None:
     cells = json.loads((tmp_path / "cells").read_text())
     assert [cell["script"] for cell in cells] == ["select-only", "tpcb-like", "simple-update"]
     assert all(cell[name] > 0 for cell in cells for name in ("baseline_tps", "tps", "baseline_cpu_us", "cpu_us"))
+
+
+@pytest.mark.skipif(not os.environ.get("BOREAL_SOAK"), reason="BOREAL_SOAK=1 runs it")
+@pytest.mark.xdist_group("side_by_side")
+def test_applications_against_a_commit(tmp_path: Path) -> None:
+    arguments = ["--orders", "300", "--rounds", "2", "--only", "order list", "--json", str(tmp_path / "times")]
+    assert "median ratio" in run("loadtest.applications", "--against", "HEAD", *arguments)
+    lines = json.loads((tmp_path / "times").read_text())
+    assert len(lines) == 3
+    assert all(line[side]["wall"] > 0 for line in lines for side in ("boreal", "reference"))

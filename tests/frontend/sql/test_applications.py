@@ -58,7 +58,7 @@ ROWS_READ_MAX = {
     "order list with two joins": 500,
     "count of a filtered query": 16,
     "keyset page": 20,
-    "outer join, nothing on the other side": 6,
+    "outer join, rows without a match": 6,
     "products that a customer bought": 196,
     "any() of a relation": 570,
     "row_number over a customer's orders": 32,
@@ -86,7 +86,7 @@ ROWS_READ_MAX = {
     "open orders, newest first": 1392,
     "group.count": 3000,
     "average rating of a product": 0,
-    "or: two ways to be found": 4,
+    "or: either of two conditions": 4,
     "best sold of a category": 272,
 }
 """The maximum number of rows and index entries that each query may read, allowing for randomness and estimates."""

@@ -1,0 +1,61 @@
+"""Draws a workload's ratios as a horizontal bar chart in SVG. Needs matplotlib, from the `load` extra.
+
+The axis is logarithmic and the bars start at 1, so that "twice as fast" and "half as fast" have equal length. The same
+measurements and matplotlib version always give the same file.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import matplotlib
+from matplotlib.figure import Figure
+
+from loadtest.report.results import Measurement, fingerprint, format_ratio
+
+# The background is transparent. These medium tones are readable on both white and near-black pages.
+_TEXT, _BETTER, _WORSE = "#787f87", "#58a6e8", "#f0a04b"
+_STYLE = {
+    "svg.fonttype": "none",  # text stays text, which keeps the files small
+    "svg.hashsalt": "boreal",  # element IDs are otherwise random
+    "font.sans-serif": ["DejaVu Sans"],
+    "font.size": 9,
+    "text.color": _TEXT,
+    "axes.labelcolor": _TEXT,
+    "axes.edgecolor": _TEXT,
+    "xtick.color": _TEXT,
+}
+_ROW_INCHES = 0.22
+
+
+def draw(title: str, measurements: list[Measurement], path: Path) -> None:
+    """Write the chart to `path`, with one bar per measurement in the order of the table."""
+    rows = range(len(measurements))
+    ratios = [each.ratio for each in measurements]
+    lows, highs = [min(each.ratios) for each in measurements], [max(each.ratios) for each in measurements]
+    left, right = min(0.5, *lows) / 1.15, max(2.0, *highs) * 1.15
+    steps = (1, 2, 5) if right / left < 300 else (1,)
+    ticks = [tick for power in range(-4, 5) for step in steps if left <= (tick := step * 10.0**power) <= right]
+    with matplotlib.rc_context(_STYLE):
+        figure = Figure(figsize=(5, _ROW_INCHES * (len(rows) + 0.5)))
+        axes = figure.add_axes((0, 0, 1, 1), xscale="log", xlim=(left, right), ylim=(len(rows) - 0.25, -0.75))
+        colors = [_BETTER if ratio >= 1 else _WORSE for ratio in ratios]
+        axes.barh(rows, [ratio - 1 for ratio in ratios], left=1, height=0.7, color=colors)
+        axes.hlines(rows, lows, highs, color=_TEXT, linewidth=1.2)
+        axes.plot(lows + highs, [*rows, *rows], "|", color=_TEXT, markersize=6)
+        axes.axvline(1, color=_TEXT, linewidth=1.2)
+        margin = axes.get_yaxis_transform()
+        for row, each in enumerate(measurements):
+            axes.text(-0.02, row, each.name, transform=margin, ha="right", va="center")
+            axes.text(1.02, row, format_ratio(each.ratio), transform=margin, va="center")
+        axes.set_xticks(ticks, [f"{tick:g}" for tick in ticks])
+        axes.set_yticks([])
+        axes.minorticks_off()
+        axes.tick_params(labeltop=len(rows) > 20)
+        axes.grid(axis="x", color=_TEXT, alpha=0.25)
+        axes.set_axisbelow(True)
+        axes.spines[["left", "right", "top"]].set_visible(False)
+        axes.set_title(title, fontweight="bold")
+        axes.set_xlabel("Ratio to PostgreSQL (logarithmic). Above 1, Boreal is better.")
+        metadata = {"Date": None, "Creator": None, "Title": title, "Identifier": fingerprint(measurements)}
+        figure.savefig(path, format="svg", transparent=True, bbox_inches="tight", metadata=metadata)

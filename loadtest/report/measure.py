@@ -1,0 +1,170 @@
+"""Runs the benchmarks of `loadtest` on new servers and collects the value of every round."""
+
+from __future__ import annotations
+
+import os
+import platform
+import re
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from functools import partial
+from itertools import product
+from pathlib import Path
+
+from loadtest import applications, bulk, compare, shop, single_node, tpch
+from loadtest.application_queries import QUERIES
+from loadtest.builds import ROOT, wait_until_idle
+from loadtest.cpu_time import Times
+from loadtest.datasets import connect, loaded_servers
+from loadtest.report.results import THROUGHPUT_UNIT, Environment, Measurement, Results, Sizes
+from loadtest.target import Target
+from loadtest.tpch_queries import TPCH_QUERIES
+
+FULL = Sizes(
+    rounds=3, pgbench_seconds=2, pgbench_scale=10, pgbench_protocols=compare.PROTOCOLS, shop_orders=shop.ORDERS,
+    tpch_scale=0.05, bulk_rows=200_000,
+)  # fmt: skip
+"""Sizes for a run of at most 9 minutes on two idle cores."""
+QUICK = Sizes(
+    rounds=2, pgbench_seconds=1, pgbench_scale=1, pgbench_protocols=("prepared",), shop_orders=3000, tpch_scale=0.002,
+    bulk_rows=5000,
+)  # fmt: skip
+
+_CLIENTS = (1, 8)
+_SCRIPT_NAMES = {"select-only": "Select-only", "tpcb-like": "TPC-B", "simple-update": "Simple-update"}
+_ORM_NAMES = {"django": "Django", "sqlalchemy": "SQLAlchemy", "prisma": "Prisma", "rails": "Rails"}
+_SETTINGS = (
+    "fsync", "synchronous_commit", "wal_sync_method", "full_page_writes", "shared_buffers", "work_mem", "max_wal_size",
+    "max_parallel_workers_per_gather", "autovacuum",
+)  # fmt: skip
+
+_Values = dict[tuple[str, str], float]
+"""One server's values in one round, by (name, unit)."""
+
+
+def has_uncommitted_changes() -> bool:
+    """Return whether the working tree differs from its commit, apart from the files that this tool writes."""
+    return bool(_git("status", "--porcelain", "--", ".", ":!docs/reference/benchmarks*"))
+
+
+def measure_all(*, quick: bool) -> Results:
+    """Run all workloads and print progress. Raise RuntimeError if one fails or the servers' results differ."""
+    sizes = QUICK if quick else FULL
+    environment = _environment()
+    workloads: dict[str, Iterator[Measurement]] = {
+        "pgbench-one-node": _pgbench(sizes, replicated=False),
+        "pgbench-three-nodes": _pgbench(sizes, replicated=True),
+        "applications": _applications(sizes),
+        "tpch": _tpch(sizes),
+        "bulk": _on_new_servers(_bulk, sizes),
+        "startup": _on_new_servers(_startup, sizes),
+    }
+    measured = {}
+    for name, measurements in workloads.items():
+        began = time.perf_counter()
+        measured[name] = list(measurements)
+        print(f"{name}: finished in {time.perf_counter() - began:.0f} s", flush=True)
+    return Results(quick, environment, sizes, measured)
+
+
+def _git(*arguments: str) -> str:
+    done = subprocess.run(["git", "-C", ROOT, *arguments], capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise SystemExit(f"cannot identify the commit; run this in a git clone of Boreal: {done.stderr.strip()}")
+    return done.stdout.strip()
+
+
+def _environment() -> Environment:
+    load_average = os.getloadavg()[0]
+    model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    with compare.postgresql_server() as server, connect(server) as connection:
+        shown = {
+            name: str(connection.execute("SELECT current_setting(%s)", (name,)).fetchall()[0][0])
+            for name in ("server_version", *_SETTINGS)
+        }
+    return Environment(
+        commit=_git("rev-parse", "HEAD"),
+        uncommitted_changes=has_uncommitted_changes(),
+        date=datetime.now(UTC).date().isoformat(),
+        cpu_model=model[1] if model else platform.machine(),
+        cores=len(os.sched_getaffinity(0)),
+        memory_gib=round(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / (1 << 30), 1),
+        load_average=round(load_average, 1),
+        python_version=platform.python_version(),
+        postgresql_version=shown.pop("server_version"),
+        postgresql_settings=shown,
+    )
+
+
+def _pgbench(sizes: Sizes, *, replicated: bool) -> Iterator[Measurement]:
+    scripts = [script for script in compare.SCRIPTS if not (replicated and script == "select-only")]
+    workloads = product(scripts, sizes.pgbench_protocols, _CLIENTS)
+    with compare.pgbench_servers(sizes.pgbench_scale, replicated=replicated) as servers:
+        for cells in compare.measure_workloads(*servers, workloads, sizes.rounds, sizes.pgbench_seconds):
+            first = cells[0]
+            clients = "1 client" if first.clients == 1 else f"{first.clients} clients"
+            yield Measurement(
+                f"{_SCRIPT_NAMES[first.script]}, {first.protocol}, {clients}",
+                THROUGHPUT_UNIT,
+                [cell.boreal_tps for cell in cells],
+                [cell.postgresql_tps for cell in cells],
+                sum(cell.boreal_failed for cell in cells),
+            )
+
+
+def _elapsed(name: str, times: list[list[Times]], ms_per_unit: int) -> Measurement:
+    ours, theirs = ([round(each.wall * ms_per_unit, 4) for each in rounds] for rounds in times)
+    return Measurement(name, "ms", ours, theirs)
+
+
+def _applications(sizes: Sizes) -> Iterator[Measurement]:
+    with loaded_servers("shop", partial(shop.load, shop=shop.Shop(sizes.shop_orders))) as targets:
+        sides = [applications.Side(target) for target in targets]
+        for query in QUERIES:
+            times = applications.measure_rounds(query, sides, sizes.rounds)
+            yield _elapsed(f"{_ORM_NAMES[query.mapper]}: {query.name}", times, ms_per_unit=1)
+
+
+def _tpch(sizes: Sizes) -> Iterator[Measurement]:
+    with loaded_servers("TPC-H", partial(tpch.load, scale=sizes.tpch_scale)) as targets:
+        for query in TPCH_QUERIES:
+            times = tpch.measure_rounds(query, targets, sizes.tpch_scale, sizes.rounds)
+            if any(len(rounds) < sizes.rounds for rounds in times):
+                raise RuntimeError(f"TPC-H query {query.number} took longer than {tpch.SECONDS_MAX} s")
+            yield _elapsed(f"Q{query.number}: {query.name}", times, ms_per_unit=1000)
+
+
+def _on_new_servers(measure: Callable[[Target, Sizes], _Values], sizes: Sizes) -> Iterator[Measurement]:
+    """Measure a new Boreal and a new PostgreSQL in each round. Only one of them runs at a time."""
+    ours: list[_Values] = []
+    theirs: list[_Values] = []
+    for _ in range(sizes.rounds):
+        for server, rounds in ((compare.boreal_server(), ours), (compare.postgresql_server(), theirs)):
+            with server as target:
+                rounds.append(measure(target, sizes))
+    for key in ours[0]:
+        yield Measurement(*key, [round(each[key], 4) for each in ours], [round(each[key], 4) for each in theirs])
+
+
+def _bulk(target: Target, sizes: Sizes) -> _Values:
+    with tempfile.TemporaryDirectory(prefix="boreal-bulk-") as directory:
+        return {
+            (name, "s"): bulk.measure(step, target, sizes.bulk_rows, Path(directory)).wall
+            for name, step in bulk.STEPS.items()
+        }
+
+
+def _startup(target: Target, sizes: Sizes) -> _Values:
+    wait_until_idle(target)
+    idle_mib = single_node.total_memory_mib(target)
+    with single_node.connect(target) as connection:
+        single_node.load(connection, "pgbench_accounts", sizes.bulk_rows)
+        loaded_mib = single_node.total_memory_mib(target)
+    return {
+        ("Time to create and start a database", "s"): target.ready_seconds,
+        ("Memory when idle", "MiB"): idle_mib,
+        ("Memory after loading a table", "MiB"): loaded_mib,
+    }
