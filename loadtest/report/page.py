@@ -41,8 +41,9 @@ SECTIONS = {
     "tpch": Section(
         "Analytical queries (TPC-H)",
         "One client runs queries derived from TPC-H, which join and aggregate large parts of the database, at scale "
-        "factor {0.tpch_scale}. There is no warm-up round, and PostgreSQL may use parallel workers. Both servers must "
-        "return the same rows. These are not official TPC-H results.",
+        "factor {0.tpch_scale}. Each query uses a new connection, and the first round runs without a warm-up. "
+        "PostgreSQL may use parallel workers. Both servers must return the same rows. "
+        "These are not official TPC-H results.",
     ),
     "bulk": Section(
         "Bulk operations",
