@@ -429,7 +429,7 @@ class Worker:
                     yield TICK
                 else:
                     rest, result = value
-                    rest.take(session)
+                    rest.apply(session)
                     return result
         finally:
             self.end()
