@@ -44,11 +44,18 @@ class ControlError(BorealError):
 
 
 class ControlFile(msgspec.Struct):
-    """The contents of control.json: the admin API's URL, its bearer token, and the result of `database_name`."""
+    """The contents of control.json: the admin API's URL, its bearer token, and the result of `database_name`.
+
+    Attributes:
+        pg_host, pg_port: Where `boreal sql` connects. The host is the directory of the Unix socket, if there is one.
+            The port is 0 on a witness and while the node is starting.
+    """
 
     url: str
     token: str
     database: str = ""
+    pg_host: str = ""
+    pg_port: int = 0
 
 
 class MemberOrder(msgspec.Struct, forbid_unknown_fields=True):
@@ -133,11 +140,11 @@ class Control:
         self.is_closed = False
         self._file = directory / FILE
 
-    def open(self, host: str, port: int) -> None:
-        """Write the control file, which publishes the admin API's address and token."""
+    def open(self, host: str, port: int, pg_host: str = "", pg_port: int = 0) -> None:
+        """Write the control file, which publishes the node's addresses and the admin API's token."""
         shown = f"[{host}]" if ":" in host else host
         database = database_name(self.cluster, self.replica.members.identities.own)
-        body = msgspec.json.encode(ControlFile(f"http://{shown}:{port}", self.token, database))
+        body = msgspec.json.encode(ControlFile(f"http://{shown}:{port}", self.token, database, pg_host, pg_port))
         temporary = self._file.with_suffix(".new")
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -195,8 +202,12 @@ def read_control_file(directory: Path) -> ControlFile:
     """Read the control file of a running node. Raise ControlError if it is missing or unreadable."""
     try:
         return msgspec.json.decode((directory / FILE).read_bytes(), type=ControlFile)
+    except (FileNotFoundError, NotADirectoryError):
+        raise ControlError(
+            f"no node is running in {directory}; run `boreal start`, or name the node's data directory with --data"
+        ) from None
     except (OSError, msgspec.MsgspecError) as error:
-        raise ControlError(f"no node is running in {directory}, or its control file is unreadable: {error}") from error
+        raise ControlError(f"could not read {directory / FILE}: {error}") from error
 
 
 @contextmanager

@@ -17,7 +17,7 @@ import click
 
 from deploy import logs
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, write_record
-from deploy.cli.cluster import ErrorReportingCommand, ErrorReportingGroup
+from deploy.cli.errors import explain
 
 if TYPE_CHECKING:
     from deploy.backup.create import BackupWriter
@@ -31,7 +31,7 @@ BASE_SECONDS_MIN = 600.0
 """Minimum interval between two attempts to take a base snapshot."""
 
 
-class DefaultCommandGroup(ErrorReportingGroup):
+class DefaultCommandGroup(click.Group):
     """A command group that treats `boreal backup TARGET` as `boreal backup take TARGET`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -152,7 +152,7 @@ def _record_backup(directory: Path, address: str, again_seconds: float) -> None:
     try:
         write_record(directory, address, again_seconds)
     except OSError as error:
-        logger.warning("could not record the backup in the node's data directory: %s", error)
+        logger.warning("could not record the backup in the node's data directory: %s", explain(error))
 
 
 def _take_base(taker: BackupWriter) -> None:
@@ -165,7 +165,7 @@ def _take_base(taker: BackupWriter) -> None:
     try:
         base = taker.take_base()
     except (BorealError, OSError) as error:
-        logger.error("could not take a base snapshot: %s", error)
+        logger.error("could not take a base snapshot: %s", explain(error))
     else:
         logger.info("took a base snapshot at position %d, %d bytes", base.position, base.byte_count)
 
@@ -201,7 +201,7 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
             raise
         except (BackupError, OSError) as error:
             if not is_failing:
-                logger.error("the backup is falling behind: %s", error)
+                logger.error("the backup is falling behind: %s", explain(error))
             is_failing = True
         else:
             if is_failing:
@@ -307,7 +307,7 @@ def key(file: Path) -> None:
     click.echo(make_key(file))
 
 
-@click.command(cls=ErrorReportingCommand)
+@click.command()
 @_target
 @click.option(
     "--at",

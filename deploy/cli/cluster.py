@@ -10,12 +10,13 @@ import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
 
-from journal.errors import BorealError
+from deploy.cli.discovery import CLUSTER_DIRECTORY, data_option, program, sql_command
+from deploy.cli.errors import CommandError
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -24,34 +25,13 @@ if TYPE_CHECKING:
     from deploy.monitoring.status import NodeStatus
     from deploy.sandbox.local_cluster import LocalCluster
 
-DATA_DEFAULT = "./boreal-cluster"
 BASE_PORT_DEFAULT = 5440
-
-
-class ErrorReportingGroup(click.Group):
-    """A command group that reports BorealError and OSError as an error message with exit status 1."""
-
-    def invoke(self, ctx: click.Context) -> Any:
-        try:
-            return super().invoke(ctx)
-        except (BorealError, OSError) as error:
-            raise click.ClickException(str(error)) from error
-
-
-class ErrorReportingCommand(click.Command):
-    """A standalone command that reports BorealError and OSError as an error message with exit status 1."""
-
-    def invoke(self, ctx: click.Context) -> Any:
-        try:
-            return super().invoke(ctx)
-        except (BorealError, OSError) as error:
-            raise click.ClickException(str(error)) from error
 
 
 # ── certificates ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@click.group(cls=ErrorReportingGroup)
+@click.group()
 def cert() -> None:
     """Create certificates and token signing keys.
 
@@ -86,7 +66,7 @@ def cert_ca(out: Path, days: int | None) -> None:
     "hosts",
     multiple=True,
     required=True,
-    metavar="H",
+    metavar="ADDRESS",
     help="Address at which other members connect to the node; may be repeated.",
 )
 @click.option("--ca", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Directory of the CA.")
@@ -149,7 +129,7 @@ def _parse_lifetime_seconds(text: str) -> int:
     return int(number) * _SECONDS[unit]
 
 
-@click.command(cls=ErrorReportingCommand)
+@click.command()
 @click.option("--role", required=True, metavar="NAME", help="Role that the token authenticates.")
 @click.option(
     "--expires",
@@ -208,7 +188,7 @@ def _send_request(data: Path, order: MemberOrder | LeaderOrder) -> None:
     send_admin_request(data, order)
 
 
-@click.group(cls=ErrorReportingGroup)
+@click.group()
 def member() -> None:
     """Change cluster membership and leadership.
 
@@ -218,7 +198,7 @@ def member() -> None:
 
 @member.command("add")
 @click.argument("name")
-@click.option("--host", required=True, metavar="H", help="Address at which the node listens for other members.")
+@click.option("--host", required=True, metavar="ADDRESS", help="Address at which the node listens for other members.")
 @click.option("--port", type=click.IntRange(1, 65535), required=True, metavar="N", help="The node's peer_port.")
 @click.option("--witness", is_flag=True, help="Add the node as a witness (journal role only).")
 @_node_data
@@ -269,13 +249,12 @@ def member_lead(name: str, data: Path) -> None:
     click.echo(f"{name or 'another member'} is now the leader")
 
 
-# ── local cluster
-# ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── local cluster ──────────────────────────────────────────────────────────────────────────────────────
 
 _data = click.option(
     "--data",
     type=click.Path(path_type=Path),
-    default=DATA_DEFAULT,
+    default=f"./{CLUSTER_DIRECTORY}",
     show_default=True,
     metavar="DIR",
     help="Directory of the cluster.",
@@ -289,9 +268,12 @@ def _open(data: Path) -> LocalCluster:
     return LocalCluster.open(data)
 
 
-@click.group(cls=ErrorReportingGroup)
+@click.group()
 def cluster() -> None:
-    """Run a local multi-process cluster and inject faults into it."""
+    """Run a cluster on this machine and inject faults into it.
+
+    The nodes are named n1, n2 and so on. In the commands that inject faults, `leader` stands for the current leader.
+    """
 
 
 @cluster.command("start")
@@ -299,7 +281,10 @@ def cluster() -> None:
     "--regions", type=click.IntRange(3, 9), default=3, show_default=True, help="Number of regions, with one node each."
 )
 @click.option(
-    "--witness/--no-witness", default=True, show_default=True, help="Whether the last region is only a witness."
+    "--witness/--no-witness",
+    default=True,
+    show_default=True,
+    help="Make the last node a witness, which votes but stores no tables.",
 )
 @_data
 @click.option(
@@ -343,7 +328,10 @@ def cluster_start(
             present = {"regions": len(founders), "witness": founders[-1].witness}
             asked = {name: value for name, value in (("regions", regions), ("witness", witness)) if _is_given(name)}
             if settings or any(present[name] != value for name, value in asked.items()):
-                raise click.ClickException(f"{data} holds a cluster made with other options; use another directory")
+                raise CommandError(
+                    f"{data} holds a cluster made with other options",
+                    "Omit the options to start that cluster, or choose another directory with --data.",
+                )
             regions = len(founders)
         else:
             found = LocalCluster.make(
@@ -375,12 +363,16 @@ def _run(found: LocalCluster) -> None:
         _print_nodes(found, found.wait_for_remaining_nodes())
         while not asked.wait(0.5):
             for name, status in found.ended().items():
-                click.echo(f"{name} exited with status {status}; `boreal cluster revive {name}` starts it again")
+                how = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
+                click.echo(f"{name} {how}; `boreal cluster revive {name}` starts it again")
     finally:
         click.echo("stopping")
         late = found.stop()
     if late:
-        raise click.ClickException(f"had to be killed: {', '.join(late)}")
+        raise CommandError(
+            f"these nodes did not stop in time and had to be killed: {', '.join(late)}",
+            f"They recover at the next start. Their logs are in {found.directory}/NAME/log.",
+        )
 
 
 def _print_nodes(found: LocalCluster, missing: dict[str, str]) -> None:
@@ -399,10 +391,23 @@ def _print_nodes(found: LocalCluster, missing: dict[str, str]) -> None:
     for name, reason in missing.items():
         click.echo(f"{name} {reason}")
     click.echo(f"Each node's configuration, data and log are in {found.directory}/NAME.")
-    click.echo(
-        "Ctrl-C stops all. `boreal cluster status|kill|revive|pause|resume|partition|bridge|skew|slow-disk|fill-disk|"
-        "heal --help`"
-    )
+    click.echo(_failover_steps(found.directory))
+    click.echo("`boreal cluster --help` lists the other faults. Ctrl-C stops all nodes.")
+
+
+def _failover_steps(directory: Path) -> str:
+    """Return the commands with which a user can watch a failover."""
+    data = "" if directory == CLUSTER_DIRECTORY.resolve() else data_option(directory)
+    sql, command = sql_command(directory), f"{program()} cluster"
+    return f"""
+To watch a failover, run these commands in a second terminal{"" if data else f", in {Path.cwd()}"}:
+
+    {sql} -c "CREATE TABLE IF NOT EXISTS notes (note text)" -c "INSERT INTO notes VALUES ('before')"
+    {command} kill leader{data}
+    {sql} -c "INSERT INTO notes VALUES ('after')" -c "SELECT * FROM notes"
+    {command} status{data}
+    {command} revive{data}
+"""
 
 
 def _each(names: tuple[str, ...], act: Callable[[str], None], done: str) -> None:
@@ -415,16 +420,21 @@ def _each(names: tuple[str, ...], act: Callable[[str], None], done: str) -> None
 @_names
 @_data
 def cluster_kill(names: tuple[str, ...], data: Path) -> None:
-    """Kill nodes with SIGKILL."""
-    _each(names, _open(data).kill, "was killed")
+    """Kill nodes with SIGKILL, as in a crash."""
+    found = _open(data)
+    _each(found.resolve(names), found.kill, "was killed")
 
 
 @cluster.command("revive")
-@_names
+@click.argument("names", nargs=-1, metavar="[NAME]...")
 @_data
 def cluster_revive(names: tuple[str, ...], data: Path) -> None:
-    """Restart stopped nodes and wait until they have rejoined."""
+    """Restart the named nodes, or all stopped nodes, and wait until they have rejoined."""
     found = _open(data)
+    names = names or found.stopped()
+    if not names:
+        click.echo("all nodes are already running")
+        return
     _each(names, found.start, "is starting")
     found.wait_until_ready(names)
     click.echo(f"ready: {', '.join(names)}")
@@ -453,7 +463,8 @@ def cluster_join(name: str, vote: bool, within: float, data: Path) -> None:
 @_data
 def cluster_pause(names: tuple[str, ...], data: Path) -> None:
     """Suspend nodes with SIGSTOP."""
-    _each(names, _open(data).pause, "is paused")
+    found = _open(data)
+    _each(found.resolve(names), found.pause, "is paused")
 
 
 @cluster.command("resume")
@@ -474,6 +485,7 @@ def cluster_partition(names: tuple[str, ...], one_way: bool, deaf: bool, data: P
     if one_way and deaf:
         raise click.UsageError("--one-way and --deaf cannot be combined; omit both to drop messages in both directions")
     found = _open(data)
+    names = found.resolve(names)
     if deaf:
         found.drop_inbound(names)
     else:
@@ -486,7 +498,9 @@ def cluster_partition(names: tuple[str, ...], one_way: bool, deaf: bool, data: P
 @_data
 def cluster_bridge(name: str, data: Path) -> None:
     """Partition all other nodes from each other. Each can still reach NAME."""
-    _open(data).bridge(name)
+    found = _open(data)
+    (name,) = found.resolve([name])
+    found.bridge(name)
     click.echo(f"the other nodes can now reach only {name}")
 
 
@@ -501,7 +515,11 @@ def cluster_slow_disk(names: tuple[str, ...], by: str, data: Path) -> None:
     found, delay_ms = _open(data), parse_duration_us(by) / 1000
     if not 0 <= delay_ms <= 60_000:
         raise click.BadParameter("must be between 0 and 60s", param_hint="--by")
-    _each(names, lambda name: found.slow_disk(name, delay_ms), f"has {delay_ms:g} ms of added fsync latency")
+    _each(
+        found.resolve(names),
+        lambda name: found.slow_disk(name, delay_ms),
+        f"has {delay_ms:g} ms of added fsync latency",
+    )
 
 
 @cluster.command("fill-disk")
@@ -509,7 +527,8 @@ def cluster_slow_disk(names: tuple[str, ...], by: str, data: Path) -> None:
 @_data
 def cluster_fill_disk(names: tuple[str, ...], data: Path) -> None:
     """Simulate a full disk for the nodes' journals."""
-    _each(names, _open(data).fill_disk, "has a full disk")
+    found = _open(data)
+    _each(found.resolve(names), found.fill_disk, "has a full disk")
 
 
 @cluster.command("heal")
@@ -517,7 +536,7 @@ def cluster_fill_disk(names: tuple[str, ...], data: Path) -> None:
 def cluster_heal(data: Path) -> None:
     """Clear all partitions, disk faults and clock skew. Network delays remain."""
     _open(data).heal()
-    click.echo("healed")
+    click.echo("all partitions, disk faults and clock skew were cleared")
 
 
 @cluster.command("skew")
@@ -529,7 +548,11 @@ def cluster_skew(names: tuple[str, ...], by: str, data: Path) -> None:
     from deploy.sandbox.local_cluster import parse_duration_us
 
     found, skew_us = _open(data), parse_duration_us(by)
-    _each(names, lambda name: found.skew(name, skew_us), f"is {skew_us / 1000:g} ms ahead")
+    _each(
+        found.resolve(names),
+        lambda name: found.skew(name, skew_us),
+        f"is {abs(skew_us) / 1000:g} ms {'behind' if skew_us < 0 else 'ahead'}",
+    )
 
 
 @cluster.command("status")
@@ -546,7 +569,7 @@ def cluster_status(names: tuple[str, ...], data: Path, as_json: bool) -> None:
     from deploy.text_tables import show
 
     found = _open(data)
-    chosen = names or tuple(node.name for node in found.nodes)
+    chosen = found.resolve(names) or tuple(node.name for node in found.nodes)
     statuses = {name: found.status(name) for name in chosen}
     if as_json:
         click.echo(msgspec.json.encode(statuses))
@@ -559,14 +582,24 @@ def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Ta
     """Build the status table, with one row per node. The lag column is as reported by the leader."""
     from deploy.text_tables import table
 
-    nodes = table("node", "state", "leader", "term", "position", "behind", "closed ms ago", "read path", "faults")
+    nodes = table(
+        "node",
+        "state",
+        "leader",
+        "term",
+        "position",
+        "entries behind",
+        "closed timestamp age (ms)",
+        "read path",
+        "faults",
+    )
     behind: dict[str, int | None] = {}
     for status in statuses.values():
         if status is not None and status.leader and status.cluster is not None:
             behind = {member.name: member.entries_behind for member in status.cluster.members}
     for name, status in statuses.items():
         faults = found.faults(name)
-        shown = [f"cut {','.join(faults.cut)}"] if faults.cut else []
+        shown = [f"cut off from {','.join(faults.cut)}"] if faults.cut else []
         shown += [f"skew {faults.skew_us / 1000:g} ms"] if faults.skew_us else []
         shown += [f"disk {faults.disk_delay_ms:g} ms slower"] if faults.disk_delay_ms else []
         shown += ["disk full"] if faults.disk_full else []

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from deploy.cli.cluster import ErrorReportingGroup
+from deploy.cli.errors import describe
 
 if TYPE_CHECKING:
     from deploy.config import Config
@@ -20,7 +20,7 @@ INSTALLED_DATA = "/var/lib/boreal"
 _STANDARD_OUTPUT = Path("-")
 
 
-@click.group(cls=ErrorReportingGroup)
+@click.group()
 def debug() -> None:
     """Troubleshoot a node."""
 
@@ -73,7 +73,7 @@ def bundle(
 
     config, error = _settings(config_file, data)
     if error:
-        click.echo(f"boreal: {error}", err=True)
+        click.echo(f"warning: {error}; continuing with the default settings", err=True)
     parts = []
     for part in take(Subject(config, unit, log, lines), error):
         click.echo(summary([part]), err=True)
@@ -101,4 +101,4 @@ def _settings(file: Path | None, data: str | None) -> tuple[Config, str]:
     try:
         return load(file, os.environ, {"data_directory": data}), ""
     except ConfigError as error:
-        return Config(data_directory=data or INSTALLED_DATA), str(error)
+        return Config(data_directory=data or INSTALLED_DATA), describe(error)

@@ -1,4 +1,4 @@
-"""The `boreal hosts` and `boreal sql` commands."""
+"""The `boreal hosts` commands."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from deploy.cli.cluster import ErrorReportingGroup
+from deploy.cli.errors import CommandError
 
 if TYPE_CHECKING:
     from deploy.hosts.nodes import Nodes
@@ -28,7 +28,7 @@ _package = click.option(
 _yes = click.option("--yes", is_flag=True, help="Apply changes without asking for confirmation.")
 
 
-@click.group(cls=ErrorReportingGroup)
+@click.group()
 def hosts() -> None:
     """Deploy and operate a cluster on your own hosts over SSH.
 
@@ -139,9 +139,9 @@ def hosts_replace(inventory: Path, name: str, package: Path | None, yes: bool) -
 def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: bool, lost: str = "") -> None:
     with _rollout(inventory, package) as rollout:
         if not _check_hosts(rollout, upgrade=upgrade):
-            raise click.ClickException("nothing has been changed")
+            raise CommandError("nothing has been changed", "Fix the problems listed above, and run the command again.")
         if lost and lost not in rollout.facts:
-            raise click.ClickException(f"the inventory has no host named {lost}")
+            raise CommandError(f"the inventory has no host named {lost}", f"Name one of {', '.join(rollout.facts)}.")
         plans = _show_plans(rollout, upgrade=upgrade)
         changes = any(not plan.is_empty for plan in plans)
         if changes and not yes:
@@ -231,43 +231,3 @@ def _show_plans(rollout: Rollout, *, upgrade: bool) -> list[Plan]:
     for plan in plans:
         click.echo(f"{plan.name}: {'; '.join(plan.sentences) or 'up to date'}")
     return plans
-
-
-@click.command()
-@click.argument("statement", required=False)
-@click.option(
-    "--socket",
-    "directory",
-    type=click.Path(path_type=Path),
-    default="/run/boreal",
-    show_default=True,
-    metavar="DIR",
-    help="Directory of the node's Unix socket.",
-)
-@click.option("--user", default="postgres", show_default=True, metavar="ROLE", help="Role to connect as.")
-@click.option("--database", default="postgres", show_default=True, metavar="NAME", help="Database to connect to.")
-def sql(statement: str | None, directory: Path, user: str, database: str) -> None:
-    """Run SQL on this host's node, without needing psql.
-
-    Reads from standard input if STATEMENT is omitted. Prints one row per line, with tab-separated values. On an error,
-    prints the message and exits with status 1.
-    """
-    from pg8000.exceptions import DatabaseError, InterfaceError
-    from pg8000.native import Connection
-
-    sockets = sorted(directory.glob(".s.PGSQL.*"))
-    if not sockets:
-        raise click.ClickException(f"no node has a socket in {directory}")
-    try:
-        connection = Connection(user, database=database, unix_sock=str(sockets[0]))
-        try:
-            rows = connection.run(statement or sys.stdin.read())
-        finally:
-            connection.close()
-    except (InterfaceError, OSError) as error:
-        raise click.ClickException(str(error)) from error
-    except DatabaseError as error:
-        fields = error.args[0]
-        raise click.ClickException(f"{fields.get('C')}: {fields.get('M')}") from error
-    for row in rows or ():
-        click.echo("\t".join("" if value is None else str(value) for value in row))

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import faulthandler
 import gc
 import importlib
 import json
 import logging
 import os
+import re
 import signal
 import sys
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 import msgspec
@@ -23,34 +27,51 @@ from deploy import config as configuration
 from deploy.cli.backup import backup, restore
 from deploy.cli.cluster import cert, cluster, member, token
 from deploy.cli.debug import debug
-from deploy.cli.hosts import hosts, sql
+from deploy.cli.errors import CommandError, describe, explain, hint, report_errors
+from deploy.cli.hosts import hosts
+from deploy.cli.sql import sql
 from deploy.debug import stacks
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from journal.errors import BorealError, NodeFatal
 from storage import optimizations
 
 if TYPE_CHECKING:
+    from deploy.monitoring.status import NodeStatus
     from deploy.node.server import Node
+
+Prepare = Callable[["Node"], Awaitable[str]]
+"""Runs once the node has started, and returns the text to print after the ready line."""
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(VERSION, prog_name="boreal")
 def main() -> None:
-    """Boreal: an active-active distributed SQL database that speaks the PostgreSQL protocol."""
+    """Boreal: an active-active distributed SQL database that speaks the PostgreSQL protocol.
+
+    To try it, run `boreal demo`.
+    """
+
+
+_pg_port = click.option(
+    "--pg-port", type=int, metavar="N", help="Port of the PostgreSQL listener; 0 picks a free port [default: 5433]."
+)
+_http_port = click.option(
+    "--http-port", type=int, metavar="N", help="Port of the HTTP listener; 0 picks a free port [default: 8433]."
+)
 
 
 @main.command()
 @click.option("--data", "data_directory", metavar="DIR", help="Data directory [default: ./boreal-data].")
 @click.option("--pg-host", metavar="ADDRESS", help="Address of the PostgreSQL listener [default: 127.0.0.1].")
-@click.option("--pg-port", type=int, metavar="N", help="Port of the PostgreSQL listener [default: 5433].")
-@click.option("--http-port", type=int, metavar="N", help="Port of the HTTP listener [default: 8433].")
+@_pg_port
+@_http_port
 @click.option(
     "--config", "config_file", type=click.Path(path_type=Path), metavar="FILE", help="TOML configuration file."
 )
 def start(config_file: Path | None, **flags: Any) -> None:
     """Start a node in the foreground.
 
-    SIGTERM or Ctrl-C drains and stops the node. SIGHUP reloads certificates and access rules.
+    SIGTERM or Ctrl-C stops the node after its open transactions have finished. SIGHUP reloads certificates and access rules.
 
     \b
     Exit status:
@@ -60,15 +81,45 @@ def start(config_file: Path | None, **flags: Any) -> None:
       3  the storage view is damaged; the next start rebuilds it from the journal
       4  another failure; start the node again
     """
+    _serve(configuration.load(config_file, os.environ, flags))
+
+
+@main.command()
+@click.option(
+    "--data",
+    "data_directory",
+    metavar="DIR",
+    help="Data directory, which is kept [default: a temporary directory, which is removed at exit].",
+)
+@_pg_port
+@_http_port
+def demo(data_directory: str | None, **flags: Any) -> None:
+    """Start a node with a sample shop, and print three things to try.
+
+    The node runs in the foreground until you press Ctrl-C.
+    """
+    from deploy.cli.demo import load_shop, suggestions
+
+    async def prepare(node: Node) -> str:
+        # Closing the terminal must not leave the demo running.
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, os.kill, os.getpid(), signal.SIGTERM)
+        directory, url = Path(node.config.data_directory), f"http://{node.config.http_host}:{node.http_port}"
+        await asyncio.to_thread(load_shop, directory)
+        text = await asyncio.to_thread(suggestions, directory, url, node.replica.frontier.position)
+        return f"\n{text}\nCtrl-C stops the node{'' if data_directory else ' and deletes its data'}."
+
+    with contextlib.ExitStack() as stack:
+        flags["data_directory"] = data_directory or stack.enter_context(TemporaryDirectory(prefix="boreal-demo-"))
+        _serve(configuration.load(None, {"BOREAL_LOG_LEVEL": "warning", **os.environ}, flags), prepare)
+
+
+def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoReturn:
+    """Run a node in this process, and exit with its exit status."""
     gc.disable()  # startup creates no garbage, and collecting would take a tenth of the startup time
     from deploy.node.file_limits import raise_limit
 
     raise_limit()
     os.umask(0o077)
-    try:
-        config = configuration.load(config_file, os.environ, flags)
-    except configuration.ConfigError as error:
-        raise click.ClickException(str(error)) from error
     logs.configure(config.log_level, config.log_format, audits=config.audit_log)
     optimizations.turn_off(config.optimizations_off)
     if config.optimizations_off:
@@ -81,7 +132,7 @@ def start(config_file: Path | None, **flags: Any) -> None:
 
     # The parser and binder recurse on deeply nested SQL. Beyond this limit a statement fails with 54001.
     sys.setrecursionlimit(10_000)
-    sys.exit(uvloop.run(_run(config)))
+    sys.exit(uvloop.run(_run(config, prepare)))
 
 
 def _check_libraries() -> None:
@@ -89,7 +140,9 @@ def _check_libraries() -> None:
     try:
         importlib.import_module("rocksdict")
     except ImportError as error:
-        raise click.ClickException(f"{error}. On Debian and Ubuntu: apt-get install libstdc++6") from error
+        raise CommandError(
+            f"could not load RocksDB: {error}", "On Debian and Ubuntu, run: apt-get install libstdc++6"
+        ) from error
 
 
 def tune_garbage_collection() -> None:
@@ -102,18 +155,18 @@ def tune_garbage_collection() -> None:
     gc.set_threshold(20_000, 20, 50)
 
 
-async def _run(config: configuration.Config) -> int:
+async def _run(config: configuration.Config, prepare: Prepare | None) -> int:
     """Run a node until it stops and return the exit status.
 
     The node is restarted in this process if it has received a base snapshot from another member.
     """
     while True:
-        status = await _run_once(config)
+        status = await _run_once(config, prepare)
         if status != EXIT_AGAIN:
             return status
 
 
-async def _run_once(config: configuration.Config) -> int:
+async def _run_once(config: configuration.Config, prepare: Prepare | None) -> int:
     from deploy.node.server import Node
 
     node = Node(config)
@@ -135,14 +188,18 @@ async def _run_once(config: configuration.Config) -> int:
     except (BorealError, OSError) as error:
         status = exit_status(error) if isinstance(error, NodeFatal) else EXIT_ERROR
         if status != EXIT_AGAIN:
-            logs.logger.critical("%s", error)
+            logs.logger.critical("could not start: %s", explain(error))
         return status
     finally:
         asked.cancel()
     tune_garbage_collection()
     notifier = sdnotify.SystemdNotifier()
     notifier.notify("READY=1")
-    click.echo(_ready_line(config, node))
+    try:
+        click.echo(_ready_line(config, node) + (await prepare(node) if prepare else ""))
+    except Exception:
+        await node.stop()
+        raise
     watchdog = loop.create_task(_keep_watchdog(notifier))
     waits = {loop.create_task(stop.wait()), loop.create_task(node.stopped.wait())}
     await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
@@ -153,13 +210,13 @@ async def _run_once(config: configuration.Config) -> int:
         if status == EXIT_AGAIN:
             await node.abandon()
         else:
-            logs.logger.critical("the node stopped: %s", node.fatal)
+            logs.logger.critical("the node stopped: %s", explain(node.fatal))
         return status
     notifier.notify("STOPPING=1")
     try:
         await node.stop()
     except NodeFatal as error:
-        logs.logger.critical("while stopping: %s", error)
+        logs.logger.critical("while stopping: %s", explain(error))
         return exit_status(error)
     return 0
 
@@ -181,9 +238,26 @@ async def _keep_watchdog(notifier: sdnotify.SystemdNotifier) -> None:
         await asyncio.sleep(interval_us / 2_000_000)
 
 
+@contextlib.contextmanager
+def _errors_as_json(as_json: bool, fields: dict[str, object]) -> Iterator[None]:
+    """If `as_json` is set, print an error as a JSON object with `fields`, `error` and `hint`, and exit."""
+    try:
+        yield
+    except (BorealError, OSError) as error:
+        if not as_json:
+            raise
+        click.echo(json.dumps({**fields, "error": describe(error), "hint": hint(error)}))
+        sys.exit(EXIT_ERROR)
+
+
 @main.command()
 @click.option(
-    "--data", "data_directory", default="./boreal-data", metavar="DIR", help="Data directory of a stopped node."
+    "--data",
+    "data_directory",
+    default="./boreal-data",
+    show_default=True,
+    metavar="DIR",
+    help="Data directory of a stopped node.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def verify(data_directory: str, as_json: bool) -> None:
@@ -196,14 +270,8 @@ def verify(data_directory: str, as_json: bool) -> None:
     """
     from deploy.data.verify import verify_directory
 
-    try:
+    with _errors_as_json(as_json, {"ok": False}):
         report = verify_directory(Path(data_directory))
-    except (BorealError, OSError) as error:
-        if as_json:
-            click.echo(json.dumps({"ok": False, "error": str(error)}))
-        else:
-            click.echo(f"boreal: {error}", err=True)
-        sys.exit(1)
     click.echo(json.dumps(report.to_dict()) if as_json else report.to_text())
     sys.exit(0 if report.ok else 1)
 
@@ -225,16 +293,11 @@ def status(url: str, ca: str | None, as_json: bool) -> None:
 
     Exit status: 0 if the node is ready; 1 if it is not ready or cannot be reached.
     """
-    from deploy.monitoring.status import fetch_status, render
+    from deploy.monitoring.status import render
     from deploy.text_tables import show
 
-    try:
-        report = fetch_status(url, ca_file=ca)
-    except (OSError, ValueError) as error:
-        click.echo(
-            json.dumps({"ready": False, "error": str(error)}) if as_json else f"boreal: {url}: {error}", err=not as_json
-        )
-        sys.exit(EXIT_ERROR)
+    with _errors_as_json(as_json, {"ready": False}):
+        report = _fetch_status(url, ca)
     if as_json:
         click.echo(msgspec.json.encode(report))
     else:
@@ -242,12 +305,45 @@ def status(url: str, ca: str | None, as_json: bool) -> None:
     sys.exit(0 if report.ready else EXIT_ERROR)
 
 
+def _fetch_status(url: str, ca: str | None) -> NodeStatus:
+    """Fetch a node's status from a URL that the user typed. Raise CommandError on failure."""
+    from urllib.error import HTTPError
+
+    from deploy.monitoring.status import fetch_status
+
+    shown = re.sub(r"(//[^:/]*):.*@", r"\1@", url)  # without the password
+    port_hint = "Set --url to the node's HTTP listener, such as http://127.0.0.1:8433."
+    if not url.startswith(("http://", "https://")):
+        raise CommandError(f"{shown} is not an HTTP URL", port_hint)
+    try:
+        if ca is not None:
+            Path(ca).open().close()  # the TLS library would not say which file it cannot read
+        return fetch_status(url, ca_file=ca)
+    except HTTPError as error:
+        is_login = error.code in (401, 403)
+        login_hint = "Use https://ROLE@HOST:PORT with a role in pg_monitor, and put its password in PGPASSWORD."
+        raise CommandError(
+            f"{shown} responded with {error.code} {error.reason}", login_hint if is_login else port_hint
+        ) from None
+    except OSError as error:
+        raise CommandError(f"could not get the status of {shown}: {error}") from error
+    except ValueError:
+        raise CommandError(f"{shown} is not the address of a Boreal node's HTTP listener", port_hint) from None
+
+
 @main.command()
-@click.option("--data", "data_directory", default="./boreal-data", metavar="DIR", help="Data directory of the node.")
+@click.option(
+    "--data",
+    "data_directory",
+    default="./boreal-data",
+    show_default=True,
+    metavar="DIR",
+    help="Data directory of the node.",
+)
 @click.option(
     "--timeout",
     "seconds_max",
-    type=float,
+    type=click.FloatRange(0),
     default=60.0,
     show_default=True,
     metavar="SECONDS",
@@ -255,7 +351,7 @@ def status(url: str, ca: str | None, as_json: bool) -> None:
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
-    """Drain and stop a running node.
+    """Stop a running node after its open transactions have finished.
 
     Sends SIGTERM to the node that uses the data directory and waits for it to exit.
 
@@ -264,19 +360,18 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
     from deploy.data_directory import holder, wait_until_free
 
     directory = Path(data_directory)
-    process = holder(directory)
-    error = ""
-    if process is None:
-        error = f"no node is running in {directory}"
-    else:
+    fields: dict[str, object] = {"stopped": False, "process": None}
+    with _errors_as_json(as_json, fields):
+        fields["process"] = process = holder(directory)
+        if process is None:
+            raise CommandError(f"no node is running in {directory}", "Name the node's data directory with --data.")
         os.kill(process, signal.SIGTERM)
         if not wait_until_free(directory, seconds_max):
-            error = f"process {process} did not stop within {seconds_max:g} s"
-    if as_json:
-        click.echo(json.dumps({"stopped": not error, "process": process, **({"error": error} if error else {})}))
-    else:
-        click.echo(f"boreal: {error}" if error else f"process {process} has drained and stopped", err=bool(error))
-    sys.exit(EXIT_ERROR if error else 0)
+            raise CommandError(
+                f"process {process} did not stop within {seconds_max:g} s",
+                "Check the node's log, or run the command again with a longer --timeout.",
+            )
+    click.echo(json.dumps({**fields, "stopped": True}) if as_json else f"process {process} has drained and stopped")
 
 
 main.add_command(backup)
@@ -288,3 +383,4 @@ main.add_command(hosts)
 main.add_command(member)
 main.add_command(sql)
 main.add_command(token)
+report_errors(main)

@@ -6,9 +6,8 @@
 3. The events are replayed into a fresh storage view in a temporary directory, up to the frontier of the node's own
    storage view, and the two are compared version by version. If old events were removed, the replay starts from a copy
    of the base snapshot, which includes them (`storage.base_snapshot`). After a kill, the storage view may be a few
-       events ahead
-   of the event log, which is written after the verdicts. Those events are in the Raft log and the next start writes
-   them, so they are left out of the comparison.
+   events ahead of the event log, which is written after the verdicts. Those events are in the Raft log and the next
+   start writes them, so they are left out of the comparison.
 4. Indexes, constraints and row counts are checked against the rows (`frontend.sql.ddl.integrity`).
 """
 
@@ -111,7 +110,9 @@ def verify_directory(directory: Path) -> Report:
         OSError: The directory does not exist or cannot be read.
     """
     if not (directory / "journal").is_dir():
-        raise FileNotFoundError(f"{directory} holds no journal")
+        raise FileNotFoundError(
+            f"{directory} holds no journal; run `boreal verify --data DIR` with a node's data directory"
+        )
     with lock(directory):
         return _verify(directory)
 

@@ -26,6 +26,9 @@ NO_BACKUP = "There is no backup. Add a [backup] section to the inventory (docs/b
 LEADER_SECONDS_MAX = 20.0
 """How long to wait for a leader before failing. An election takes a second or two, and longer on busy hosts."""
 
+_SQL = "boreal sql --socket /run/boreal $(boreal sql --help | grep -o -m 1 -e --plain)"
+"""Prints bare rows on every release. Releases without the option --plain always print them that way."""
+
 
 class Nodes:
     """All nodes of an inventory, reached over SSH.
@@ -124,12 +127,12 @@ class Nodes:
         remote = self.remotes[name]
         if self.is_gateway(name):
             try:
-                return remote.run("systemctl start boreal; boreal sql", statement.encode()).strip()
+                return remote.run(f"systemctl start boreal; {_SQL}", statement.encode()).strip()
             except RemoteError:
                 if remote.run("systemctl is-active boreal || true").strip() != "inactive":
                     raise
             remote.run("systemctl start boreal")  # the gateway reached its idle timeout and stopped just now
-        return remote.run("boreal sql", statement.encode()).strip()
+        return remote.run(_SQL, statement.encode()).strip()
 
     def logs(self, since: str, lines: int) -> list[str]:
         """Return the most recent lines of all nodes' logs, merged in time order."""

@@ -224,9 +224,9 @@ class Rollout:
         """Bootstrap a new cluster. All members start together, because none is ready until a quorum is running."""
         began = time.monotonic()
         by_name = {plan.name: plan for plan in plans}
-        self._nodes.each(lambda remote: self._apply(by_name[remote.name]))
-        self._nodes.each(lambda remote: remote.run("systemctl enable --quiet --now --no-block boreal"))
-        self._nodes.each(self._wait)
+        self._nodes.each(lambda remote: self._apply(by_name[remote.name]), by_name)
+        self._nodes.each(lambda remote: remote.run("systemctl enable --quiet --now --no-block boreal"), by_name)
+        self._nodes.each(self._wait, by_name)
         self._say(f"{', '.join(by_name)} are ready after {time.monotonic() - began:.1f} s")
 
     def _change(self, plan: Plan) -> None:

@@ -117,8 +117,7 @@ def _of_connections(cluster: ClusterStatus, own_name: str) -> Iterator[str]:
 def _of_member(member: MemberStatus, cluster: ClusterStatus) -> Iterator[str]:
     if member.disk_ms is not None and member.disk_ms > DISK_MS_MAX:
         yield _of_disk(f" of {member.name}", member.disk_ms, member.name, cluster)
-    is_away = not (member.connected or member.voter)  # see `_of_connections`
-    if not is_away and member.entries_behind is not None and member.entries_behind > ENTRIES_BEHIND_MAX:
+    if member.entries_behind is not None and member.entries_behind > ENTRIES_BEHIND_MAX:
         yield (
             f"{member.name} is {member.entries_behind:,} journal entries behind the leader. Check its disk and its "
             "network link to the leader."

@@ -170,6 +170,7 @@ def fetch_status(url: str, *, ca_file: str | None = None, seconds_max: float = 1
         ValueError: The response is not a node status.
     """
     import base64
+    import http.client
     import ssl
     import urllib.request
     from urllib.parse import unquote, urlsplit
@@ -182,8 +183,11 @@ def fetch_status(url: str, *, ca_file: str | None = None, seconds_max: float = 1
         login = base64.b64encode(f"{unquote(parts.username)}:{password}".encode()).decode()
         request.add_header("Authorization", f"Basic {login}")
     context = ssl.create_default_context(cafile=ca_file) if parts.scheme == "https" else None
-    with urllib.request.urlopen(request, timeout=seconds_max, context=context) as response:
-        return msgspec.json.decode(response.read(), type=NodeStatus)
+    try:
+        with urllib.request.urlopen(request, timeout=seconds_max, context=context) as response:
+            return msgspec.json.decode(response.read(), type=NodeStatus)
+    except http.client.HTTPException as error:
+        raise ValueError("the URL is invalid, or the response is not HTTP") from error
 
 
 def _role(leads: bool, voter: bool, witness: bool) -> str:

@@ -13,8 +13,7 @@ No module below this one knows how the parts are wired together.
 
 **What stops a node.** Any NodeFatal does, whether it is raised in the journal (a failed fsync, a damaged file) or by a
 reader of the storage view. In the latter case the next start rebuilds the storage view (`deploy.data.view_consumer`). A
-journal
-that cannot be trusted is left untouched for an operator to examine.
+journal that cannot be trusted is left untouched for an operator to examine.
 """
 
 from __future__ import annotations
@@ -225,7 +224,8 @@ class Node:
         self._closing.callback(control.close)
         await self._join()
         if self.gateway is not None:
-            await self._listen(self.gateway, self._tls)
+            pg_host = await self._listen(self.gateway, self._tls)
+            control.open(config.http_host, self.http_port, pg_host, self.pg_port)
             if self.gateway.stream is not None:
                 self._spawn(self._send_webhooks(self.gateway, self.gateway.stream))
             self._spawn(self._collect_garbage())
@@ -426,7 +426,8 @@ class Node:
 
         await WebhookSenders(gateway, tail, VERSION, self._is_in_charge).run()
 
-    async def _listen(self, gateway: Gateway, tls: ServerTls | None) -> None:
+    async def _listen(self, gateway: Gateway, tls: ServerTls | None) -> str:
+        """Start the PostgreSQL listener. Return the directory of its Unix socket, or its host if it has none."""
         config = self.config
         registry = self._registry
         registry.forward = self.replica.broadcast_note if config.members else None
@@ -446,12 +447,13 @@ class Node:
             self.pg_port = await self.listener.start(
                 config.pg_host, config.pg_port, shared=config.pg_port_shared, passed=passed_socket()
             )
-        await self._listen_locally(self.listener)
+        socket_directory = await self._listen_locally(self.listener)
         if config.idle_exit_seconds:
             self._spawn(end_when_idle(config.idle_exit_seconds, self.listener, lambda: len(self._logged_in())))
+        return socket_directory or config.pg_host
 
-    async def _listen_locally(self, listener: Listener) -> None:
-        """Listen on the Unix socket.
+    async def _listen_locally(self, listener: Listener) -> str:
+        """Listen on the Unix socket and return its directory, or "" if there is no socket.
 
         By default the socket is in the data directory, where it gives access to the owner of the data. If that default
         path is too long, only log a warning, so that the node can still start.
@@ -463,10 +465,11 @@ class Node:
             if directory:
                 raise ConfigError(f"pg_socket_directory: {message}")
             logger.warning("%s; no socket was created; set pg_socket_directory to a shorter path", message)
-            return
+            return ""
         with _naming("pg_socket_directory", str(path.parent)):
             await listener.start_unix(str(path))
         self._closing.callback(path.unlink, missing_ok=True)
+        return str(path.parent)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a task for the lifetime of the node. An exception in the task stops the node."""
@@ -820,4 +823,4 @@ def _naming(setting: str, value: int | str) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise ConfigError(f"{setting} {value}: {error.strerror or error}") from error
+        raise ConfigError(f"{setting} {value}: {error}") from error

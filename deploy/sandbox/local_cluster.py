@@ -44,8 +44,15 @@ from journal.errors import BorealError
 HOST = "127.0.0.1"
 READY_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 20.0
+ELECTION_SECONDS_MAX = 15.0
+LEADER = "leader"
+"""Stands for the current leader in a list of node names."""
 _ROOT = Path(__file__).resolve().parents[2]
 _STATE = "cluster.json"
+_NO_LEADER = (
+    "the cluster currently has no leader, which needs a majority of the nodes; check `boreal cluster status`, then run "
+    "`boreal cluster revive`, `resume` or `heal`"
+)
 _DURATION = re.compile(r"([+-]?\d+(?:\.\d+)?)(us|ms|s)?")
 _UNIT_US = {"us": 1, "ms": 1000, "s": 1_000_000, None: 1000}
 
@@ -54,6 +61,10 @@ class ClusterError(BorealError):
     """An operation on a local cluster failed. The message gives the reason."""
 
     sqlstate = "F0000"
+
+
+def _not_running(name: str) -> ClusterError:
+    return ClusterError(f"{name} is not running; `boreal cluster revive {name}` starts it")
 
 
 class NodePlace(msgspec.Struct, frozen=True):
@@ -127,8 +138,14 @@ class LocalCluster:
         """Open the existing cluster in `directory`. Raise ClusterError if there is none."""
         try:
             state = msgspec.json.decode((directory / _STATE).read_bytes(), type=ClusterState)
-        except (OSError, msgspec.MsgspecError) as error:
-            raise ClusterError(f"there is no local cluster in {directory}: {error}") from error
+        except (FileNotFoundError, NotADirectoryError):
+            raise ClusterError(
+                f"there is no local cluster in {directory}; run `boreal cluster start`, or name its directory with --data"
+            ) from None
+        except msgspec.MsgspecError:
+            raise ClusterError(
+                f"{directory / _STATE} is damaged; run `boreal cluster start --data DIR` with a new directory"
+            ) from None
         return cls(directory, state)
 
     @classmethod
@@ -222,6 +239,41 @@ class LocalCluster:
                 return each
         raise ClusterError(f"there is no node {name}; the nodes are {', '.join(each.name for each in self.nodes)}")
 
+    def resolve(self, names: Iterable[str]) -> tuple[str, ...]:
+        """Return the names with `leader` replaced by the leader's name, unless a node is itself named so."""
+        return tuple(self._elected() if name == LEADER and name not in self._names else name for name in names)
+
+    def node_for_clients(self, name: str | None) -> NodePlace:
+        """Return the named node or, without a name, the leader. Wait for an election that is in progress.
+
+        Raises:
+            ClusterError: The node is a witness or is not running, or there is no leader.
+        """
+        node = self.node(self._elected() if name is None else self.resolve([name])[0])
+        if node.witness:
+            full = ", ".join(each.name for each in self.nodes if not each.witness)
+            raise ClusterError(
+                f"{node.name} is a witness and has no tables; use `boreal sql --node` with one of {full}"
+            )
+        if self.process(node.name) is None:
+            raise _not_running(node.name)
+        return node
+
+    def _elected(self) -> str:
+        """Wait until a node that stores tables is the leader and return its name. Raise ClusterError on timeout."""
+        if len(self.stopped()) == len(self.nodes):
+            raise ClusterError(f"the cluster in {self.directory} is not running; run `boreal cluster start`")
+        deadline = time.monotonic() + ELECTION_SECONDS_MAX
+        while (leader := self.leader()) is None or self.node(leader).witness:
+            if time.monotonic() > deadline:
+                raise ClusterError(_NO_LEADER)
+            time.sleep(0.05)
+        return leader
+
+    def stopped(self) -> tuple[str, ...]:
+        """Return the names of the nodes that are not running."""
+        return tuple(name for name in self._names if self.process(name) is None)
+
     def data(self, name: str) -> Path:
         """Return the node's data directory."""
         return self.directory / name / "data"
@@ -241,7 +293,7 @@ class LocalCluster:
         """Start a node in a process that outlives the caller. Raise ClusterError if it is already running."""
         place = self.node(name)
         if self.process(name) is not None:
-            raise ClusterError(f"{name} is already running")
+            raise ClusterError(f"{name} is already running; `boreal cluster status` shows which nodes are down")
         environment = {key: value for key, value in os.environ.items() if not key.startswith("BOREAL_")}
         path = environment.get("PYTHONPATH")
         environment["PYTHONPATH"] = os.pathsep.join([str(_ROOT), *([path] if path else [])])
@@ -404,7 +456,7 @@ class LocalCluster:
         """
         leader = self.leader()
         if leader is None:
-            raise ClusterError("the cluster currently has no leader")
+            raise ClusterError(_NO_LEADER)
         send_admin_request(self.data(leader), order)
 
     # ---- faults ------------------------------------------------------------------------------------------------------
@@ -427,7 +479,7 @@ class LocalCluster:
 
     def _must_run(self, name: str, number: signal.Signals) -> None:
         if not self._signal(name, number):
-            raise ClusterError(f"{name} is not running")
+            raise _not_running(name)
 
     def set_wan(self, round_trips_us: Mapping[tuple[int, int], int]) -> None:
         """Set the round-trip times between pairs of nodes (indexes into `nodes`). Each direction gets half."""

@@ -1,12 +1,13 @@
 """The node's HTTP server: liveness, readiness, status and metrics.
 
+    GET /           the list of endpoints
     GET /health     200 while the process is running
     GET /ready      200 if the node serves clients; 503 while it is draining or cannot reach a quorum
     GET /status     the detailed status that `boreal status` prints, as one JSON object
     GET /metrics    Prometheus text format; the metrics are listed in deploy/monitoring/metrics.py
     GET /v1/stream  the change stream (CDC), for authenticated clients; see `frontend.http.streams`
 
-/status and /metrics require authentication (`frontend.http.auth`) unless the request comes from a loopback address.
+/, /status and /metrics require authentication (`frontend.http.auth`) unless the request comes from a loopback address.
 """
 
 from __future__ import annotations
@@ -30,6 +31,14 @@ from frontend.http.connections import CONNECTIONS, HttpConnections
 from frontend.http.errors import Refusal
 from frontend.http.lazy_listener import BACKLOG
 from frontend.wire.tls import ServerTls
+
+_ENDPOINTS = {
+    "/health": "200 while the process is running",
+    "/ready": "200 if the node serves clients, otherwise 503",
+    "/status": "the node's status and problems, as JSON",
+    "/metrics": "metrics in the Prometheus text format",
+    "/v1/stream": "the change stream (CDC), for example /v1/stream?from=beginning&tables=orders",
+}
 
 
 class NodeState(Protocol):
@@ -99,7 +108,7 @@ class HttpServer:
 
     Args:
         node: Provides readiness and status.
-        login: Authorizes requests for /status and /metrics.
+        login: Authorizes requests for /, /status and /metrics.
         metrics: The collector behind /metrics.
         routes: Additional routes to serve.
     """
@@ -126,6 +135,7 @@ class HttpServer:
             client_max_size=1 << 20, middlewares=[connections.track_request, _refuse_malformed]
         )
         application[CONNECTIONS] = connections
+        application.router.add_get("/", self._index)
         application.router.add_get("/health", self._health)
         application.router.add_get("/ready", self._ready)
         application.router.add_get("/status", self._status)
@@ -147,6 +157,15 @@ class HttpServer:
             each.close()
         if self._runner is not None:
             await self._runner.cleanup()
+
+    async def _index(self, request: web.Request) -> web.Response:
+        try:
+            await self._login.require_monitor(request)
+        except Refusal as refusal:
+            return refusal.response()
+        served = {resource.canonical for resource in request.app.router.resources()}  # a witness has no change stream
+        lines = [f"GET {path:11} {purpose}\n" for path, purpose in _ENDPOINTS.items() if path in served]
+        return web.Response(text="".join(["This is the HTTP port of a Boreal node.\n\n", *lines]))
 
     async def _health(self, request: web.Request) -> web.Response:
         return web.json_response({"status": "alive"})

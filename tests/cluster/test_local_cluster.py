@@ -24,6 +24,7 @@ import pytest
 from deploy.config import ConfigError, load
 from deploy.sandbox.local_cluster import ClusterError, LocalCluster, parse_duration_us, parse_wan
 from loadtest.target import foreign_environment, free_port
+from tests.deploy.cli.terminal import paste, printed_commands
 from tests.stopwatch import stopwatch
 
 ROOT = Path(__file__).parent.parent.parent
@@ -128,6 +129,21 @@ def test_faults_are_written(tmp_path: Path) -> None:
             act("n1")
 
 
+def assert_printed_failover_works(found: LocalCluster, printed: str) -> None:
+    """Run the commands that `boreal cluster start` printed, and then choose nodes by name."""
+    write, kill, write_again, status, revive = map(paste, printed_commands(printed))
+    assert write.stdout == "CREATE TABLE\nINSERT 0 1\n", write.stderr
+    killed = kill.stdout.removesuffix(" was killed\n")
+    assert killed in ("n1", "n2"), kill.stderr
+    assert {"before", "after"} <= set(write_again.stdout.split()), write_again.stderr
+    assert [killed, "down"] in [line.split()[:2] for line in status.stdout.splitlines()]
+    assert f"ready: {killed}" in revive.stdout, revive.stderr
+    sql = f"{sys.executable} -m deploy.cli sql --data {found.directory} --plain -c 'TABLE notes' --node"
+    assert paste(f"{sql} n3").stderr.startswith("Error: n3 is a witness")
+    assert found.node_for_clients("n2").name == "n2"
+    assert paste(f"{sql} {killed}").returncode == 0
+
+
 @pytest.mark.timeout(180)
 @pytest.mark.xdist_group("three_regions")
 def test_cluster_subcommands_end_to_end(tmp_path: Path) -> None:
@@ -165,8 +181,9 @@ def test_cluster_subcommands_end_to_end(tmp_path: Path) -> None:
         table = boreal("status", *data)
         assert table.returncode == 0, table.stdout
         assert table.stdout.count("ready") == 3
-        assert "n2 exited with status -9" in output.read_text()
+        assert "n2 was killed by signal 9" in output.read_text()
         assert boreal("kill", "n7", *data).returncode == 1
+        assert_printed_failover_works(found, output.read_text())
         processes = [found.process(node.name) for node in found.nodes]
         assert None not in processes
         process.send_signal(signal.SIGINT)
@@ -200,7 +217,7 @@ def test_a_node_that_cannot_start_does_not_stop_the_others(tmp_path: Path) -> No
         until(lambda: "Ctrl-C" in output.read_text() or process.poll() is not None, made)
         assert process.poll() is None, output.read_text()
         assert "n3 exited with status 1" in output.read_text()
-        assert "$.cluster" in output.read_text()
+        assert "cluster: must be a string" in output.read_text()
         assert "n4 was removed" in output.read_text()
         assert made.process("n4") is None
         with psycopg.connect(made.nodes[0].dsn, autocommit=True) as connection:

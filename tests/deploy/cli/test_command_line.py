@@ -192,6 +192,13 @@ def test_health_and_status(server: Server) -> None:
     assert float(values["boreal_sessions"]) >= 1
 
 
+def test_the_root_lists_the_endpoints(server: Server) -> None:
+    status, text = get(server, "/")
+    assert status == 200
+    paths = [line.split()[1] for line in text.splitlines() if line.startswith("GET ")]
+    assert paths == ["/health", "/ready", "/status", "/metrics", "/v1/stream"]
+
+
 def test_data_directory_in_use(server: Server) -> None:
     assert server.process is not None
     done = boreal("start", "--data", str(server.data), "--pg-port", "0", "--http-port", "0")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -24,9 +25,11 @@ from deploy.hosts.inventory import (
     read,
     state_directory,
 )
-from deploy.hosts.nodes import IDLE, NO_BACKUP, backup_state, problems
+from deploy.hosts.nodes import IDLE, NO_BACKUP, Nodes, backup_state, problems
 from deploy.hosts.package import Package
 from deploy.hosts.plan import Effect
+from deploy.hosts.remote import Remote
+from deploy.hosts.rollout import Rollout
 from tests.deploy.monitoring.test_status import status
 
 SHOP = """
@@ -212,6 +215,20 @@ def test_gateways(file: Path) -> None:
     file.write_text('cluster = "shop"' + GATEWAY.partition("[hosts.n4]")[0])
     with pytest.raises(ConfigError, match="all hosts are gateways"):
         read(file)
+
+
+def test_the_first_deployment_starts_gateways_after_the_members(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file.write_text(SHOP + GATEWAY)
+    nodes = Nodes(read(file), file.parent)
+    scripts: list[tuple[str, str]] = []
+    monkeypatch.setattr(Remote, "run", lambda remote, script, given=b"": scripts.append((remote.name, script)) or "")
+    monkeypatch.setattr(nodes, "cluster", lambda: SimpleNamespace(leader="n1"))
+    rollout = Rollout(nodes, file.parent, lambda: file, print)
+    rollout.facts = dict.fromkeys(nodes.remotes, BARE)
+    rollout.carry_out([plan.make(name, BARE, PACKAGE.name, {}, {}) for name in nodes.remotes])
+    first_add = next(index for index, (_, script) in enumerate(scripts) if "member add g1" in script)
+    assert {name for name, _ in scripts[:first_add]} == {"n1", "n2", "n3", "n4"}
+    assert {name for name, script in scripts if "--now boreal.socket" in script} == {"g1", "g2"}
 
 
 RULES = "local all postgres peer\nhostssl all app all token\nhostssl all all all cert\n"

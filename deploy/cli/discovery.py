@@ -1,0 +1,145 @@
+"""Finds the node that `boreal sql` connects to, and builds commands that a user can paste into another terminal.
+
+Without a target, the search order is:
+
+1. the node that is installed on this host, through its socket in /run/boreal;
+2. the node in ./boreal-data or the cluster in ./boreal-cluster (it is an error if both are running);
+3. the default port, which finds `boreal demo`, and `boreal start` in another working directory.
+
+A running node records its address in the control file of its data directory (`deploy.admin.api`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shlex
+import shutil
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+from deploy.admin.api import read_control_file
+from deploy.cli.errors import CommandError
+from deploy.config import Config
+from deploy.data_directory import holder
+from journal.errors import BorealError
+
+NODE_DIRECTORY = Path(Config().data_directory)
+CLUSTER_DIRECTORY = Path("./boreal-cluster")
+INSTALLED_SOCKETS = Path("/run/boreal")
+SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
+START_HINT = (
+    "Start a node with `boreal demo`, `boreal start` or `boreal cluster start`. If one is running, name it with "
+    "--data DIR or a postgresql:// URL."
+)
+_URL_HINT = "Write postgresql://ROLE@HOST:PORT/DATABASE, optionally followed by ?sslmode=MODE&sslrootcert=FILE."
+
+
+@dataclass(frozen=True)
+class Target:
+    """The parameters of a connection, named as in libpq.
+
+    Attributes:
+        host: A host name or address or, if it starts with a slash, the directory of a Unix socket.
+        is_guess: True if the port is only the default, so that a PostgreSQL server may be listening there.
+    """
+
+    host: str = Config().pg_host
+    port: int = Config().pg_port
+    user: str = "postgres"
+    database: str = "postgres"
+    password: str = ""
+    sslmode: str = "prefer"
+    sslrootcert: str = ""
+    is_guess: bool = False
+
+
+def local(node: str | None = None) -> Target:
+    """Find the local node, or the node of ./boreal-cluster that has the name `node`."""
+    if node is not None:
+        return in_directory(CLUSTER_DIRECTORY, node)
+    with contextlib.suppress(CommandError):  # no node is installed on this host
+        return at_socket(INSTALLED_SOCKETS)
+    running = [directory for directory in (NODE_DIRECTORY, CLUSTER_DIRECTORY) if _is_running(directory)]
+    if len(running) > 1:
+        raise CommandError(
+            "both a single node and a local cluster are running here",
+            f"Choose one with --data {NODE_DIRECTORY} or --data {CLUSTER_DIRECTORY}.",
+        )
+    return in_directory(running[0]) if running else Target(is_guess=True)
+
+
+def _is_running(directory: Path) -> bool:
+    return directory.is_dir() and holder(directory) is not None
+
+
+def at_socket(directory: Path) -> Target:
+    """Return the node that has its Unix socket in `directory`. Raise CommandError if there is none."""
+    for path in sorted(directory.glob(".s.PGSQL.*")):
+        if path.suffix[1:].isdecimal():
+            return Target(str(directory.absolute()), int(path.suffix[1:]))
+    raise CommandError(f"no node has a socket in {directory}", START_HINT)
+
+
+def in_directory(directory: Path, node: str | None = None) -> Target:
+    """Return the node that runs in a data directory, or a node of the local cluster in that directory.
+
+    Raises:
+        BorealError: No such node is running, or it does not accept SQL connections.
+    """
+    if node is not None or (directory / "cluster.json").exists():
+        from deploy.sandbox.local_cluster import HOST, LocalCluster
+
+        return Target(HOST, LocalCluster.open(directory).node_for_clients(node).pg_port)
+    if holder(directory) is None:
+        raise CommandError(f"no node is running in {directory}", START_HINT)
+    control = read_control_file(directory)
+    if not control.pg_port:
+        raise CommandError(
+            f"the node in {directory} does not accept SQL connections",
+            "If it is still starting, try again. If it is a witness, connect to another node.",
+        )
+    return Target(control.pg_host, control.pg_port)
+
+
+def from_url(url: str) -> Target:
+    """Parse a postgresql:// URL. Raise CommandError, without repeating the password, if it is invalid."""
+    try:
+        parts = urlsplit(url)
+        host, port = unquote(parts.hostname or Target.host), parts.port or Target.port
+        if not host.startswith("/"):
+            host.encode("idna")
+    except ValueError:
+        raise CommandError("the URL has an invalid host or port", _URL_HINT) from None
+    options = dict(parse_qsl(parts.query))
+    sslmode, sslrootcert = options.pop("sslmode", Target.sslmode), options.pop("sslrootcert", "")
+    if options:
+        raise CommandError(f"the URL parameter {next(iter(options))} is not supported", _URL_HINT)
+    if sslmode not in SSL_MODES:
+        raise CommandError(f"sslmode {sslmode} is not supported", f"Use one of {', '.join(SSL_MODES)}.")
+    user, database = unquote(parts.username or Target.user), unquote(parts.path[1:] or Target.database)
+    return Target(host, port, user, database, unquote(parts.password or ""), sslmode, sslrootcert)
+
+
+def program() -> str:
+    """Return the shell words that run this program in a new terminal, where no virtual environment is active."""
+    if Path(sys.argv[0]).name != "boreal":  # python -m MODULE
+        return shlex.join([sys.executable, *sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1]])
+    path = Path(sys.argv[0]).absolute()
+    is_activated = path.parent.parent == Path(os.environ.get("VIRTUAL_ENV", ""))
+    return "boreal" if shutil.which("boreal") == str(path) and not is_activated else shlex.quote(str(path))
+
+
+def data_option(directory: Path) -> str:
+    """Return the --data option for `directory`, with a leading space and quoted for the shell."""
+    return f" --data {shlex.quote(str(directory.absolute()))}"
+
+
+def sql_command(directory: Path) -> str:
+    """Return the `boreal sql` command for the node or cluster in `directory`, with --data only if it is needed."""
+    with contextlib.suppress(BorealError, OSError):  # the search is ambiguous or fails, so the option is needed
+        if local().port == in_directory(directory).port:
+            return f"{program()} sql"
+    return f"{program()} sql{data_option(directory)}"

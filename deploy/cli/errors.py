@@ -1,0 +1,228 @@
+"""Turns every exception that ends a command into a plain message and a next step.
+
+    Error: configuration file boreal.toml: no such file or directory
+    Hint: Check the path.
+
+Lower layers wrap an OS or library error with `raise SomeError(f"context: {error}") from error`. `describe` follows this
+chain of causes and rewrites the part of the message that came from Python, and `hint` chooses the next step from the
+most specific cause. Any other exception is a bug: its traceback is saved to a file, which the message names.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import socket
+import sys
+import tempfile
+import tomllib
+import traceback
+from collections.abc import Iterator
+from typing import IO, Any
+
+import click
+import msgspec
+
+from deploy import VERSION
+from deploy.config import ConfigError
+from deploy.data_directory import DataDirectoryInUse
+from journal.errors import BorealError, CorruptData
+
+_RUNNING_HINT = (
+    "Check the address and that the node is running. `boreal start` starts a node; for a local cluster, run "
+    "`boreal cluster status`."
+)
+_ERRNO_HINTS = {
+    (errno.ENOENT,): "Check the path.",
+    (errno.EACCES, errno.EPERM): "Run the command as a user who has access, or choose another path or port.",
+    (errno.EROFS,): "Choose a path on a writable file system.",
+    (errno.ENOTDIR,): "The path leads through a file. Name a directory instead.",
+    (errno.EEXIST,): "Move the existing file away, or choose another path.",
+    (errno.EISDIR,): "Name a file instead of a directory.",
+    (errno.ENAMETOOLONG, errno.ELOOP): "Choose a shorter path.",
+    (errno.ENOSPC, errno.EDQUOT, errno.EFBIG): "Free some disk space, or choose a path on another disk.",
+    (errno.EMFILE, errno.ENFILE): "Raise the limit on open files (ulimit -n).",
+    (errno.ENOMEM,): "Free some memory and try again.",
+    (errno.EIO,): "Check the disk and the kernel log (dmesg).",
+    (errno.EADDRINUSE,): (
+        "Stop the program that uses the port (`ss -ltnp` names it), or choose other ports with --pg-port and "
+        "--http-port, or with --base-port for a new local cluster."
+    ),
+    (errno.EADDRNOTAVAIL,): "Use an address of this host, such as 127.0.0.1.",
+    (errno.ECONNREFUSED, errno.ECONNRESET, errno.EHOSTUNREACH, errno.ENETUNREACH): _RUNNING_HINT,
+}
+_CLASS_HINTS: dict[type[BaseException], str] = {
+    socket.gaierror: "Check the spelling of the host name or address.",
+    TimeoutError: "Check the address and any firewall, and that the node is not paused or overloaded.",
+    tomllib.TOMLDecodeError: "Correct the file. It must be TOML, with lines such as: pg_port = 5433",
+    UnicodeError: "Check that the input is the intended one, and convert it to UTF-8.",
+    DataDirectoryInUse: "Stop that process with Ctrl-C or `boreal drain --data DIR`, or use another directory.",
+    CorruptData: "Keep the damaged files, and restore from a backup (`boreal restore --help`) or replace the node.",
+    ConfigError: "Correct the setting. docs/reference/settings.md describes all settings.",
+}
+_TYPE_NAMES = {
+    "int": "an integer",
+    "float": "a number",
+    "str": "a string",
+    "bool": "true or false",
+    "array": "a list",
+    "object": "a table",
+}
+_VALIDATION_PHRASES = (
+    (r"^(.*) - at `\$\.?(.*)`$", r"\2: \1"),
+    (r"Object contains unknown field `(.*?)`", r"there is no setting \1"),
+    (r"Object missing required field `(.*?)`", r"\1 is required"),
+    (r"Invalid enum value (.*)", r"\1 is not one of the allowed values"),
+    (r"Expected `str` matching regex .*", "must consist of letters, digits, dots and hyphens"),
+    (r"Expected", "must be"),
+    (r", got ", ", not "),
+    (r" \| null", ""),
+)
+
+
+class CommandError(BorealError):
+    """A command cannot continue. `hint` is the next step; if it is empty, the error's cause determines that."""
+
+    sqlstate = "F0000"
+
+    def __init__(self, message: str, hint: str = "") -> None:
+        super().__init__(message)
+        self.next_step = hint
+
+
+def _causes(error: BaseException) -> Iterator[BaseException]:
+    """Yield an error and its causes, outermost first."""
+    current: BaseException | None = error
+    while current is not None:
+        yield current
+        current = _cause(current)
+
+
+def _cause(error: BaseException) -> BaseException | None:
+    reason = getattr(error, "reason", None)  # urllib keeps the cause here
+    return reason if isinstance(reason, BaseException) else error.__cause__
+
+
+def describe(error: BaseException) -> str:
+    """Return an error's message, with the wording of Python and of libraries replaced by plain English."""
+    import ssl
+
+    text, cause = str(error), _cause(error)
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"the server's certificate was not accepted: {error.verify_message}"
+    if isinstance(error, ssl.SSLError):
+        return f"TLS error: {(getattr(error, 'reason', None) or 'invalid PEM file').replace('_', ' ').lower()}"
+    if isinstance(error, OSError) and error.errno and error.strerror:
+        reason = os.strerror(error.errno) if error.errno > 0 else error.strerror
+        reason = reason[0].lower() + reason[1:]
+        return f"{error.filename}: {reason}" if isinstance(error.filename, str | os.PathLike) else reason
+    if isinstance(error, UnicodeError):
+        return "the text is not valid UTF-8"
+    if isinstance(error, msgspec.ValidationError):
+        for pattern, replacement in _VALIDATION_PHRASES:
+            text = re.sub(pattern, replacement, text)
+        return re.sub(r"`(\w+)`", lambda name: _TYPE_NAMES.get(name[1], name[1]), text)
+    if isinstance(error, msgspec.DecodeError):
+        return "the contents are not in the expected format"
+    if cause is None or not str(cause):
+        return text
+    if cause is getattr(error, "reason", None):
+        return describe(cause)
+    context, found, rest = text.partition(str(cause))
+    if not found:
+        return text
+    plain = describe(cause)
+    path = getattr(cause, "filename", None)
+    return context + (plain.removeprefix(f"{path}: ") if f"{path}: " in context else plain) + rest
+
+
+def hint(error: BaseException) -> str:
+    """Return the next step after an error, or "" if its message already names a command to run."""
+    import ssl
+
+    if isinstance(error, CommandError) and error.next_step:
+        return error.next_step
+    if re.search("`boreal |pip install|apt-get install", str(error)):
+        return ""
+    for cause in reversed(list(_causes(error))):
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            return "Name the CA's certificate (--ca or sslrootcert), and use a host name that the certificate lists."
+        if isinstance(cause, ssl.SSLError):
+            return "Check that the port uses TLS, and that certificate and key are matching PEM files (`boreal cert`)."
+        for numbers, text in _ERRNO_HINTS.items():
+            if isinstance(cause, OSError) and cause.errno in numbers:
+                return text
+        for kind, text in _CLASS_HINTS.items():
+            if isinstance(cause, kind):
+                return text
+    return f"Run `{_command_path()} --help` for what the command needs."
+
+
+def _command_path() -> str:
+    context = click.get_current_context(silent=True)
+    names: list[str] = []
+    while context is not None and context.parent is not None:
+        names.insert(0, context.info_name or "")
+        context = context.parent
+    return " ".join(["boreal", *names])
+
+
+def explain(error: BaseException) -> str:
+    """Return an error's message and the next step on one line, for the log."""
+    return f"{describe(error).rstrip('.')}. {hint(error)}".rstrip()
+
+
+class _Failure(click.ClickException):
+    """An error as it is shown to the user, with exit status 1."""
+
+    def __init__(self, message: str, next_step: str) -> None:
+        super().__init__(f"{message}\nHint: {next_step}" if next_step else message)
+
+
+def _failure(error: Exception) -> _Failure:
+    if isinstance(error, BorealError | OSError | UnicodeError):
+        return _Failure(describe(error), hint(error))
+    if isinstance(error, ImportError):
+        return _Failure(
+            f"the Python package {error.name} is missing or cannot be loaded",
+            "Install Boreal again with pip, which also installs the packages that it needs.",
+        )
+    try:
+        with tempfile.NamedTemporaryFile("w", prefix="boreal-error-", suffix=".txt", delete=False) as file:
+            _write_report(file, error)
+    except OSError:
+        _write_report(sys.stderr, error)
+        return _Failure(
+            "an unexpected error occurred", "This is a bug in Boreal. Please report it with the text above."
+        )
+    return _Failure(
+        f"an unexpected error occurred; the details were saved in {file.name}",
+        "This is a bug in Boreal. Please report it to the project's issue tracker, and attach that file.",
+    )
+
+
+def _write_report(file: IO[str], error: Exception) -> None:
+    # The arguments are left out because they may contain a password.
+    file.write(f"{_command_path()}, version {VERSION}, Python {sys.version}\n")
+    traceback.print_exception(error, file=file)
+
+
+def report_errors(command: click.Command) -> None:
+    """Make a command and all its subcommands report exceptions as described in this module."""
+    if isinstance(command, click.Group):
+        for child in command.commands.values():
+            report_errors(child)
+        return
+    run = command.callback
+    assert run is not None
+
+    def reporting(**parameters: Any) -> None:
+        try:
+            run(**parameters)
+        except (click.ClickException, click.Abort, BrokenPipeError):
+            raise  # click reports these itself, and exits silently if standard output was closed
+        except Exception as error:
+            raise _failure(error) from error
+
+    command.callback = reporting

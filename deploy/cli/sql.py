@@ -1,0 +1,94 @@
+"""The `boreal sql` command."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+
+
+@click.command()
+@click.argument("arguments", nargs=-1, metavar="[URL] [SQL]")
+@click.option("-c", "--command", "commands", multiple=True, metavar="SQL", help="SQL to run; may be repeated.")
+@click.option("-d", "--database", metavar="NAME", help="Database to connect to [default: postgres].")
+@click.option("-U", "--user", metavar="ROLE", help="Role to connect as [default: postgres].")
+@click.option(
+    "--data", type=click.Path(path_type=Path), metavar="DIR", help="Directory of a running node or local cluster."
+)
+@click.option("--node", metavar="NAME", help="Node of the local cluster [default: any node that is ready].")
+@click.option("--socket", type=click.Path(path_type=Path), metavar="DIR", help="Directory of the node's Unix socket.")
+@click.option("--plain", is_flag=True, help="Print only rows, with tab-separated values.")
+def sql(
+    arguments: tuple[str, ...],
+    commands: tuple[str, ...],
+    database: str | None,
+    user: str | None,
+    data: Path | None,
+    node: str | None,
+    socket: Path | None,
+    plain: bool,
+) -> None:
+    """Run SQL on a node, without needing psql.
+
+    \b
+      boreal sql -c "SELECT now()"
+      boreal sql -d shop < schema.sql
+      boreal sql postgresql://mona@db.example.com:5433/shop -c "TABLE orders"
+
+    Without a URL, --data or --socket, the command uses the node that is installed on this host, or else the one that
+    runs in ./boreal-data or ./boreal-cluster, or else the one on port 5433. A password comes from the URL or from
+    PGPASSWORD.
+
+    The statements of one -c form one transaction. Without -c, statements are read from standard input and run one at a
+    time. The first error ends the command, unless the input is a terminal.
+
+    Exit status: 0 if all statements succeeded; 1 otherwise.
+    """
+    from deploy.cli import discovery
+    from deploy.cli.sql_client import PrintingClient, statements
+
+    urls = [each for each in arguments if each.startswith(("postgresql://", "postgres://"))]
+    texts = [each for each in arguments if each not in urls]
+    if len(texts) > (0 if commands else 1):
+        raise click.UsageError("put the SQL in quotes after -c, the database after -d, and postgresql:// before a URL")
+    if len(urls) + (socket is not None) + (data is not None or node is not None) > 1:
+        raise click.UsageError("name the node in only one way: with a URL, with --socket, or with --data and --node")
+    if urls:
+        target = discovery.from_url(urls[0])
+    elif socket is not None:
+        target = discovery.at_socket(socket)
+    else:
+        target = discovery.local(node) if data is None else discovery.in_directory(data, node)
+    target = dataclasses.replace(target, user=user or target.user, database=database or target.database)
+    given = commands or texts
+    is_interactive = not given and sys.stdin.isatty()
+    has_failed = False
+    with PrintingClient(target, is_plain=plain) as client:
+        lines = _typed_lines(target.database) if is_interactive else (line.decode() for line in sys.stdin.buffer)
+        for text in given or statements(lines):
+            copy_data = itertools.takewhile(lambda line: line.rstrip(b"\r\n") != b"\\.", sys.stdin.buffer)
+            has_failed |= not client.execute(text, sys.stdin.buffer if given else copy_data)
+            if has_failed and not is_interactive:
+                break
+    sys.exit(1 if has_failed else 0)
+
+
+def _typed_lines(database: str) -> Iterator[str]:
+    """Prompt for lines until the user quits."""
+    click.echo("End each statement with a semicolon. Ctrl-D quits.")
+    while True:
+        try:
+            line = input(f"{database}=> ")
+        except EOFError:
+            click.echo()
+            return
+        if line.strip() == "\\q":
+            return
+        if line.startswith("\\"):
+            click.echo("Backslash commands need psql. To list the tables: TABLE pg_tables;", err=True)
+        else:
+            yield f"{line}\n"
