@@ -40,6 +40,7 @@ CA_KEY = "ca.key"
 AUTHORITY_DAYS = 3650
 NODE_DAYS = 825
 CLIENT_DAYS = 365
+NAME_BYTES_MAX = 64  # ub-common-name, RFC 5280
 OWN_CERTIFICATE = "own.pem"
 OWN_KEY = "own.key"
 TOKEN_PUBLIC_KEY = "token.pem"
@@ -84,6 +85,11 @@ def make_node(name: str, hosts: Sequence[str], authority: Path, directory: Path,
         CertificateError: There is no CA, or the node already has a certificate.
         OSError: The directory cannot be written.
     """
+    for each in (name, *hosts):
+        if not (each and each.isascii()):
+            raise CertificateError(
+                f"{each!r} is not a valid name or address; use ASCII letters, digits, dots and hyphens"
+            )
     names = [x509.DNSName(name), *(_general_name(host) for host in dict.fromkeys(hosts) if host != name)]
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     _make(name, authority, directory, days, usages, x509.SubjectAlternativeName(names))
@@ -133,7 +139,7 @@ def load_token_key(file: Path) -> ed25519.Ed25519PrivateKey:
     try:
         key = serialization.load_pem_private_key(file.read_bytes(), None)
     except (OSError, ValueError, TypeError) as error:
-        raise CertificateError(f"{file}: {error}") from error
+        raise CertificateError(f"{file}: {error}; name a key from `boreal cert token-key`") from error
     if not isinstance(key, ed25519.Ed25519PrivateKey):
         raise CertificateError(f"{file} is not a key created by `boreal cert token-key`")
     return key
@@ -147,12 +153,16 @@ def _make(
     usages: Sequence[x509.ObjectIdentifier],
     names: x509.SubjectAlternativeName | None,
 ) -> None:
+    if not 0 < len(name.encode()) <= NAME_BYTES_MAX or "/" in name:
+        raise CertificateError(f"{name!r} cannot name a certificate; use 1 to {NAME_BYTES_MAX} bytes and no slash")
     certificate_file, key_file = authority / CA_CERTIFICATE, authority / CA_KEY
     try:
         issuer = x509.load_pem_x509_certificate(certificate_file.read_bytes())
         issuer_key = serialization.load_pem_private_key(key_file.read_bytes(), None)
     except (OSError, ValueError, TypeError) as error:
-        raise CertificateError(f"no certificate authority in {authority}: {error}") from error
+        raise CertificateError(
+            f"no certificate authority in {authority}: {error}; create one with `boreal cert ca --out DIR`"
+        ) from error
     if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
         raise CertificateError(f"{key_file} is not a key created by `boreal cert ca`")
     key = ec.generate_private_key(ec.SECP256R1())

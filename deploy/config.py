@@ -33,6 +33,7 @@ class ConfigError(BorealError):
     """A setting is unknown or has an invalid value. The message names the setting."""
 
     sqlstate = "F0000"
+    next_step = "Correct the setting. docs/reference/settings.md describes the settings of a node."
 
 
 class MemberSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -28,6 +28,7 @@ class DataDirectoryInUse(BorealError):
     """Another process has locked the data directory."""
 
     sqlstate = "F0001"
+    next_step = "Stop that process with Ctrl-C or `boreal drain --data DIR`, or use another directory."
 
 
 class UnfinishedDirectory(BorealError):

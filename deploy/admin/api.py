@@ -41,6 +41,7 @@ class ControlError(BorealError):
     """An admin request was rejected, or no node is running to accept it. The message gives the reason."""
 
     sqlstate = "55000"
+    next_step = "Check the state of the node and the name of its leader with `boreal status`."
 
 
 class ControlFile(msgspec.Struct):

@@ -403,7 +403,9 @@ def _decode_mark(target: SealedTarget) -> Mark:
     try:
         mark = msgspec.json.decode(target.read(MARK), type=Mark)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise BackupError(f"{target}/{MARK} is damaged: {error}") from error
+        raise BackupError(
+            f"{target}/{MARK} is damaged: {error}; use another copy of the backup, or start a new target"
+        ) from error
     if mark.sha256 and mark != mark.with_checksum():
         raise BackupError(f"{target}/{MARK} is damaged: checksum mismatch")
     if mark.format != FORMAT:

@@ -62,7 +62,7 @@ class JournalReader:
         self._disk = SystemDisk()
         self._directory = str(directory / "journal" / "events")
         if not self._disk.names(self._directory):
-            raise BackupError(f"{directory} holds no journal")
+            raise BackupError(f"{directory} holds no journal; name the node's data directory with --data")
 
     def timelines(self) -> Timelines:
         """Read the history of restores that led to this journal. Raise CorruptData if it is damaged."""

@@ -34,7 +34,9 @@ class Span(NamedTuple):
 def read_backup(target: SealedTarget) -> Listing:
     """List the contents of a backup. Raise BackupError if the target holds no backup."""
     if read_mark(target) is None:
-        raise BackupError(f"{target} holds no backup")
+        raise BackupError(
+            f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`"
+        )
     return read_listing(target.items(""))
 
 

@@ -79,7 +79,9 @@ def restore(
     directory = Path(config.data_directory)
     mark = read_mark(target)
     if mark is None:
-        raise BackupError(f"{target} holds no backup")
+        raise BackupError(
+            f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`"
+        )
     if config.joins:
         raise BackupError(
             f"{config.name} is not a founding member: do not restore it, it gets its data from the other members"

@@ -172,7 +172,10 @@ class BucketTarget:
         except (obstore.exceptions.BaseError, ValueError) as error:
             if "No CA certificates" in str(error):  # the client needs them even for http://
                 raise BackupError(f"{address}: this host has no CA certificates: install ca-certificates") from error
-            raise BackupError(f"{address}: {_first_line(error)}") from error
+            raise BackupError(
+                f"{address}: {_first_line(error).removeprefix('Generic URL error: ')}; name a directory or a URL such "
+                "as s3://bucket/folder, and check the provider's environment variables"
+            ) from error
 
     def __str__(self) -> str:
         return self._address

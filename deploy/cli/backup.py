@@ -17,7 +17,7 @@ import click
 
 from deploy import logs
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, write_record
-from deploy.cli.errors import explain
+from deploy.cli.errors import NumberRange, explain
 
 if TYPE_CHECKING:
     from deploy.backup.create import BackupWriter
@@ -43,7 +43,12 @@ class DefaultCommandGroup(click.Group):
 
 _target = click.argument("address", metavar="TARGET")
 _data = click.option(
-    "--data", "data_directory", default="./boreal-data", metavar="DIR", help="Data directory of the node."
+    "--data",
+    "data_directory",
+    default="./boreal-data",
+    show_default=True,
+    metavar="DIR",
+    help="Data directory of the node.",
 )
 _key = click.option(
     "--key",
@@ -102,7 +107,7 @@ def backup() -> None:
 @click.option(
     "--every",
     "seconds",
-    type=click.FloatRange(0.1, 3600),
+    type=NumberRange(0.1, 3600),
     default=5.0,
     show_default=True,
     metavar="SECONDS",
@@ -278,7 +283,7 @@ def verify_backup(address: str, key: Path | None) -> None:
 @click.option(
     "--keep",
     "days",
-    type=click.FloatRange(0),
+    type=NumberRange(0, 36_500),
     required=True,
     metavar="DAYS",
     help="Retention period: the number of days that must remain restorable.",

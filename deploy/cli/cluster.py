@@ -16,7 +16,7 @@ import click
 from click.core import ParameterSource
 
 from deploy.cli.discovery import CLUSTER_DIRECTORY, data_option, program, sql_command
-from deploy.cli.errors import CommandError
+from deploy.cli.errors import CommandError, NumberRange
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from deploy.sandbox.local_cluster import LocalCluster
 
 BASE_PORT_DEFAULT = 5440
+DAYS_MAX = 36_500
 
 
 # ── certificates ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -47,7 +48,7 @@ def cert() -> None:
     metavar="DIR",
     help="Output directory for ca.pem and ca.key.",
 )
-@click.option("--days", type=click.IntRange(1), help="Validity period in days [default: ten years].")
+@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: ten years].")
 def cert_ca(out: Path, days: int | None) -> None:
     """Create a certificate authority (CA).
 
@@ -71,7 +72,7 @@ def cert_ca(out: Path, days: int | None) -> None:
 )
 @click.option("--ca", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Directory of the CA.")
 @click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Output directory.")
-@click.option("--days", type=click.IntRange(1), help="Validity period in days [default: 825].")
+@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: 825].")
 def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int | None) -> None:
     """Create a certificate for node NAME.
 
@@ -93,7 +94,7 @@ def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int 
     help="Directory of the CA for client certificates.",
 )
 @click.option("--out", type=click.Path(path_type=Path), required=True, metavar="DIR", help="Output directory.")
-@click.option("--days", type=click.IntRange(1), help="Validity period in days [default: 365].")
+@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: 365].")
 def cert_client(role: str, ca: Path, out: Path, days: int | None) -> None:
     """Create a client certificate for logging in as ROLE.
 
@@ -309,7 +310,7 @@ def cluster() -> None:
 def cluster_start(
     regions: int, witness: bool, data: Path, base_port: int, wan: str | None, settings: tuple[str, ...]
 ) -> None:
-    """Start a local cluster in the foreground. Ctrl-C drains and stops it.
+    """Start a local cluster in the foreground. Ctrl-C stops it.
 
     The first start creates certificates and configuration files. Later starts reuse the contents of DIR, with the same
     ports and data.
@@ -429,7 +430,10 @@ def cluster_kill(names: tuple[str, ...], data: Path) -> None:
 @click.argument("names", nargs=-1, metavar="[NAME]...")
 @_data
 def cluster_revive(names: tuple[str, ...], data: Path) -> None:
-    """Restart the named nodes, or all stopped nodes, and wait until they have rejoined."""
+    """Restart stopped nodes and wait until they have rejoined.
+
+    Without a name, the command restarts all stopped nodes.
+    """
     found = _open(data)
     names = names or found.stopped()
     if not names:
@@ -446,11 +450,16 @@ def cluster_revive(names: tuple[str, ...], data: Path) -> None:
     "--vote/--no-vote", default=True, show_default=True, help="Whether the node becomes a voter once it has caught up."
 )
 @click.option(
-    "--within", type=click.FloatRange(1), default=60.0, show_default=True, metavar="SECONDS", help="How long to wait."
+    "--within",
+    type=NumberRange(1, 86_400),
+    default=60.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait.",
 )
 @_data
 def cluster_join(name: str, vote: bool, within: float, data: Path) -> None:
-    """Add a new, empty node NAME to the running cluster and wait until it has caught up."""
+    """Add a new node NAME and wait until it has caught up."""
     from deploy.sandbox.local_cluster import HOST
 
     found = _open(data)

@@ -5,12 +5,14 @@
 
 Lower layers wrap an OS or library error with `raise SomeError(f"context: {error}") from error`. `describe` follows this
 chain of causes and rewrites the part of the message that came from Python, and `hint` chooses the next step from the
-most specific cause. Any other exception is a bug: its traceback is saved to a file, which the message names.
+most specific cause. An error class can give its usual next step in the attribute `next_step`. Any other exception is a
+bug: its traceback is saved to a file, which the message names.
 """
 
 from __future__ import annotations
 
 import errno
+import math
 import os
 import re
 import socket
@@ -25,8 +27,6 @@ import click
 import msgspec
 
 from deploy import VERSION
-from deploy.config import ConfigError
-from deploy.data_directory import DataDirectoryInUse
 from journal.errors import BorealError, CorruptData
 
 _RUNNING_HINT = (
@@ -57,9 +57,7 @@ _CLASS_HINTS: dict[type[BaseException], str] = {
     TimeoutError: "Check the address and any firewall, and that the node is not paused or overloaded.",
     tomllib.TOMLDecodeError: "Correct the file. It must be TOML, with lines such as: pg_port = 5433",
     UnicodeError: "Check that the input is the intended one, and convert it to UTF-8.",
-    DataDirectoryInUse: "Stop that process with Ctrl-C or `boreal drain --data DIR`, or use another directory.",
     CorruptData: "Keep the damaged files, and restore from a backup (`boreal restore --help`) or replace the node.",
-    ConfigError: "Correct the setting. docs/reference/settings.md describes all settings.",
 }
 _TYPE_NAMES = {
     "int": "an integer",
@@ -91,6 +89,17 @@ class CommandError(BorealError):
         self.next_step = hint
 
 
+class NumberRange(click.FloatRange):
+    """A range for an option's value. Unlike click's own, it rejects `nan`."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        """Return the value as a number, or fail with a usage error."""
+        number = float(super().convert(value, param, ctx))
+        if math.isnan(number):
+            self.fail(f"{value} is not a number.", param, ctx)
+        return number
+
+
 def _causes(error: BaseException) -> Iterator[BaseException]:
     """Yield an error and its causes, outermost first."""
     current: BaseException | None = error
@@ -107,6 +116,7 @@ def _cause(error: BaseException) -> BaseException | None:
 def describe(error: BaseException) -> str:
     """Return an error's message, with the wording of Python and of libraries replaced by plain English."""
     import ssl
+    from urllib.error import HTTPError, URLError
 
     text, cause = str(error), _cause(error)
     if isinstance(error, ssl.SSLCertVerificationError):
@@ -115,7 +125,9 @@ def describe(error: BaseException) -> str:
         return f"TLS error: {(getattr(error, 'reason', None) or 'invalid PEM file').replace('_', ' ').lower()}"
     if isinstance(error, OSError) and error.errno and error.strerror:
         reason = os.strerror(error.errno) if error.errno > 0 else error.strerror
-        reason = reason[0].lower() + reason[1:]
+        reason = (
+            "a file with this name already exists" if error.errno == errno.EEXIST else reason[0].lower() + reason[1:]
+        )
         return f"{error.filename}: {reason}" if isinstance(error.filename, str | os.PathLike) else reason
     if isinstance(error, UnicodeError):
         return "the text is not valid UTF-8"
@@ -125,20 +137,22 @@ def describe(error: BaseException) -> str:
         return re.sub(r"`(\w+)`", lambda name: _TYPE_NAMES.get(name[1], name[1]), text)
     if isinstance(error, msgspec.DecodeError):
         return "the contents are not in the expected format"
+    if isinstance(error, URLError) and not isinstance(error, HTTPError):
+        return str(error.reason) if cause is None else describe(cause)
+    if isinstance(error, ValueError) and "PEM file" in text:  # the cryptography package
+        return "the file is not in PEM format"
     if cause is None or not str(cause):
         return text
-    if cause is getattr(error, "reason", None):
-        return describe(cause)
     context, found, rest = text.partition(str(cause))
     if not found:
         return text
     plain = describe(cause)
     path = getattr(cause, "filename", None)
-    return context + (plain.removeprefix(f"{path}: ") if f"{path}: " in context else plain) + rest
+    return context + (plain.removeprefix(f"{path}: ") if context.endswith(f"{path}: ") else plain) + rest
 
 
 def hint(error: BaseException) -> str:
-    """Return the next step after an error, or "" if its message already names a command to run."""
+    """Return the next step after an error, or "" if its message already gives one."""
     import ssl
 
     if isinstance(error, CommandError) and error.next_step:
@@ -156,7 +170,11 @@ def hint(error: BaseException) -> str:
         for kind, text in _CLASS_HINTS.items():
             if isinstance(cause, kind):
                 return text
-    return f"Run `{_command_path()} --help` for what the command needs."
+        if next_step := getattr(cause, "next_step", ""):
+            return next_step
+    if "; " in str(error):  # by convention, advice follows a semicolon
+        return ""
+    return f"Check the arguments. `{_command_path()} --help` describes them."
 
 
 def _command_path() -> str:

@@ -27,7 +27,7 @@ from deploy import config as configuration
 from deploy.cli.backup import backup, restore
 from deploy.cli.cluster import cert, cluster, member, token
 from deploy.cli.debug import debug
-from deploy.cli.errors import CommandError, describe, explain, hint, report_errors
+from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, report_errors
 from deploy.cli.hosts import hosts
 from deploy.cli.sql import sql
 from deploy.debug import stacks
@@ -343,7 +343,7 @@ def _fetch_status(url: str, ca: str | None) -> NodeStatus:
 @click.option(
     "--timeout",
     "seconds_max",
-    type=click.FloatRange(0),
+    type=NumberRange(0, 86_400),
     default=60.0,
     show_default=True,
     metavar="SECONDS",

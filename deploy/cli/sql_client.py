@@ -8,6 +8,7 @@ import re
 import socket
 import ssl
 import struct
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -59,7 +60,7 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
             fields = error.args[0]
             hint = fields.get("H") or _LOGIN_HINTS.get(fields.get("C", "")[:2], "Check the node with `boreal status`.")
             raise CommandError(f"{place} rejected the login: {fields.get('C')}: {fields.get('M')}", hint) from None
-        except ssl.SSLError as error:
+        except ssl.SSLCertVerificationError as error:
             raise CommandError(f"could not connect to {place}: {error}") from error
         except (InterfaceError, OSError, KeyError, ValueError, struct.error):  # pg8000 does not validate the reply
             raise CommandError(
@@ -170,7 +171,7 @@ class PrintingClient(Client):
 
     def handle_COPY_OUT_RESPONSE(self, data: bytes, context: Context) -> None:
         """Send the output of COPY TO STDOUT to standard output."""
-        context.stream = click.get_binary_stream("stdout")
+        context.stream = sys.stdout.buffer
         super().handle_COPY_OUT_RESPONSE(data, context)
 
     def handle_COPY_IN_RESPONSE(self, data: bytes, context: Context) -> None:
@@ -183,7 +184,7 @@ class PrintingClient(Client):
 
 def _report(fields: dict[str, str], text: str) -> None:
     """Print an error or notice, given by its protocol fields, that the server sent for the query `text`."""
-    code = "" if fields["C"] == "00000" else f"{fields['C']}: "
+    code = "" if fields["C"].startswith("00") else f"{fields['C']}: "
     lines = [f"{fields['S']}:  {code}{fields['M']}"]
     if "P" in fields and text:
         before = text[: int(fields["P"]) - 1].split("\n")

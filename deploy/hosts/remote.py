@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import json
 import shlex
+import shutil
 import subprocess
 import tarfile
 from collections.abc import Mapping
@@ -26,6 +27,7 @@ class RemoteError(BorealError):
     """A host is unreachable, or a command failed on it. The message has the host's name and the error output."""
 
     sqlstate = "F0000"
+    next_step = "Check that `ssh HOST sudo true` works without a password, and read `boreal hosts logs INVENTORY`."
 
 
 class Remote:
@@ -66,7 +68,11 @@ class Remote:
                 timeout=COMMAND_SECONDS_MAX,
                 check=False,
             )
-        except (OSError, subprocess.TimeoutExpired) as error:
+        except FileNotFoundError:
+            raise RemoteError("the ssh command is missing; run apt-get install openssh-client") from None
+        except subprocess.TimeoutExpired:
+            raise RemoteError(f"{self.name}: a command did not finish within {COMMAND_SECONDS_MAX:g} s") from None
+        except OSError as error:
             raise RemoteError(f"{self.name}: {error}") from error
         if done.returncode:
             said = (done.stderr or done.stdout).decode(errors="replace").strip()
@@ -89,4 +95,5 @@ class Remote:
 
     def close(self) -> None:
         """Close the persistent SSH connection."""
-        subprocess.run([*self._ssh, "-O", "exit", self._destination], capture_output=True, check=False)
+        if shutil.which("ssh"):
+            subprocess.run([*self._ssh, "-O", "exit", self._destination], capture_output=True, check=False)

@@ -56,6 +56,7 @@ class RolloutError(BorealError):
     """The rollout stopped before all hosts matched the inventory. The message gives the reason."""
 
     sqlstate = "F0000"
+    next_step = "Check `boreal hosts status INVENTORY`, fix the cause, and run the command again."
 
 
 class Rollout:

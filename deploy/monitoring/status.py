@@ -198,6 +198,28 @@ def _role(leads: bool, voter: bool, witness: bool) -> str:
     return "witness" if witness else "follower"
 
 
+_LABELS = {
+    "position": "storage view position",
+    "resident_bytes": "memory bytes",
+    "journal_begins": "oldest event position",
+    "journal_begins_at": "oldest event time",
+    "disk_ms": "fsync latency ms",
+    "refused_per_minute": "write conflicts per minute",
+    "refused_for": "table with most conflicts",
+    "backup_at": "last backup",
+    "lease_ms": "leader lease ms",
+    "closed_us": "closed timestamp us",
+    "closed_lag_ms": "closed timestamp age ms",
+    "clock_trusted": "clock usable for reads",
+    "clock_distrusted": "clock disagrees with members",
+}
+"""Labels for the fields whose JSON names do not explain themselves."""
+
+
+def _label(field: str) -> str:
+    return _LABELS.get(field, field.replace("_", " "))
+
+
 def render(status: NodeStatus) -> RenderableType:
     """Render a status for the terminal: problems, the node's fields, and a table of members for a cluster."""
     from rich.console import Group
@@ -211,18 +233,16 @@ def render(status: NodeStatus) -> RenderableType:
     facts.add_column(overflow="fold")
     for name in status.__struct_fields__:
         value = getattr(status, name)
-        if name not in ("cluster", "problems") and (
-            value != "" or name not in ("waiting_for", "journal_held_by", "backup_at")
-        ):
-            facts.add_row(name.replace("_", " "), _shown(value))
+        if name not in ("cluster", "problems") and value != "":
+            facts.add_row(_label(name), _shown(value))
     problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
     cluster = status.cluster
     if cluster is None:
         return Group(*problems, facts)
     for name in cluster.__struct_fields__:
         if name not in ("members", "leader"):
-            facts.add_row(name.replace("_", " "), _shown(getattr(cluster, name)))
-    headings = ("name", "role", "address", "reachable", "behind", "last contact (ms)", "clock offset (µs)")
+            facts.add_row(_label(name), _shown(getattr(cluster, name)))
+    headings = ("name", "role", "address", "reachable", "entries behind", "last contact (ms)", "clock offset (µs)")
     members = table(*headings, title="members, as this node sees them")
     for member in cluster.members:
         members.add_row(

@@ -35,7 +35,7 @@ import msgspec
 
 from deploy.admin.api import ControlError, LeaderOrder, MemberOrder, send_admin_request
 from deploy.certificates import CA_CERTIFICATE, make_authority, make_node
-from deploy.config import load
+from deploy.config import ConfigError, load
 from deploy.data_directory import holder, wait_until_free
 from deploy.monitoring.status import NodeStatus, fetch_status
 from deploy.sandbox.faults import FaultSettings, read_faults, write_faults
@@ -198,7 +198,11 @@ class LocalCluster:
                 make_node(node.name, [HOST], certificates, certificates)
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(self._configuration(number, node, settings), "utf-8")
-            load(file, {}, {})
+            try:
+                load(file, {}, {})
+            except ConfigError:
+                file.unlink()  # otherwise the next attempt would reuse the invalid file
+                raise
         (self.directory / _STATE).write_bytes(msgspec.json.encode(ClusterState(self.nodes)))
 
     def _configuration(self, number: int, node: NodePlace, settings: Mapping[str, str]) -> str:
@@ -428,7 +432,8 @@ class LocalCluster:
             ClusterError, ControlError: There is no leader, or the leader rejects the change.
         """
         if any(each.name == name for each in self.nodes):
-            raise ClusterError(f"node {name} already exists")
+            raise ClusterError(f"node {name} already exists; choose another name")
+        self._elected()  # without a leader, the node would be recorded but never added
         roles = NodePlace.__struct_defaults__[0] if vote else ("storage", "frontend")
         ports = _ports(1, 0)[0]
         place = NodePlace(name, f"region-{len(self.nodes) + 1}", False, *ports, roles, False)
@@ -498,7 +503,7 @@ class LocalCluster:
         inside = [self.node(name).name for name in names]
         outside = [node.name for node in self.nodes if node.name not in inside]
         if not inside or not outside:
-            raise ClusterError("a partition needs nodes on both sides")
+            raise ClusterError("a partition needs nodes on both sides; leave at least one node out")
         for name in inside:
             self._cut(name, outside)
         for name in outside if not one_way else ():

@@ -225,7 +225,8 @@ def test_the_first_deployment_starts_gateways_after_the_members(file: Path, monk
     monkeypatch.setattr(nodes, "cluster", lambda: SimpleNamespace(leader="n1"))
     rollout = Rollout(nodes, file.parent, lambda: file, print)
     rollout.facts = dict.fromkeys(nodes.remotes, BARE)
-    rollout.carry_out([plan.make(name, BARE, PACKAGE.name, {}, {}) for name in nodes.remotes])
+    files = {name: nodes.inventory.files(name, file.parent) for name in nodes.remotes}
+    rollout.carry_out([plan.make(name, BARE, PACKAGE.name, texts, {}) for name, texts in files.items()])
     first_add = next(index for index, (_, script) in enumerate(scripts) if "member add g1" in script)
     assert {name for name, _ in scripts[:first_add]} == {"n1", "n2", "n3", "n4"}
     assert {name for name, script in scripts if "--now boreal.socket" in script} == {"g1", "g2"}
