@@ -71,7 +71,8 @@ _http_port = click.option(
 def start(config_file: Path | None, **flags: Any) -> None:
     """Start a node in the foreground.
 
-    SIGTERM or Ctrl-C stops the node after its open transactions have finished. SIGHUP reloads certificates and access rules.
+    SIGTERM or Ctrl-C stops the node after its open transactions have finished. SIGHUP reloads certificates and access
+    rules.
 
     \b
     Exit status:

@@ -126,6 +126,8 @@ class PrintingClient(Client):
         self._is_plain = is_plain
         self._copy_data: Iterable[bytes] = ()
         super().__init__(target)
+        # The handlers are replaced only now, so that the login and its queries print nothing.
+        self.message_types.update({b"C": self._print_result, b"E": self._print_error})
 
     def execute(self, text: str, copy_data: Iterable[bytes]) -> bool:
         """Send `text` as one query, print its results, and return whether it succeeded.
@@ -139,8 +141,7 @@ class PrintingClient(Client):
         self._copy_data = copy_data
         try:
             self.run(text)
-        except DatabaseError as error:
-            _report(error.args[0], text)
+        except DatabaseError:  # already printed
             return False
         except InterfaceError:
             raise CommandError(
@@ -152,7 +153,7 @@ class PrintingClient(Client):
             raise
         return True
 
-    def handle_COMMAND_COMPLETE(self, data: bytes, context: Context) -> None:
+    def _print_result(self, data: bytes, context: Context) -> None:
         """Print the result of one statement. pg8000 itself would merge the results of all statements."""
         tag, columns, rows = data[:-1].decode(), context.columns, context.rows or []
         if self._is_plain:
@@ -165,9 +166,14 @@ class PrintingClient(Client):
             click.echo(tag)
         context.columns = context.rows = context.stream = None
 
+    def _print_error(self, data: bytes, context: Context) -> None:
+        """Print an error at once, because the server closes the connection after a fatal one."""
+        self.handle_ERROR_RESPONSE(data, context)
+        _report(data, context.statement)
+
     def handle_NOTICE_RESPONSE(self, data: bytes, context: Context) -> None:
         """Print a notice."""
-        _report({field[:1].decode(): field[1:].decode(errors="replace") for field in data.split(b"\0")}, "")
+        _report(data, "")
 
     def handle_COPY_OUT_RESPONSE(self, data: bytes, context: Context) -> None:
         """Send the output of COPY TO STDOUT to standard output."""
@@ -182,8 +188,9 @@ class PrintingClient(Client):
         self._sock.flush()
 
 
-def _report(fields: dict[str, str], text: str) -> None:
-    """Print an error or notice, given by its protocol fields, that the server sent for the query `text`."""
+def _report(data: bytes, text: str) -> None:
+    """Print the body of an ErrorResponse or NoticeResponse that the server sent for the query `text`."""
+    fields = {field[:1].decode(): field[1:].decode(errors="replace") for field in data.split(b"\0")}
     code = "" if fields["C"].startswith("00") else f"{fields['C']}: "
     lines = [f"{fields['S']}:  {code}{fields['M']}"]
     if "P" in fields and text:

@@ -242,7 +242,7 @@ def render(status: NodeStatus) -> RenderableType:
     for name in cluster.__struct_fields__:
         if name not in ("members", "leader"):
             facts.add_row(_label(name), _shown(getattr(cluster, name)))
-    headings = ("name", "role", "address", "reachable", "entries behind", "last contact (ms)", "clock offset (µs)")
+    headings = ("name", "role", "address", "reachable", "behind", "last contact (ms)", "clock offset (µs)")
     members = table(*headings, title="members, as this node sees them")
     for member in cluster.members:
         members.add_row(

@@ -17,7 +17,7 @@ import pytest
 
 from deploy.cli import discovery
 from deploy.cli.errors import CommandError
-from deploy.cli.sql_client import Client, statements
+from deploy.cli.sql_client import PrintingClient, statements
 from deploy.data_directory import lock
 from deploy.hosts.nodes import _SQL
 from loadtest.postgresql import client
@@ -85,8 +85,6 @@ def test_the_search_order(server: Server, tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(discovery, "INSTALLED_SOCKETS", tmp_path / "run")
     assert discovery.local() == discovery.Target("127.0.0.1", 5433, is_guess=True)
-    with Client(discovery.Target(port=server.port, is_guess=True)) as guessed:
-        assert guessed.run("SELECT 1") == [["1"]]
     Path("boreal-data").symlink_to(server.data)
     assert discovery.local().port == server.port
     Path("boreal-cluster").mkdir()
@@ -96,6 +94,19 @@ def test_the_search_order(server: Server, tmp_path: Path, monkeypatch: pytest.Mo
     Path("run").mkdir()
     Path("run/.s.PGSQL.7").touch()
     assert discovery.local().port == 7
+
+
+def test_the_check_of_a_guessed_port_prints_nothing(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    with PrintingClient(discovery.Target(port=server.port, is_guess=True), is_plain=True) as guessed:
+        assert guessed.execute("SELECT 1", ())
+    assert capsys.readouterr().out == "1\n"
+
+
+def test_a_fatal_error_is_printed(server: Server) -> None:
+    done = sql(server, "-c", "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)")
+    assert done.returncode == 1
+    assert done.stderr.startswith("FATAL:  57P01")
+    assert "the connection to the node was lost" in done.stderr
 
 
 def test_ctrl_c_cancels_the_statement(server: Server) -> None:

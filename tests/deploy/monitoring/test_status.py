@@ -89,7 +89,7 @@ def test_tables(capsys: pytest.CaptureFixture[str]) -> None:
         "ready yes",
         "region north",
         "term 7",
-        "closed lag ms 40.0",
+        "closed timestamp age ms 40.0",
         "clock error us –",
         "clock trusted no",
         "read path local",
