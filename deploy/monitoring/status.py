@@ -210,7 +210,6 @@ _LABELS = {
     "lease_ms": "leader lease ms",
     "closed_us": "closed timestamp us",
     "closed_lag_ms": "closed timestamp age ms",
-    "clock_trusted": "clock usable for reads",
     "clock_distrusted": "clock disagrees with members",
 }
 """Labels for the fields whose JSON names do not explain themselves."""
@@ -242,7 +241,7 @@ def render(status: NodeStatus) -> RenderableType:
     for name in cluster.__struct_fields__:
         if name not in ("members", "leader"):
             facts.add_row(_label(name), _shown(getattr(cluster, name)))
-    headings = ("name", "role", "address", "reachable", "behind", "last contact (ms)", "clock offset (µs)")
+    headings = ("name", "role", "address", "reachable", "behind", "last seen ms", "clock offset µs")
     members = table(*headings, title="members, as this node sees them")
     for member in cluster.members:
         members.add_row(
