@@ -69,8 +69,9 @@ class PreparedBatch:
     """
 
     __slots__ = (
-        "authority", "catalog", "counts_rows", "described", "encode", "formats", "head_bytes", "is_short", "has_side_effects", "node", "planned", "prepared",
-        "read", "relations", "run", "runs", "settings_version", "tags", "was_long",
+        "authority", "catalog", "counts_rows", "described", "encode", "formats", "has_side_effects", "head_bytes",
+        "is_short", "node", "planned", "prepared", "read", "relations", "run", "runs", "settings_version", "tags",
+        "was_long",
     )  # fmt: skip
 
     catalog: Catalog
