@@ -240,7 +240,7 @@ def render(status: NodeStatus) -> RenderableType:
         return Group(*problems, facts)
     for name in cluster.__struct_fields__:
         if name not in ("members", "leader"):
-            facts.add_row(name.replace("_", " "), _shown(getattr(cluster, name)))
+            facts.add_row(_label(name), _shown(getattr(cluster, name)))
     headings = ("name", "role", "address", "reachable", "behind", "last seen ms", "clock offset µs")
     members = table(*headings, title="members, as this node sees them")
     for member in cluster.members:
