@@ -140,7 +140,7 @@ class LocalCluster:
             state = msgspec.json.decode((directory / _STATE).read_bytes(), type=ClusterState)
         except (FileNotFoundError, NotADirectoryError):
             raise ClusterError(
-                f"there is no local cluster in {directory}; run `boreal cluster start`, or name its directory with --data"
+                f"there is no local cluster in {directory}; run `boreal cluster start`, or give its path with --data"
             ) from None
         except msgspec.MsgspecError:
             raise ClusterError(
