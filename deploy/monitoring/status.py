@@ -170,6 +170,7 @@ def fetch_status(url: str, *, ca_file: str | None = None, seconds_max: float = 1
         ValueError: The response is not a node status.
     """
     import base64
+    import http.client
     import ssl
     import urllib.request
     from urllib.parse import unquote, urlsplit
@@ -182,8 +183,11 @@ def fetch_status(url: str, *, ca_file: str | None = None, seconds_max: float = 1
         login = base64.b64encode(f"{unquote(parts.username)}:{password}".encode()).decode()
         request.add_header("Authorization", f"Basic {login}")
     context = ssl.create_default_context(cafile=ca_file) if parts.scheme == "https" else None
-    with urllib.request.urlopen(request, timeout=seconds_max, context=context) as response:
-        return msgspec.json.decode(response.read(), type=NodeStatus)
+    try:
+        with urllib.request.urlopen(request, timeout=seconds_max, context=context) as response:
+            return msgspec.json.decode(response.read(), type=NodeStatus)
+    except http.client.HTTPException as error:
+        raise ValueError("the URL is invalid, or the response is not HTTP") from error
 
 
 def _role(leads: bool, voter: bool, witness: bool) -> str:
@@ -192,6 +196,27 @@ def _role(leads: bool, voter: bool, witness: bool) -> str:
     if not voter:
         return "learner"
     return "witness" if witness else "follower"
+
+
+_LABELS = {
+    "position": "storage view position",
+    "resident_bytes": "memory bytes",
+    "journal_begins": "oldest event position",
+    "journal_begins_at": "oldest event time",
+    "disk_ms": "fsync latency ms",
+    "refused_per_minute": "write conflicts per minute",
+    "refused_for": "table with most conflicts",
+    "backup_at": "last backup",
+    "lease_ms": "leader lease ms",
+    "closed_us": "closed timestamp us",
+    "closed_lag_ms": "closed timestamp age ms",
+    "clock_distrusted": "clock disagrees with members",
+}
+"""Labels for the fields whose JSON names do not explain themselves."""
+
+
+def _label(field: str) -> str:
+    return _LABELS.get(field, field.replace("_", " "))
 
 
 def render(status: NodeStatus) -> RenderableType:
@@ -207,17 +232,15 @@ def render(status: NodeStatus) -> RenderableType:
     facts.add_column(overflow="fold")
     for name in status.__struct_fields__:
         value = getattr(status, name)
-        if name not in ("cluster", "problems") and (
-            value != "" or name not in ("waiting_for", "journal_held_by", "backup_at")
-        ):
-            facts.add_row(name.replace("_", " "), _shown(value))
+        if name not in ("cluster", "problems") and value != "":
+            facts.add_row(_label(name), _shown(value))
     problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
     cluster = status.cluster
     if cluster is None:
         return Group(*problems, facts)
     for name in cluster.__struct_fields__:
         if name not in ("members", "leader"):
-            facts.add_row(name.replace("_", " "), _shown(getattr(cluster, name)))
+            facts.add_row(_label(name), _shown(getattr(cluster, name)))
     headings = ("name", "role", "address", "reachable", "behind", "last seen ms", "clock offset µs")
     members = table(*headings, title="members, as this node sees them")
     for member in cluster.members:
