@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from frontend.evaluation.context import Context
     from frontend.sql.binder.scopes import NamespaceItem, Source
-    from frontend.sql.parser import syntax
+    from frontend.sql.parser import ast
     from storage.catalog.objects import Catalog, Table, View
     from storage.catalog.objects import Sequence as SequenceRecord
 
@@ -44,6 +44,8 @@ class CommonTableEntry:
     Attributes:
         columns: None until the query is bound. While the recursive term of a WITH RECURSIVE is being bound, the columns
             of the non-recursive term.
+        references: Number of references from outside the query itself.
+        self_reference: The query level whose FROM clause contains the recursive reference, if there is one.
         returning: Whether the query returns rows. An INSERT without RETURNING does not.
         order: Increases as entries finish binding, so that an entry is evaluated after those it refers to.
         privileges: The privileges that the query requires on relations.
@@ -51,11 +53,11 @@ class CommonTableEntry:
 
     id: int
     name: str
-    node: syntax.CommonTable
+    node: ast.CommonTable
     columns: tuple[logical.Column, ...] | None = None
     state: Literal["unbound", "binding", "bound"] = "unbound"
     references: int = 0
-    recursive: bool = False
+    self_reference: Query | None = None
     returning: bool = True
     order: int = 0
     definition: logical.CteDefinition | None = None
@@ -87,8 +89,8 @@ class Spelling:
         stars: (query level, output columns) for each `*` in a select list, by the `id` of its syntax node.
     """
 
-    columns: list[tuple[syntax.ColumnReference, str, Query]] = field(default_factory=list)
-    natural: list[tuple[syntax.JoinItem, list[str]]] = field(default_factory=list)
+    columns: list[tuple[ast.ColumnReference, str, Query]] = field(default_factory=list)
+    natural: list[tuple[ast.JoinItem, list[str]]] = field(default_factory=list)
     literals: dict[int, tuple[int, Any]] = field(default_factory=dict)
     functions: dict[int, str] = field(default_factory=dict)
     stars: dict[int, tuple[Query, list[tuple[str, logical.Expression]]]] = field(default_factory=dict)
@@ -269,7 +271,7 @@ class StatementBinding:
         if self.lifted:
             raise SqlError("42P02", "the meaning of the statement depends on its literals")
 
-    def parameter(self, node: syntax.Parameter) -> logical.ParameterRef:
+    def parameter(self, node: ast.Parameter) -> logical.ParameterRef:
         """Bind a reference to $n, with its type if that is already known."""
         if node.lifted is not None:
             declared = _LIFTED_TYPES[node.lifted]
@@ -346,7 +348,7 @@ class Query:
         self.depth: int = 0 if parent is None else parent.depth + 1
         self.namespace: list[NamespaceItem] = []
         self.sources: list[Source] = []
-        self.locking: Sequence[syntax.Locking] = ()
+        self.locking: Sequence[ast.Locking] = ()
         self.common_tables: dict[str, CommonTableEntry] = {}
         self.kind = "SELECT"
         self.lateral_active = False
@@ -357,7 +359,6 @@ class Query:
         self.windows: list[WindowSpecification] = []
         self.inside_set_returning: str | None = None
         self.set_returning: list[tuple[logical.SetReturningCall, logical.Column]] = []
-        self.resolve_unknowns = True
         self.single_row_insert = False
 
     @contextmanager

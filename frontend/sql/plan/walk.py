@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 from frontend.sql.plan import logical
-from frontend.sql.plan.dataclass import NODE_CLASSES
+from frontend.sql.plan.nodes import NODE_CLASSES
 
 Node = TypeVar("Node")
 
@@ -150,6 +150,16 @@ def substitute(node: Node, replacements: dict[int, logical.Expression]) -> Node:
 def produced_columns(plan: logical.Plan) -> frozenset[int]:
     """Return the ids of a node's output columns."""
     return frozenset([column.id for column in plan.columns])
+
+
+def references(node: object) -> frozenset[int]:
+    """Return the ids of all columns that a tree references, including those in access paths."""
+    return frozenset(reference_types(node))
+
+
+def reference_types(node: object) -> dict[int, int]:
+    """Return the type OID of each column that a tree references, by column id."""
+    return {item.id: item.type for item in walk(node) if isinstance(item, logical.ColumnRef)}
 
 
 def free_columns(node: object) -> frozenset[int]:
