@@ -140,7 +140,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             volatile call or moved a condition past a security barrier. It slows down planning.
         busy_poll_us: How long the node polls for a client's next message before it sleeps. 0 disables busy polling.
         journal_segment_bytes: Size of a Raft log file. The Raft log is compacted when it exceeds two files, and event
-            log files are twice this size. Space is allocated one file at a time, so use a small value on a small disk.
+            log files are twice this size. The first file of each log has 1 MiB, and each further one doubles until it
+            reaches this size. Space is allocated one file at a time, so use a small value on a small disk.
         journal_compressed: Compress large transactions in the event log, to about a fifth of their size. Builds older
             than 20 December 2026 cannot read compressed events, so a node that has had this enabled cannot be
             downgraded to them.

@@ -68,7 +68,16 @@ from journal.log.event_records import (
     first_timestamp,
 )
 from journal.log.event_segments import FORMAT_VERSION, Beginning, EventSegments, Segment, SegmentHeader, decode_header
-from journal.log.segment import OVERHEAD_BYTES, READ_BYTES_DEFAULT, Record, create_segment, encode_record, is_zero, scan
+from journal.log.segment import (
+    OVERHEAD_BYTES,
+    READ_BYTES_DEFAULT,
+    Record,
+    create_segment,
+    encode_record,
+    is_zero,
+    preallocated_bytes,
+    scan,
+)
 from journal.log.sparse_index import SparseIndex, Start
 from journal.log.timelines import Timelines, load_timelines, save_timelines
 
@@ -314,7 +323,7 @@ class EventLog:
         return True
 
     def _make_spare(self) -> bool:
-        """Preallocate the file for the next segment. Return False if the disk is full."""
+        """Preallocate the next segment's file for a large event, at full size. Return False if the disk is full."""
         if self._has_spare:
             return True
         try:
@@ -662,10 +671,10 @@ class EventLog:
             self._lsn,
         )
         record = encode_record(sequence, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
-        size = max(self._segment_bytes, size + len(record) + OVERHEAD_BYTES)
+        size = max(preallocated_bytes(sequence, self._segment_bytes), size + len(record) + OVERHEAD_BYTES)
         spare, self._has_spare = self._spare if self._has_spare else "", False  # consumed even if creation fails
         file = create_segment(self._disk, path, size, record, spare=spare)
-        self._files.add(Segment(path, header, len(record), size), file)
+        self._files.add(Segment(path, header, len(record), file.size()), file)  # a spare may be larger than `size`
 
     # ---- opening ----------------------------------------------------------------------------------------------------
 
@@ -761,7 +770,7 @@ class EventLog:
         try:
             if not is_zero(file, segment.end, file.size()):
                 file.truncate(segment.end)
-            file.allocate(self._segment_bytes)
+            file.allocate(preallocated_bytes(segment.header.sequence, self._segment_bytes))
             file.fsync()
             self._disk.fsync_directory(self._directory)
         except OSError as error:

@@ -43,7 +43,16 @@ from pysyncobj.journal import Journal
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
 from journal.event import EntryKind, UnknownFormat
-from journal.log.segment import HEADER_BYTES, OVERHEAD_BYTES, create_segment, encode_record, is_zero, read_record, scan
+from journal.log.segment import (
+    HEADER_BYTES,
+    OVERHEAD_BYTES,
+    create_segment,
+    encode_record,
+    is_zero,
+    preallocated_bytes,
+    read_record,
+    scan,
+)
 
 Entry = tuple[bytes, int, int]
 """(command, index, term)"""
@@ -124,7 +133,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     Args:
         disk: The file system to use.
         directory: Created if it does not exist.
-        segment_bytes: Size of a segment. A larger entry gets a segment of its own.
+        segment_bytes: Size of a segment, except for the first few, which are smaller. A larger entry gets a segment of
+            its own.
         tail_bytes: Total size of the newest entries that are kept in memory.
 
     Raises:
@@ -404,7 +414,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         try:
             file = self._disk.open(making, create=True)
             try:
-                file.allocate(self._segment_bytes)
+                file.allocate(preallocated_bytes(active.sequence + 1, self._segment_bytes))
                 file.fsync()
             finally:
                 file.close()
@@ -511,12 +521,12 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         spare = f"{self._directory}/{_SPARE_NAME}"
         header = _SegmentHeader(FORMAT_VERSION, sequence, first_index, self._term, self._voted_for, restarts_in)
         record = encode_record(sequence, _KIND_HEADER, self._batch, first_index, 0, msgspec.msgpack.encode(header))
-        size = max(self._segment_bytes, size + 2 * OVERHEAD_BYTES + len(record) + 4096)
+        size = max(preallocated_bytes(sequence, self._segment_bytes), size + 2 * OVERHEAD_BYTES + len(record) + 4096)
         try:
             file = create_segment(self._disk, path, size, record, spare=spare)
         except FileNotFoundError:
             file = create_segment(self._disk, path, size, record)
-        segment = _Segment(sequence, path, file, size, first_index)
+        segment = _Segment(sequence, path, file, file.size(), first_index)  # a spare may be larger than `size`
         segment.end = len(record)
         self._segments.append(segment)
         self._firsts.append(first_index)
@@ -668,7 +678,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         Zeroing prevents the remains of a torn write from being read as a record later. The fsync is needed because the
         previous process may have stopped between a write and its fsync.
         """
-        size = max(self._segment_bytes, segment.end + HEADER_BYTES)
+        size = max(preallocated_bytes(segment.sequence, self._segment_bytes), segment.end + HEADER_BYTES)
         try:
             if not is_zero(segment.file, segment.end, segment.size):
                 segment.file.truncate(segment.end)

@@ -37,6 +37,7 @@ OVERHEAD_BYTES = HEADER_BYTES + 1
 PAYLOAD_BYTES_MAX = (1 << 31) - 1
 _TRAILER_BYTES = bytes([TRAILER])
 _SECTOR_BYTES = 512
+FIRST_SEGMENT_BYTES = 1 << 20
 READ_BYTES_DEFAULT = 4 << 20
 _FIRST_READ_BYTES = 64 << 10
 """Size of the first read, which usually reaches the end of the records in a new segment."""
@@ -98,6 +99,15 @@ def read_record(file: DiskFile, path: str, seed: int, offset: int, length: int |
     if record is None:
         raise CorruptData(f"{path} at offset {offset}: {reason}")
     return record
+
+
+def preallocated_bytes(sequence: int, segment_bytes: int) -> int:
+    """Return the size to preallocate for segment number `sequence` (from 1) of a log.
+
+    The first segment is small, so that a small database uses little disk space, and each further one is twice as large,
+    up to `segment_bytes`. Growing a single file instead would add a step to crash recovery and to full-disk handling.
+    """
+    return min(segment_bytes, FIRST_SEGMENT_BYTES << min(sequence - 1, 32))
 
 
 def create_segment(disk: Disk, path: str, size: int, header: bytes, *, spare: str = "") -> DiskFile:

@@ -190,6 +190,17 @@ def test_a_replaced_event_breaks_the_chain() -> None:
         list(forged.verify())
 
 
+def test_segments_start_small_and_double() -> None:
+    disk = SimulatedDisk()
+    for position in range(1, 28):
+        log = opened(disk, 4 << 20)  # reopening must not enlarge a segment
+        append(log, position, position, size=300_000)
+        log.close()
+    segments = [name for name in disk.names(DIRECTORY) if name.endswith(".log")]
+    assert [disk.open(f"{DIRECTORY}/{name}").size() for name in segments] == [1 << 20, 2 << 20, 4 << 20, 4 << 20]
+    assert [each.position for each in opened(disk, 4 << 20).read(1)] == list(range(1, 28))
+
+
 def test_full_disk_and_io_errors() -> None:
     disk = SimulatedDisk(capacity_bytes=4096)
     log = opened(disk)

@@ -258,6 +258,20 @@ def test_zeros_ahead_end_with_the_segment() -> None:
     assert [disk.open(f"{DIRECTORY}/raft-{number:010d}.log").size() for number in (1, 2, 3, 4)] == [10_000] * 4
 
 
+@pytest.mark.parametrize("with_spare", [False, True])
+def test_segments_start_small_and_double(with_spare: bool) -> None:
+    disk = SimulatedDisk()
+    for index in range(1, 28):
+        log = opened(disk, 4 << 20)  # reopening must not enlarge a segment
+        log.add(b"x" * 300_000, index, 1)
+        if with_spare:
+            log.prepare()
+        log.close()
+    segments = [name for name in disk.names(DIRECTORY) if name.endswith(".log")]
+    assert [disk.open(f"{DIRECTORY}/{name}").size() for name in segments] == [1 << 20, 2 << 20, 4 << 20, 4 << 20]
+    assert len(opened(disk, 4 << 20)) == 27
+
+
 def test_spare_segment_is_used() -> None:
     disk = SimulatedDisk()
     log = opened(disk)
