@@ -36,10 +36,9 @@ if TYPE_CHECKING:
     from frontend.sql.parser import syntax_commands, syntax_upkeep
     from frontend.sql.parser.syntax import Option
 
-WAIT_SECONDS = 0.1
-WAITS_MAX = 50
-"""Maximum number of waits for other sessions to disconnect, so that a client need not pause after closing its
-connections.
+PAUSES_SECONDS = (0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.037) + (0.1,) * 49
+"""The pauses, 5 s in total, between checks for other sessions, so that a client need not wait after closing its
+connections. The first are short because a closed or terminated session usually ends immediately.
 """
 
 _LOCALES = ("C", "POSIX")
@@ -180,10 +179,10 @@ def _wait_until_unused(
         force: Ignore sessions on other nodes.
     """
     system = environment.context.system
-    for _ in range(WAITS_MAX):
+    for pause_seconds in PAUSES_SECONDS:
         if not _other_sessions(environment, database) and (force or not system.other_nodes_in(database.oid)):
             return
-        yield Sleep(WAIT_SECONDS)
+        yield Sleep(pause_seconds)
     count, nodes = len(_other_sessions(environment, database)), system.other_nodes_in(database.oid)
     if count:
         detail = (
