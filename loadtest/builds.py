@@ -10,7 +10,6 @@ import subprocess
 import sys
 import tempfile
 import time
-import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -40,10 +39,8 @@ def checkout(commit: str) -> Iterator[Path]:
 
 
 def start_command(tree: Path) -> list[str]:
-    """Build the `boreal start` command for a source tree, using the entry point in its pyproject.toml."""
-    entry_point = tomllib.loads((tree / "pyproject.toml").read_text("utf-8"))["project"]["scripts"]["boreal"]
-    module, _, function = entry_point.partition(":")
-    code = f"import sys; sys.path.insert(0, {str(tree)!r}); import {module}; {module}.{function}()"
+    """Build the `boreal start` command for a source tree. The installed `boreal` script would run this checkout."""
+    code = f"import runpy, sys; sys.path.insert(0, {str(tree)!r}); runpy.run_module('deploy.cli', run_name='__main__')"
     return [sys.executable, "-P", "-c", code, "start"]
 
 

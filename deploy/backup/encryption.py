@@ -28,7 +28,7 @@ def _age() -> Any:
     try:
         import pyrage
     except ImportError as error:
-        raise BackupError("encryption requires a package that is not installed: pip install boreal[backup]") from error
+        raise BackupError("encryption requires a package that is not installed: pip install pyrage") from error
     return pyrage
 
 

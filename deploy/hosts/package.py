@@ -12,6 +12,9 @@ A package is built once, with pip, on the operator's machine. Nothing is resolve
 archive is unpacked into its own directory under /opt/boreal/releases, and the symlink /opt/boreal/current selects the
 active release. A rollback only changes that symlink.
 
+Boreal itself is copied from the running installation, whether that is a checkout or an installed wheel. A release has
+its own site-packages, so the server's packages are at the top level there and need no launcher.
+
 The name includes a digest of the sources and of all dependency versions, so identical contents get the same name.
 """
 
@@ -19,6 +22,7 @@ from __future__ import annotations
 
 import hashlib
 import importlib.metadata
+import importlib.util
 import os
 import platform
 import shutil
@@ -26,7 +30,6 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -37,12 +40,14 @@ from deploy import VERSION
 from journal.errors import BorealError
 
 SOURCE = Path(__file__).parent.parent.parent
+"""The directory that contains the server's packages: a checkout, or `boreal/_server` of an installed wheel."""
+DISTRIBUTION = "boreal-db"
 ABOUT = "package.json"
 RELEASES = "/opt/boreal/releases"
 CURRENT = "/opt/boreal/current"
 _PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 _PACKAGES = f"lib/python{_PYTHON}/site-packages"
-_FOLDERS = ("journal", "storage", "frontend", "deploy", "loadtest")
+_FOLDERS = ("journal", "storage", "frontend", "deploy")
 
 _LAUNCHER = """#!/bin/sh
 # -I: neither the working directory nor PYTHON… variables change what runs.
@@ -98,16 +103,14 @@ class Package(msgspec.Struct, frozen=True):
     libc: str
 
 
-def build(directory: Path, source: Path = SOURCE) -> Path:
-    """Build a package from `source` into `directory`, unless it already exists, and return its path.
+def build(directory: Path) -> Path:
+    """Build a package of the running Boreal into `directory`, unless it already exists, and return its path.
 
     Raises:
-        PackageError: `source` is not a source tree, or pip failed. The message includes pip's output.
+        PackageError: Boreal or a dependency is not installed, or pip failed. The message includes pip's output.
     """
-    if not (source / "pyproject.toml").exists():
-        raise PackageError(f"{source} is not a Boreal source tree; use --package with a package built elsewhere")
-    requirements = _requirements()
-    name = f"{VERSION}-{_digest(source, requirements)}"
+    requirements, sources = _requirements(), _sources()
+    name = f"{VERSION}-{_digest(sources, requirements)}"
     archive = directory / f"boreal-{name}.tar.gz"
     if archive.exists():
         return archive
@@ -116,7 +119,10 @@ def build(directory: Path, source: Path = SOURCE) -> Path:
     with tempfile.TemporaryDirectory(dir=directory) as temporary:
         tree = Path(temporary) / "tree"
         own = Path(temporary) / "own"
-        _install(own, "--no-deps", str(source))
+        for path, content in sources.items():
+            (own / path).parent.mkdir(parents=True, exist_ok=True)
+            (own / path).write_bytes(content)
+        _compile(own)
         (tree / "bin").mkdir(parents=True)
         (tree / "bin" / "python3").symlink_to(f"/usr/bin/python{_PYTHON}")
         for command, text in (("boreal", _LAUNCHER), ("activate", _ACTIVATE)):
@@ -138,34 +144,34 @@ def build(directory: Path, source: Path = SOURCE) -> Path:
 
 def _libraries(directory: Path, requirements: list[str]) -> Path:
     """Install Boreal's dependencies into a directory that later builds reuse, and return that directory."""
-    digest = hashlib.sha256("\n".join((platform.machine(), _PYTHON, *requirements)).encode()).hexdigest()[:8]
-    made = directory / f"libraries-{digest}"
+    made = directory / f"libraries-{_digest({}, requirements)}"
     if not made.exists():
         partial = made.with_suffix(".partial")
         shutil.rmtree(partial, ignore_errors=True)
-        _install(partial, "--no-deps", *requirements)
+        _install(partial, requirements)
+        _compile(partial)
         os.replace(partial, made)
     return made
 
 
-def _install(directory: Path, *what: str) -> None:
-    """Install with pip into `directory` and compile to bytecode.
+def _install(directory: Path, requirements: list[str]) -> None:
+    """Install exactly `requirements` into `directory` with pip."""
+    with tempfile.TemporaryDirectory() as temporary:
+        python = sys.executable
+        if importlib.util.find_spec("pip") is None:  # uv creates environments without pip
+            _run(python, "venv", temporary)
+            python = f"{temporary}/bin/python"
+        options = ("--quiet", "--disable-pip-version-check", "--no-compile", "--no-deps")
+        _run(python, "pip", "install", *options, "--target", str(directory), *requirements)
+
+
+def _compile(directory: Path) -> None:
+    """Compile everything in `directory` to bytecode.
 
     The bytecode records the paths that the files will have on the host, and is never checked against the sources again.
     """
-    _run(
-        "-m",
-        "pip",
-        "install",
-        "--quiet",
-        "--disable-pip-version-check",
-        "--no-compile",
-        "--target",
-        str(directory),
-        *what,
-    )
     named = ("-s", str(directory), "-p", f"{CURRENT}/{_PACKAGES}")
-    _run("-m", "compileall", "-q", "-j0", "--invalidation-mode", "unchecked-hash", *named, str(directory))
+    _run(sys.executable, "compileall", "-q", "-j0", "--invalidation-mode", "unchecked-hash", *named, str(directory))
 
 
 def describe(archive: Path) -> Package:
@@ -187,8 +193,13 @@ def _requirements() -> list[str]:
     Pinning gives the hosts the versions that were tested. The extra need not be installed locally. In that case pip
     picks its versions; it has no dependencies beyond Boreal's own.
     """
+    if not any(importlib.metadata.distributions(name=DISTRIBUTION)):
+        raise PackageError(
+            f"{DISTRIBUTION} is not installed in this Python environment; install it with pip, or use --package with a "
+            "package built elsewhere"
+        )
     found: dict[str, str] = {}
-    looking = [("boreal", "backup")]
+    looking = [(DISTRIBUTION, "backup")]
     while looking:
         name, extra = looking.pop()
         for line in importlib.metadata.requires(name) or ():
@@ -209,25 +220,29 @@ def _requirements() -> list[str]:
     return [name + version for name, version in sorted(found.items())]
 
 
-def _digest(source: Path, requirements: list[str]) -> str:
+def _digest(sources: dict[Path, bytes], requirements: list[str]) -> str:
     digest = hashlib.sha256("\n".join((platform.machine(), _PYTHON, *requirements)).encode())
-    for path in (source / "pyproject.toml", *_sources(source)):
-        digest.update(f"\n{path.relative_to(source)}\n".encode())
-        digest.update(path.read_bytes())
+    for path, content in sources.items():
+        digest.update(f"\n{path}\n".encode())
+        digest.update(content)
     return digest.hexdigest()[:8]
 
 
-def _sources(source: Path) -> Iterator[Path]:
-    for folder in _FOLDERS:
-        for path in sorted((source / folder).rglob("*")):
-            if path.is_file() and path.suffix != ".pyc":
-                yield path
+def _sources() -> dict[Path, bytes]:
+    """Read the server's files, by relative path. A checkout and the wheel built from it give the same result."""
+    return {
+        path.relative_to(SOURCE): path.read_bytes()
+        for folder in _FOLDERS
+        for path in sorted((SOURCE / folder).rglob("*"))
+        if path.is_file() and path.suffix not in (".pyc", ".md") and not path.is_relative_to(SOURCE / "deploy/launcher")
+    }
 
 
-def _run(*arguments: str) -> None:
-    done = subprocess.run([sys.executable, *arguments], capture_output=True, text=True, check=False)
+def _run(python: str, module: str, *arguments: str) -> None:
+    """Run a module, without importing from the working directory. Raise PackageError with its output if it fails."""
+    done = subprocess.run([python, "-P", "-m", module, *arguments], capture_output=True, text=True, check=False)
     if done.returncode:
-        raise PackageError(f"{' '.join(arguments[:3])} failed: {(done.stderr or done.stdout).strip()}")
+        raise PackageError(f"python -m {module} failed: {(done.stderr or done.stdout).strip()}")
 
 
 def _libc(libraries: Path) -> str:

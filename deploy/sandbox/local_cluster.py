@@ -249,6 +249,7 @@ class LocalCluster:
             self._children[name] = subprocess.Popen(
                 [
                     sys.executable,
+                    "-P",  # the working directory may have its own `deploy` or `storage` package
                     "-m",
                     "deploy.cli",
                     "start",

@@ -140,11 +140,11 @@ def altered(package: Path, name: str, change: tuple[str, str]) -> Path:
         old = describe(package)
         tree = Path(temporary) / old.name
         (tree / "package.json").write_bytes(msgspec.json.encode(msgspec.structs.replace(old, name=name, version=name)))
-        (node,) = tree.glob("lib/*/site-packages/deploy/node.py")
+        (node,) = tree.glob("lib/*/site-packages/deploy/node/server.py")
         text = node.read_text()
         assert text.count(change[0]) == 1
         node.write_text(text.replace(*change))
-        for compiled in node.parent.glob("__pycache__/node.*"):
+        for compiled in node.parent.glob("__pycache__/server.*"):
             compiled.unlink()
         with tarfile.open(archive, "w:gz", compresslevel=1) as tar:
             tar.add(tree / "package.json", f"{name}/package.json")

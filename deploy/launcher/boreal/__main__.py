@@ -1,0 +1,20 @@
+"""The entry point of the `boreal` script and of `python -m boreal`."""
+
+import sys
+from pathlib import Path
+
+
+def main() -> None:
+    """Put the server's packages first on `sys.path`, run the command line, and exit with its status."""
+    here = Path(__file__).absolute().parent
+    server = here / "_server"
+    if not server.is_dir():  # an editable install: this is deploy/launcher/boreal in a checkout
+        server = here.parents[2]
+    sys.path.insert(0, str(server))
+    from deploy.cli.main import main as command
+
+    command(prog_name="boreal")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,196 @@
+"""Temporary Boreal nodes and databases for tests.
+
+    with boreal.testing.Node() as node:           # takes about a second, so start one for all tests
+        with node.database() as database:         # takes milliseconds, so create one for each test
+            connection = psycopg.connect(database.dsn)
+
+With pytest, use the fixture `boreal_database`, which does the same and needs no import or configuration.
+
+**What databases share.** Each database has its own schemas, tables, sequences, extensions and privileges. As in
+PostgreSQL, roles belong to the node: a role that a test creates or alters stays so for later tests. Drop it, give it a
+unique name, or start a separate `Node`.
+
+A node is a separate process. By default it listens on loopback and trusts every connection from this machine. The
+process and its data are removed when the `with` block ends, and also when the test process is killed.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+import select
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from pg8000.exceptions import DatabaseError, InterfaceError
+from pg8000.native import Connection
+
+__all__ = ["Database", "Node", "NodeError", "database"]
+
+Setting = str | int | float | bool | Path | Sequence[str]
+
+_TIMEOUT_SECONDS = 120.0
+"""Time limit for starting, stopping and each statement. A first start may have to compile the server to bytecode."""
+_LOG_CHARACTERS_MAX = 8000
+_SUPERUSER = "postgres"
+_READY = re.compile(r"psql -h (?P<host>\S+) -p (?P<port>\d+) .*HTTP on (?P<http>[^\s,]+)")
+
+# The node runs under this shell script, whose arguments are the temporary directory and the node's command. `read`
+# returns when the test process writes a line or dies, so the cleanup does not depend on the test process. The script
+# closes its own standard output so that the test process sees the end of the file if the node exits.
+_SUPERVISOR = """
+directory=$1; shift
+"$@" </dev/null &
+exec >&-
+read -r line
+kill -KILL $!
+wait
+rm -rf "$directory"
+"""
+
+
+class NodeError(RuntimeError):
+    """A node did not start, or could not create or drop a database. The message ends with the node's log."""
+
+
+@dataclass(frozen=True)
+class Database:
+    """The connection parameters of a database. `user` is a superuser and needs no password."""
+
+    host: str
+    port: int
+    user: str
+    name: str
+
+    @property
+    def dsn(self) -> str:
+        """Return the URL `postgresql://user@host:port/name`."""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"postgresql://{self.user}@{host}:{self.port}/{self.name}"
+
+
+class Node:
+    """A context manager that runs a single node in a temporary directory, on free ports.
+
+    Args:
+        **settings: Node settings, such as `retention_hours=1` (see docs/reference/settings.md). `BOREAL_*` environment
+            variables are ignored, so that settings meant for another node cannot affect tests.
+
+    Attributes:
+        dsn: URL of the node's initial database, `postgres`.
+        http_url: Base URL of the HTTP listener, such as `http://127.0.0.1:41234`.
+
+    Raises:
+        NodeError: On entering the block, if the node does not start, for example because a setting is invalid.
+    """
+
+    dsn: str
+    http_url: str
+
+    def __init__(self, **settings: Setting) -> None:
+        self._settings = settings
+
+    def __enter__(self) -> Self:
+        with ExitStack() as cleanup:
+            directory = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="boreal-"))
+            self._log = Path(directory, "log")
+            settings = {"data_directory": f"{directory}/data", "pg_port": 0, "http_port": 0, **self._settings}
+            command = [sys.executable, "-P", str(Path(__file__).with_name("__main__.py")), "start"]
+            with self._log.open("wb") as log:
+                supervisor = subprocess.Popen(
+                    ["/bin/sh", "-c", _SUPERVISOR, "boreal.testing", directory, *command],
+                    bufsize=0,
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    stderr=log,
+                    env=_environment(settings),
+                    start_new_session=True,  # a signal to the test's process group must not kill the supervisor
+                )
+            cleanup.callback(_stop, supervisor)
+            ready = self._wait_until_ready(supervisor)
+            self._host, self._port = ready["host"], int(ready["port"])
+            self._socket = Path(
+                str(settings.get("pg_socket_directory") or settings["data_directory"]), f".s.PGSQL.{self._port}"
+            )
+            self.dsn = Database(self._host, self._port, _SUPERUSER, "postgres").dsn
+            self.http_url = f"http://{ready['http']}"
+            self._cleanup = cleanup.pop_all()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._cleanup.close()
+
+    @contextmanager
+    def database(self) -> Iterator[Database]:
+        """Create an empty database with a unique name. Drop it after the block, ending any sessions still using it.
+
+        Raises:
+            NodeError: The database cannot be created or dropped, for example because the node has stopped.
+        """
+        name = f"test_{secrets.token_hex(6)}"
+        self._execute(f"CREATE DATABASE {name}")
+        try:
+            yield Database(self._host, self._port, _SUPERUSER, name)
+        finally:
+            self._execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
+
+    def _wait_until_ready(self, supervisor: subprocess.Popen[bytes]) -> re.Match[str]:
+        """Wait for the line that the node prints when it accepts connections, and return the addresses in it."""
+        assert supervisor.stdout is not None
+        output = select.poll()
+        output.register(supervisor.stdout, select.POLLIN)
+        if not output.poll(_TIMEOUT_SECONDS * 1000):
+            raise self._error(f"the Boreal node did not start within {_TIMEOUT_SECONDS:g} s")
+        line = supervisor.stdout.readline().decode(errors="replace")
+        ready = _READY.search(line)
+        if ready is None:
+            raise self._error(f"the Boreal node did not start{line and ': '}{line.strip()}")
+        return ready
+
+    def _execute(self, statement: str) -> None:
+        # The Unix socket needs no password even with authentication="scram". It is missing if its path is too long.
+        address = (
+            {"unix_sock": str(self._socket)} if self._socket.exists() else {"host": self._host, "port": self._port}
+        )
+        try:
+            with Connection(_SUPERUSER, ssl_context=False, timeout=_TIMEOUT_SECONDS, **address) as connection:
+                connection.run(statement)
+        except DatabaseError as error:
+            raise self._error(f"{statement} failed: {error.args[0]['M']}") from error
+        except (InterfaceError, OSError) as error:
+            raise self._error(f"{statement} failed: {error}") from error
+
+    def _error(self, message: str) -> NodeError:
+        if not self._log.exists():
+            return NodeError(f"{message}. The node has stopped; use it only inside its `with` block.")
+        log = self._log.read_text(errors="replace")[-_LOG_CHARACTERS_MAX:]
+        return NodeError(f"{message}. The node's log:\n{log}")
+
+
+@contextmanager
+def database(**settings: Setting) -> Iterator[Database]:
+    """Start a `Node` with `settings` and yield an empty database on it. Remove both after the block."""
+    with Node(**settings) as node, node.database() as created:
+        yield created
+
+
+def _environment(settings: dict[str, Setting]) -> dict[str, str]:
+    """Return the node's environment: that of this process, with `settings` as the only `BOREAL_*` variables."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("BOREAL_")}
+    # uv does not compile what it installs. Without cached bytecode, every start would take seconds longer.
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)
+    for name, value in settings.items():
+        environment[f"BOREAL_{name.upper()}"] = ",".join(value) if isinstance(value, list | tuple) else str(value)
+    return environment
+
+
+def _stop(supervisor: subprocess.Popen[bytes]) -> None:
+    # Closing the pipe would not be enough, because a process that the test has forked may also have it open.
+    supervisor.communicate(b"\n", timeout=_TIMEOUT_SECONDS)
