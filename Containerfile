@@ -1,0 +1,43 @@
+# An image with one Boreal node. compose.yaml runs three of them as a cluster.
+#
+# This file has not been run under a container engine. Its commands were run in a clean Debian 12 tree with chroot.
+#
+#     docker build -f Containerfile -t boreal .          (or podman)
+#     docker run -d --name boreal -v boreal-data:/var/lib/boreal -p 127.0.0.1:5433:5433 boreal
+#     docker exec boreal boreal sql "ALTER ROLE postgres PASSWORD 'choose one'"
+#     psql -h 127.0.0.1 -p 5433 -U postgres postgres
+#
+# There is no default password. Clients outside the container need a password and TLS, for which the node creates a
+# self-signed certificate. Settings are BOREAL_* environment variables (docs/reference/settings.md).
+
+# Debian's Python is built with profile-guided optimization. RocksDB needs libstdc++.
+FROM docker.io/library/debian:bookworm-slim AS base
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends python3 libstdc++6 ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
+
+FROM base AS build
+RUN apt-get update && apt-get install -y --no-install-recommends python3-venv
+COPY . /source
+RUN python3 -m venv /opt/boreal && /opt/boreal/bin/pip install --no-cache-dir '/source[backup]'
+
+FROM base
+COPY --from=build /opt/boreal /opt/boreal
+RUN ln -s /opt/boreal/bin/boreal /usr/local/bin/boreal \
+    && useradd --uid 5433 --user-group --home-dir /var/lib/boreal --shell /usr/sbin/nologin boreal \
+    && install -d -o boreal -g boreal -m 0700 /var/lib/boreal /run/boreal
+
+# "scram" asks for a password on loopback too, because some engines forward published ports from a loopback address.
+ENV BOREAL_DATA_DIRECTORY=/var/lib/boreal \
+    BOREAL_PG_SOCKET_DIRECTORY=/run/boreal \
+    BOREAL_PG_HOST=0.0.0.0 \
+    BOREAL_AUTHENTICATION=scram
+USER 5433:5433
+WORKDIR /var/lib/boreal
+VOLUME /var/lib/boreal
+
+# The HTTP port, 8433, listens only inside the container unless BOREAL_HTTP_HOST is 0.0.0.0.
+EXPOSE 5433
+HEALTHCHECK --interval=10s --timeout=10s --start-period=60s CMD ["boreal", "status"]
+ENTRYPOINT ["boreal"]
+CMD ["start"]
