@@ -9,7 +9,7 @@ BIN := $(VENV)/bin
 # Some environments keep Python from saving what it has compiled. The tests start some hundred processes, and each would compile all of it.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run check test lint soak hosts clean
+.PHONY: run check test lint docs soak hosts clean
 
 $(VENV)/.run-ready: pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
@@ -25,7 +25,11 @@ $(VENV)/.test-ready: pyproject.toml
 run: $(VENV)/.run-ready
 	$(BIN)/boreal start
 
-lint: $(VENV)/.test-ready
+# Builds the documentation site into build/site. A broken link in any Markdown file of the repository fails the build.
+docs: $(VENV)/.test-ready
+	$(BIN)/mkdocs build --strict
+
+lint: docs
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/lint-imports --no-cache --no-logo
@@ -54,8 +58,8 @@ soak: $(VENV)/.test-ready
 	BOREAL_SOAK=1 $(BIN)/python -m pytest $(CLUSTERS)
 	$(BIN)/python -m pytest tests/hosts
 
-# Three hosts with systemd and sshd, from bare to upgraded and replaced (docs/operating.md). Needs root, and Debian's mmdebstrap, systemd-container,
-# iproute2 and openssh-client.
+# Deploys, upgrades and replaces three hosts with systemd and sshd (docs/guides/deploy.md). Needs root, and the Debian
+# packages mmdebstrap, systemd-container, iproute2 and openssh-client.
 hosts: $(VENV)/.test-ready
 	$(BIN)/pip install -q --no-compile -e '.[soak]'
 	$(BIN)/python -m pytest tests/hosts

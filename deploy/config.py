@@ -102,8 +102,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         authentication: `trust-loopback` trusts all connections from this machine and requires a password from others.
             `scram` requires a password from all clients, except on the Unix socket. There, root and the user that runs
             the node can log in as any role, and other users as the role with their user name.
-        hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf (see operating.md), used instead
-            of `authentication`. Empty means no file.
+        hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf, used instead of
+            `authentication` (see docs/guides/secure.md). Empty means no file.
         ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
         token_keys_file: PEM file with the public keys that verify login tokens, for use with `hba_file`.
         retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
@@ -122,7 +122,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.
         temporary_bytes_max: Maximum total memory for the temporary tables of all sessions.
         connections_max: Maximum number of concurrent client connections. It is lowered if the file descriptor limit is
-            too small (see operating.md). Corresponds to PostgreSQL's max_connections.
+            too small (see docs/guides/deploy.md). Corresponds to PostgreSQL's max_connections.
         superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
         authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's
             authentication_timeout.

@@ -32,7 +32,7 @@ _yes = click.option("--yes", is_flag=True, help="Apply changes without asking fo
 def hosts() -> None:
     """Deploy and operate a cluster on your own hosts over SSH.
 
-    The hosts are described in one inventory file (see docs/operating.md).
+    The hosts are described in one inventory file (see docs/guides/deploy.md).
     """
 
 
@@ -155,7 +155,7 @@ def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: b
         if changes:
             rollout.smoke_test()
         if rollout.lacks_backup:
-            click.echo("note: the inventory configures no backup; add a [backup] section (docs/backups.md)")
+            click.echo("note: the inventory configures no backup; add a [backup] section (docs/guides/backups.md)")
 
 
 @hosts.command("package")

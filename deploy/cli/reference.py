@@ -410,14 +410,14 @@ message, SQLSTATE and error position.
 ## Retry
 
 - `40001`: retry the transaction. It conflicted with one that committed first (`OC000`; DETAIL names the table and key)
-  or with a schema change (`OC001`). [Which transactions can get this error](../compatibility.md#transactions) depends
-  on the isolation level. It is raised at COMMIT and the transaction has no effect, so no other recovery is needed.
+  or with a schema change (`OC001`). [Which transactions can get this error](../concepts/transactions.md) depends
+  on the isolation level. The failed transaction has no effect, so no other recovery is needed.
 - `40003`: the outcome is unknown, because the node stopped or lost its leader during the commit. DETAIL names the
   transaction. Run `SELECT sys.transaction_status(txid)` on any node to find out whether it committed
-  ([operating.md](../operating.md)).
+  ([details](../concepts/transactions.md#unknown-commit-outcomes-40003)).
 - `57P01`, `57P03` and `53300`: the node cannot serve the connection now. Reconnect later.
 
-The exit statuses of the process are described in [operating.md](../operating.md).
+The exit statuses of the process are described in [Troubleshooting](../guides/troubleshoot.md#the-node-exits).
 
 ## SQLSTATEs
 

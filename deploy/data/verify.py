@@ -99,7 +99,7 @@ def _integrity_lines(integrity: Integrity) -> Iterator[str]:
     for name in integrity.skipped:
         yield f"{name}: not checked, because the condition is not immutable"
     if count:
-        yield 'See "Repairing violations" in docs/operating.md.'
+        yield 'See "Repairing violations" in docs/guides/troubleshoot.md.'
 
 
 def verify_directory(directory: Path) -> Report:

@@ -104,7 +104,7 @@ class HostSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BackupSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The continuous backup, which every voting member that stores data writes (docs/backups.md).
+    """The continuous backup, which every voting member that stores data writes (docs/guides/backups.md).
 
     Attributes:
         target: A bucket URL, such as s3://backups/shop.

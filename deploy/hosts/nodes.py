@@ -21,7 +21,7 @@ IDLE = "idle: starts with its first client"
 """Status text of a gateway that has stopped because it was idle."""
 
 
-NO_BACKUP = "There is no backup. Add a [backup] section to the inventory (docs/backups.md), and deploy."
+NO_BACKUP = "There is no backup. Add a [backup] section to the inventory (docs/guides/backups.md), and deploy."
 
 LEADER_SECONDS_MAX = 20.0
 """How long to wait for a leader before failing. An election takes a second or two, and longer on busy hosts."""

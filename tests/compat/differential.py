@@ -6,7 +6,7 @@ transaction, as in the simple query protocol. Comments in the script act as dire
     -- unordered                  ignore the row order of the next query
     -- connection two             send all following queries to this connection (initially "one")
     -- connection two as r        the same, logging in as role r when the connection is opened
-    -- diverges: reason           an intended difference, listed in docs/compatibility.md; fails if there is none
+    -- diverges: reason           an intended difference (docs/reference/compatibility.md); fails if there is none
     -- diverges extended: reason  the same, for the extended query protocol only
 
 `COPY … FROM STDIN;` is followed by its data, terminated by a line that contains only `\\.`.

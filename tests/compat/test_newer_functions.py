@@ -20,7 +20,7 @@ from tests.server import Server
 
 RECORD = Path(__file__).parent / "later.txt"
 MARK = "    "
-COMPATIBILITY = Path(__file__).parents[2] / "docs" / "compatibility.md"
+COMPATIBILITY = Path(__file__).parents[2] / "docs" / "reference" / "compatibility.md"
 
 
 def answers(dsn: str, calls: list[str]) -> list[str]:

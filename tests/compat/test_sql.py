@@ -3,9 +3,8 @@
 Goal: a client cannot distinguish Boreal from PostgreSQL by rows, column names and types, command tags, notices, errors
 (all fields) or transaction status. Method: the scripts in sql/ run statement by statement on both servers, in the
 simple protocol and in the extended protocol with text and binary results. All responses must be equal. A statement
-marked `-- diverges: reason` must differ, which keeps the list of intended differences accurate (docs/compatibility.md
-explains them).
-"""
+marked `-- diverges: reason` must differ, which keeps the list of intended differences accurate
+(docs/reference/compatibility.md explains them). """
 
 from __future__ import annotations
 

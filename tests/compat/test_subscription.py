@@ -138,8 +138,8 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
 
 
 def test_documented_example_works(pair: Pair) -> None:
-    """Run the CREATE PUBLICATION and CREATE SUBSCRIPTION statements from docs/replication.md."""
-    page = (Path(__file__).parent.parent.parent / "docs" / "replication.md").read_text("utf-8")
+    """Run the CREATE PUBLICATION and CREATE SUBSCRIPTION statements from docs/guides/logical-replication.md."""
+    page = (Path(__file__).parent.parent.parent / "docs" / "guides" / "logical-replication.md").read_text("utf-8")
     publish, subscribe = re.findall(r"^```sql\n(CREATE .*?;)\n```", page, re.MULTILINE | re.DOTALL)
     assert f"port={5433}" in subscribe
     pair.both("create table account (owner text primary key, balance numeric(10,2))")

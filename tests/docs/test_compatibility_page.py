@@ -1,4 +1,4 @@
-"""Check docs/compatibility.md against a node: unsupported features fail with 0A000, and accepted ones succeed.
+"""Check docs/reference/compatibility.md: unsupported features fail with 0A000, and accepted ones succeed.
 
 Method: a table maps each item in the page's lists to statements that use the feature. The page and the table must have
 the same items, so that neither can change without the other.
@@ -6,7 +6,6 @@ the same items, so that neither can change without the other.
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import psycopg
@@ -14,68 +13,68 @@ import pytest
 
 from tests.server import Server
 
-PAGE = (Path(__file__).parent.parent.parent / "docs" / "compatibility.md").read_text("utf-8")
+PAGE = (Path(__file__).parent.parent.parent / "docs" / "reference" / "compatibility.md").read_text("utf-8")
 
 REFUSED: dict[str, list[str]] = {
     "`EXPLAIN EXECUTE`": ["PREPARE page_e AS SELECT 1; EXPLAIN EXECUTE page_e"],
     "`EXPLAIN CREATE TABLE AS`": ["EXPLAIN CREATE TABLE page_n AS SELECT 1"],
-    "indexes on whole rows": ["CREATE INDEX ON page_t ((page_t.*))"],
-    "column definition lists for what no function returns": [
+    "Indexes on whole rows": ["CREATE INDEX ON page_t ((page_t.*))"],
+    "Column definition lists for expressions that are not function calls": [
         "SELECT * FROM coalesce(NULL::record, row(1)) AS x(a int)",
     ],
-    "values of more than 64 MB in cursors, schema changes and arguments of EXECUTE and AS OF": [
+    "Values larger than 64 MB in cursors, in DDL, and in arguments of `EXECUTE` and `AS OF`": [
         "BEGIN; DECLARE c CURSOR FOR SELECT repeat('x', 100000000); FETCH c",
     ],
     "`WHERE CURRENT OF`": [
         "BEGIN; DECLARE c CURSOR FOR SELECT * FROM page_t; DELETE FROM page_t WHERE CURRENT OF c",
     ],
     "`TABLESAMPLE`": ["SELECT * FROM page_t TABLESAMPLE SYSTEM (10)"],
-    "types in `pg_temp` and permanent objects that need something temporary": [
+    "Types in `pg_temp`, and permanent objects that depend on temporary ones": [
         "CREATE TEMP TABLE page_own (a int); CREATE TYPE pg_temp.page_type AS ENUM ('a')",
         "CREATE TEMP SEQUENCE page_own; CREATE TABLE page_x (a int DEFAULT nextval('page_own'))",
     ],
     "`CREATE TABLE AS EXECUTE`": ["PREPARE page_p AS SELECT 1; CREATE TABLE page_as AS EXECUTE page_p"],
-    "SEARCH and CYCLE clauses": [
+    "`SEARCH` and `CYCLE` clauses": [
         "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE n < 3) "
         "SEARCH DEPTH FIRST BY n SET o SELECT * FROM r",
     ],
-    "`WITH CHECK OPTION`": ["CREATE VIEW page_v AS SELECT * FROM page_t WHERE a > 1 WITH CHECK OPTION"],
-    "databases with another encoding or locale": [
+    "`WITH CHECK OPTION` on views": ["CREATE VIEW page_v AS SELECT * FROM page_t WHERE a > 1 WITH CHECK OPTION"],
+    "Databases with an encoding other than UTF8 or a locale other than `C`": [
         "CREATE DATABASE page_d ENCODING 'LATIN1'",
         "CREATE DATABASE page_d LOCALE 'en_US.UTF-8'",
         "CREATE DATABASE page_d LC_COLLATE 'de_DE.UTF-8'",
         "CREATE DATABASE page_d LOCALE_PROVIDER icu",
     ],
-    "deferrable primary keys": ["CREATE TABLE x (a int PRIMARY KEY DEFERRABLE)"],
-    "parameters in `ON CONFLICT … WHERE` that choose among several partial indexes": [
+    "Deferrable primary keys": ["CREATE TABLE x (a int PRIMARY KEY DEFERRABLE)"],
+    "Parameters in `ON CONFLICT … WHERE` that choose among several partial indexes": [
         "CREATE TABLE page_u (a int); CREATE UNIQUE INDEX ON page_u (a) WHERE a > 1; "
         "CREATE UNIQUE INDEX ON page_u (a) WHERE a > 2; "
         "PREPARE page_q AS INSERT INTO page_u VALUES (1) ON CONFLICT (a) WHERE a > $1 DO NOTHING",
     ],
-    "assignments to a part of a composite column's field": [
+    "Assignment to a nested field of a composite column": [
         "CREATE TYPE page_i AS (x int); CREATE TYPE page_o AS (i page_i); CREATE TABLE page_n (o page_o); "
         "INSERT INTO page_n (o.i.x) VALUES (1)",
     ],
-    "changes of an attribute that stored expressions select": [
+    "Altering a composite type's attribute that a stored expression references": [
         "CREATE TYPE page_c AS (x int); CREATE DOMAIN page_d AS page_c CHECK ((VALUE).x > 0); "
         f"ALTER TYPE page_c {change}"
         for change in ("RENAME ATTRIBUTE x TO y", "DROP ATTRIBUTE x", "ALTER ATTRIBUTE x TYPE text")
     ],
     "`ORDER BY … USING *<`": ["SELECT * FROM page_t t ORDER BY t USING *<"],
-    "row types of system relations and the domains of `information_schema` as types": [
+    "Row types of system relations, and `information_schema` domains, used as data types": [
         "SELECT NULL::pg_class",
         "SELECT 'a'::information_schema.sql_identifier",
     ],
-    "`LIKE`, `LOCK`, `COMMENT` and `REINDEX` for system relations": [
+    "`LIKE`, `LOCK`, `COMMENT` and `REINDEX` on system relations": [
         "CREATE TABLE x (LIKE pg_am)",
         "BEGIN; LOCK pg_am",
         "COMMENT ON COLUMN pg_am.oid IS 'x'",
         "REINDEX TABLE pg_am",
     ],
-    "collations of locales": [f"SELECT 'a' COLLATE \"{name}\"" for name in ("C.utf8", "de_DE", "und-x-icu")],
-    "jsonpath": ["SELECT '$.a'::jsonpath"],
-    "triggers": ["CREATE TRIGGER x BEFORE INSERT ON page_t FOR EACH ROW EXECUTE FUNCTION f()"],
-    "variables, loops, `RETURN`, `RAISE … USING`, `RAISE` of a condition name and transaction commands in `DO`": [
+    "Locale-based collations": [f"SELECT 'a' COLLATE \"{name}\"" for name in ("C.utf8", "de_DE", "und-x-icu")],
+    "`jsonpath`": ["SELECT '$.a'::jsonpath"],
+    "Triggers": ["CREATE TRIGGER x BEFORE INSERT ON page_t FOR EACH ROW EXECUTE FUNCTION f()"],
+    "In `DO`: variables, loops, `RETURN`, `RAISE … USING`, `RAISE` with a condition name, and transaction control": [
         "DO $$ DECLARE i int; BEGIN i := 1; END $$",
         "DO $$ BEGIN FOR i IN 1..3 LOOP NULL; END LOOP; END $$",
         "DO $$ BEGIN RETURN; END $$",
@@ -83,38 +82,41 @@ REFUSED: dict[str, list[str]] = {
         "DO $$ BEGIN RAISE division_by_zero; END $$",
         "DO $$ BEGIN COMMIT; END $$",
     ],
-    "user-defined functions": [
+    "User-defined functions and procedures": [
         "CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'",
         "CREATE PROCEDURE p() LANGUAGE sql AS 'SELECT 1'",
     ],
-    "partitioning": ["CREATE TABLE p (a int) PARTITION BY RANGE (a)"],
-    "inheritance": ["CREATE TABLE i () INHERITS (page_t)"],
-    "base types with functions of their own": ["CREATE TYPE b (INPUT = f, OUTPUT = g)"],
-    "composite columns of a table's row type": ["CREATE TABLE x (a page_t)"],
-    "indexes on whole composite values": ["CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1 PRIMARY KEY)"],
-    "arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
-    "other extensions": ["CREATE EXTENSION postgis", "CREATE EXTENSION ltree"],
-    "large objects": ["SELECT lo_create(0)"],
-    "two-phase commit": ["BEGIN; PREPARE TRANSACTION 'x'"],
-    "full-text search": ["SELECT to_tsvector('a b')"],
-    "rules": ["CREATE RULE page_r AS ON INSERT TO page_t DO INSTEAD NOTHING"],
+    "Table partitioning": ["CREATE TABLE p (a int) PARTITION BY RANGE (a)"],
+    "Table inheritance": ["CREATE TABLE i () INHERITS (page_t)"],
+    "User-defined base types": ["CREATE TYPE b (INPUT = f, OUTPUT = g)"],
+    "Columns of a table's row type": ["CREATE TABLE x (a page_t)"],
+    "Indexes on whole composite values": ["CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1 PRIMARY KEY)"],
+    "Arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
+    "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis", "CREATE EXTENSION ltree"],
+    "Large objects": ["SELECT lo_create(0)"],
+    "Two-phase commit (`PREPARE TRANSACTION`)": ["BEGIN; PREPARE TRANSACTION 'x'"],
+    "Full-text search": ["SELECT to_tsvector('a b')"],
+    "Rules": ["CREATE RULE page_r AS ON INSERT TO page_t DO INSTEAD NOTHING"],
     "`CREATE STATISTICS`": ["CREATE STATISTICS page_s ON a, b FROM page_t"],
-    "`pg_reload_conf()`, `pg_stat_reset()` and the like": ["SELECT pg_reload_conf()", "SELECT pg_stat_reset()"],
-    "basic regular expressions": ["SELECT 'a' ~ '(?b)a'"],
-    "look-behind of varying width": ["SELECT 'ab' ~ '(?<=a+)b'"],
-    "geometric, xml and money types": [
+    "`pg_reload_conf()`, `pg_stat_reset()` and similar functions": [
+        "SELECT pg_reload_conf()",
+        "SELECT pg_stat_reset()",
+    ],
+    "Basic regular expressions (BREs)": ["SELECT 'a' ~ '(?b)a'"],
+    "Variable-width lookbehind in regular expressions": ["SELECT 'ab' ~ '(?<=a+)b'"],
+    "Geometric types, `xml` and `money`": [
         "CREATE TABLE x (a point)",
         "CREATE TABLE x (a xml)",
         "CREATE TABLE x (a money)",
     ],
-    "exclusion constraints": [
+    "Exclusion constraints": [
         "CREATE TABLE x (a int4range, EXCLUDE USING gist (a WITH &&))",
         "ALTER TABLE page_t ADD EXCLUDE (a WITH =)",
     ],
-    "server-side COPY files": ["COPY page_t TO '/tmp/x'", "COPY page_t FROM PROGRAM 'true'"],
+    "`COPY` with a server-side file or program": ["COPY page_t TO '/tmp/x'", "COPY page_t FROM PROGRAM 'true'"],
     "`COPY FROM … WHERE`": ["COPY page_t FROM STDIN WHERE a > 1"],
-    "physical replication": ["SELECT pg_create_physical_replication_slot('s')"],
-    "two-phase commit in replication slots": [
+    "Physical replication": ["SELECT pg_create_physical_replication_slot('s')"],
+    "Two-phase decoding in replication slots": [
         "SELECT pg_create_logical_replication_slot('page', 'pgoutput', false, true)"
     ],
     "`CREATE SUBSCRIPTION`": ["CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p"],
@@ -142,11 +144,9 @@ def table(boreal: Server) -> Server:
 
 
 def test_the_page_lists_what_is_tested() -> None:
-    section = " ".join(PAGE.split("## Not supported yet")[1].split())
-    for item in REFUSED:
-        assert item in section
-    words = re.sub("|".join(map(re.escape, sorted(REFUSED, key=len, reverse=True))), "", section)
-    assert words.replace(",", "").replace(".", "").split() == ["Each", "is", "refused", "by", "name"]
+    section = PAGE.partition("\n## Not supported\n")[2].partition("\n## ")[0]
+    listed = [line for line in section[section.index("###") :].splitlines() if line and not line.startswith("###")]
+    assert sorted(listed) == sorted(f"- {item}" for item in REFUSED)
 
 
 @pytest.mark.parametrize(("item", "statement"), [(item, each) for item, them in REFUSED.items() for each in them])

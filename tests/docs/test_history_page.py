@@ -1,4 +1,4 @@
-"""Run the examples in docs/history.md.
+"""Run the examples in docs/guides/history.md.
 
 Method: run the page's SQL blocks on a node, then run each statement that follows a prompt in psql. The output must
 match the page.
@@ -6,25 +6,19 @@ match the page.
 
 from __future__ import annotations
 
-import re
 import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from psycopg import errors
 
+from tests.docs.transcript import ROOT, code_blocks
 from tests.oracle import client
 from tests.server import Server
 
-PAGE = (Path(__file__).parent.parent.parent / "docs" / "history.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "guides" / "history.md").read_text("utf-8")
 PROMPT = "postgres=# "
 MORE = "postgres-# "
-
-
-def blocks(language: str) -> list[str]:
-    """Return the page's code blocks in the given language."""
-    return re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 
 
 def exchanges(block: str) -> Iterator[tuple[str, list[str]]]:
@@ -57,8 +51,8 @@ def prepare(server: Server, block: str) -> None:
 def test_examples_match_the_page() -> None:
     with Server() as server:
         command = [client("psql"), "-X", "-q", "-v", "ON_ERROR_STOP=1", "-d", server.dsn]
-        subprocess.run(command, input="\n".join(blocks("sql")), text=True, check=True)
-        for block in blocks("console"):
+        subprocess.run(command, input="\n".join(code_blocks(PAGE, "sql")), text=True, check=True)
+        for block in code_blocks(PAGE, "console"):
             prepare(server, block)
             for statement, expected in exchanges(block):
                 assert printed(server, statement) == expected, statement

@@ -1,4 +1,4 @@
-"""Run the examples in docs/stream.md: its SQL, its curl commands with their output, and its program.
+"""Run the examples in docs/guides/cdc.md: its SQL, its curl commands with their output, and its program.
 
 Method: run the page's SQL on a node with free ports. Run each curl command until it has printed as many lines as the
 page shows. Timestamps, and numbers derived from them, vary between runs and are masked.
@@ -13,14 +13,11 @@ import sys
 import time
 from pathlib import Path
 
+from tests.docs.transcript import ROOT, code_blocks
 from tests.server import Server
 
-PAGE = (Path(__file__).parent.parent.parent / "docs" / "stream.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "guides" / "cdc.md").read_text("utf-8")
 ADDRESS = "http://127.0.0.1:8433"
-
-
-def blocks(language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 
 
 def masked(text: str) -> list[str]:
@@ -33,14 +30,14 @@ def masked(text: str) -> list[str]:
 def test_examples_match_the_page(tmp_path: Path) -> None:
     with Server() as server:
         with server.connect(application_name="psql") as connection:
-            for statement in blocks("sql")[0].split(";\n")[:-1]:
+            for statement in code_blocks(PAGE, "sql")[0].split(";\n")[:-1]:
                 connection.execute(statement)
-        for block in blocks("console"):
+        for block in code_blocks(PAGE, "console"):
             command, expected = block.split("\n", 1)
             shown = begin_of(command.removeprefix("$ "), server, expected.count("\n"))
             assert masked(shown) == masked(expected), shown
         program = tmp_path / "copy.py"
-        program.write_text(blocks("python")[0].replace(ADDRESS, f"http://127.0.0.1:{server.http_port}"))
+        program.write_text(code_blocks(PAGE, "python")[0].replace(ADDRESS, f"http://127.0.0.1:{server.http_port}"))
         for balance, statement in ((70, "select"), (80, "update account set balance = 80 where owner = 'alice'")):
             with server.connect() as connection:
                 connection.execute(statement)

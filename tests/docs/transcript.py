@@ -26,11 +26,14 @@ HTTP_ADDRESS = "127.0.0.1:8433"
 WAIT_SECONDS_MAX = 60
 
 _BOREAL = [sys.executable, "-m", "deploy.cli"]
+_ELECTION_ERROR = re.compile(r"ERROR:  (57P03|40003)")
 _VARYING = {
     r"\d{4}-\d\d-\d\dT[\d:.]+Z": "TIME",
     r'(?<="complete_until":)[^}]+': "TIME",
     r"\b0/[0-9A-F]+": "LSN",
     r"\d{12,}": "TXID",
+    r"(?<=the leader is )[^)]+": "NODE",
+    r"(?<=process )\d+": "PID",
     r"(?<=ends in )[0-9a-f]+": "HASH",
 }
 
@@ -87,7 +90,8 @@ class Reader:
                     self.start(shlex.split(line, comments=True)[1:])
                 continue
             for command, expected in exchanges(block):
-                assert comparable(command, self.run(command, expected)) == comparable(command, expected), command
+                output = self.run(command, expected)
+                assert comparable(command, output) == comparable(command, expected), f"$ {command}\n{output}"
                 compared += 1
         return compared
 
@@ -116,8 +120,8 @@ class Reader:
     def run(self, command: str, expected: str) -> str:
         """Run one command and return its output.
 
-        While the cluster recovers from a fault, a reader would repeat the command. This method does the same, for a
-        status that differs from `expected` and for the errors of an election.
+        A cluster needs time to react to a fault. If the output differs from `expected`, the command is therefore
+        repeated, but only if it shows the status or if one of the two outputs is an error from an election.
         """
         words = shlex.split(command)
         if words[0] == "curl":
@@ -139,9 +143,8 @@ class Reader:
                 env=self._environment,
                 timeout=WAIT_SECONDS_MAX,
             ).stdout
-            may_change = "status" in words or re.match(r"ERROR:  (57P03|40003)", output)
-            if comparable(command, output) == comparable(command, expected) or not may_change:
-                return output
-            if time.monotonic() > deadline:
+            may_change = "status" in words or any(_ELECTION_ERROR.match(each) for each in (output, expected))
+            matches = comparable(command, output) == comparable(command, expected)
+            if matches or not may_change or time.monotonic() > deadline:
                 return output
             time.sleep(0.2)

@@ -1,4 +1,4 @@
-"""Deploy a cluster on three bare hosts, upgrade it and replace lost hosts, with the commands of docs/operating.md.
+"""Deploy a cluster on three bare hosts, upgrade it and replace lost hosts, following docs/guides/deploy.md.
 
 Method: use real hosts with systemd and sshd (`tests.hosts.machines`), and run the CLI as an operator would while
 clients write in both regions. The tests build on each other and must run in order. `make hosts` runs them; it needs
@@ -7,7 +7,6 @@ root on a Debian system with the packages listed in `tests.hosts.machines`.
 
 from __future__ import annotations
 
-import itertools
 import json
 import os
 import shutil
@@ -25,11 +24,12 @@ import pytest
 
 from deploy.backup.encryption import make_key
 from deploy.hosts.package import build, describe
+from tests.docs.transcript import code_blocks
 from tests.hosts.machines import TOOLS, Machine, Machines
 from tests.server import Server
 
 ROOT = Path(__file__).parent.parent.parent
-PAGE = (ROOT / "docs" / "operating.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "guides" / "deploy.md").read_text("utf-8")
 ADDRESSES = {"n1": "10.0.1.1", "n2": "10.0.2.1", "n3": "10.0.3.1", "g1": "10.0.1.9"}
 
 MISSING = [tool for tool in TOOLS if shutil.which(tool) is None] + (["root"] if os.geteuid() else [])
@@ -47,9 +47,8 @@ class Operator:
         self.machines = machines
         self.inventory = directory / "shop.toml"
         self.kept = directory / "shop"
-        _, _, rest = PAGE.partition("    # shop.toml\n")
-        block = itertools.takewhile(lambda line: line.startswith("    ") or not line, rest.splitlines())
-        self.inventory.write_text("\n".join(line[4:] for line in block) + "\n")
+        (example,) = (block for block in code_blocks(PAGE, "toml") if block.startswith("# shop.toml"))
+        self.inventory.write_text(example)
 
     def hosts(self, command: str, *arguments: str | Path, fails: bool = False) -> str:
         """Run `boreal hosts COMMAND shop.toml …` and return its output."""
@@ -205,15 +204,15 @@ def bucket_for(operator: Operator) -> Iterator[dict[str, str]]:
 
 
 def test_backup(operator: Operator, tmp_path: Path) -> None:
-    """Follow "On deployed hosts" in docs/backups.md.
+    """Follow "On deployed hosts" in docs/guides/backups.md.
 
     Back up to a bucket with encryption, check that the backup resumes after a power failure, and restore from it.
     """
     assert "There is no backup" in operator.hosts("status")
     text, (n1, n2, n3, _) = operator.inventory.read_text(), operator.machines.all
     before = [process(machine) for machine in (n1, n2, n3)]
-    page = (ROOT / "docs" / "backups.md").read_text("utf-8")
-    section = page[page.index("    [backup]") :].partition("\n\n")[0].replace("age1…", make_key(tmp_path / "key"))
+    page = (ROOT / "docs" / "guides" / "backups.md").read_text("utf-8")
+    section = code_blocks(page, "toml")[0].replace("age1…", make_key(tmp_path / "key"))
     operator.inventory.write_text(f"{text}\n{section}\n")
     with bucket_for(operator) as variables:
         lines = [f"{name}={value}" for name, value in variables.items()]
@@ -356,7 +355,7 @@ hostssl  all  all       all          scram-sha-256
 
 
 def test_authentication_rules_tokens_and_certificates(operator: Operator) -> None:
-    """Set up HBA rules, tokens and client certificates per docs/operating.md, without logging in to any host."""
+    """Set up HBA rules, tokens and client certificates per docs/guides/secure.md, without logging in to a host."""
     directory = operator.inventory.parent
 
     def boreal(*words: str | Path) -> str:

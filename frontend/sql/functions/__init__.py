@@ -21,7 +21,7 @@ reports what it needs in order to do so.
 2. Implement it in this package, as above.
 3. Add some calls and that release's results to `tests/compat/later.txt`. `tests/compat/test_newer_functions.py` records
 them.
-4. List its name in `docs/compatibility.md` under "Functions of later releases".
+4. List its name in `docs/reference/compatibility.md` under "Functions from later releases".
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""SQL functions that manage webhooks (docs/stream.md), such as sys.create_webhook."""
+"""SQL functions that manage webhooks (docs/guides/cdc.md), such as sys.create_webhook."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ def create_webhook(
     """Create a webhook that sends every later transaction to `url`, in order, and return its signing secret.
 
     `tables` is a list such as `account,sales."Order"`, or empty for all tables. An empty `secret` is replaced by a
-    random one. `format` is one of the formats in [docs/stream.md](../stream.md#what-a-line-has). A message that cannot
-    be delivered in `attempts` tries is recorded in sys.webhook_failures. Only superusers may call this function,
-    because the node may be able to reach addresses that its clients cannot.
+    random one. `format` is one of the [message formats](../guides/cdc.md#message-formats). A message that cannot be
+    delivered in `attempts` tries is recorded in sys.webhook_failures. Only superusers may call this function, because
+    the node may be able to reach addresses that its clients cannot.
     """
     arguments = url, tables, secret, form, attempts
     return str((yield from context.system.change_webhooks("create_webhook", name, *arguments)))
@@ -37,5 +37,5 @@ def resend_webhook_failures(context: Context, name: str) -> Generator[float, Non
 
 @scalar("sys.resume_webhook(text)", context=True, blocking=True)
 def resume_webhook(context: Context, name: str) -> Generator[float, None, None]:
-    """Resume a webhook paused by a [restore](../backups.md#afterwards), from its position in the backup."""
+    """Resume a webhook paused by a [restore](../guides/backups.md#after-a-restore), from its backed-up position."""
     yield from context.system.change_webhooks("resume_webhook", name)

@@ -64,7 +64,7 @@ _NAMES = (JournalColumn.SCHEMA, JournalColumn.TABLE)
 
 @batches_of("sys", "journal", conditioned=("position", "lsn", "committed_at", "schema", "table"), order="position")
 def _journal(context: Context, reading: Reading) -> Iterable[list[Row]]:
-    """Every row change in commit order, with its author and time. See [history.md](../history.md)."""
+    """Every row change in commit order, with its author and time. See [Change history](../guides/history.md)."""
     ranges = dict.fromkeys(_RANGES, _EVERYTHING)
     names: dict[JournalColumn, frozenset[str] | None] = dict.fromkeys(_NAMES)
     for condition in reading.conditions:
@@ -92,7 +92,7 @@ def _journal(context: Context, reading: Reading) -> Iterable[list[Row]]:
 def _conflicts(context: Context, reading: Reading) -> Iterable[list[Row]]:
     """The most recent transactions on this node that failed with a row or schema conflict.
 
-    Each row also identifies the transaction that won the conflict. See [history.md](../history.md).
+    Each row also identifies the transaction that won the conflict. See [Change history](../guides/history.md).
     """
     return context.system.conflicts()
 

@@ -83,8 +83,8 @@ def test_every_error_class_is_documented() -> None:
         assert f"{each.__module__}.{each.__name__}" in page
 
 
-def test_every_exit_status_is_in_operating() -> None:
-    operating = (reference.ROOT / "docs" / "operating.md").read_text("utf-8")
+def test_every_exit_status_is_documented() -> None:
+    page = (reference.ROOT / "docs" / "guides" / "troubleshoot.md").read_text("utf-8")
     for status in (
         0,
         exit_status.EXIT_ERROR,
@@ -92,11 +92,4 @@ def test_every_exit_status_is_in_operating() -> None:
         exit_status.EXIT_VIEW,
         exit_status.EXIT_FAILURE,
     ):
-        assert f"| {status} |" in operating
-
-
-def test_links_lead_somewhere() -> None:
-    for page in (reference.ROOT / "README.md", *(reference.ROOT / "docs").rglob("*.md")):
-        for target in re.findall(r"\]\(([^)#]+)", page.read_text("utf-8")):
-            if "://" not in target:
-                assert (page.parent / target).exists(), f"{page}: {target}"
+        assert f"| {status} |" in page

@@ -5,7 +5,7 @@ disconnected clients do not affect other sessions; snapshots advance or stay fix
 shared fairly.
 
 Method: a real process and real clients, with raw protocol messages where the order of replies matters. Expected values
-follow from docs/compatibility.md.
+follow from docs/reference/compatibility.md.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ HARMLESS = {
     "FunctionItem.rows_from": "how it was written, for printing",
     "GrantRole.granted_by": "no grantor is kept for memberships",
     "Lock.nowait": "nobody ever waits for a lock on a table",
-    "Locking.wait": "nothing is locked by others; see docs/compatibility.md",
+    "Locking.wait": "nothing is locked by others; see docs/reference/compatibility.md",
     "TableItem.only": "there are no inheritance children",
 }
 

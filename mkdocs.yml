@@ -1,0 +1,70 @@
+# `make docs` builds the site. Page paths are relative to the repository, not to docs/ (see docs/site_hooks.py).
+site_name: Boreal
+site_dir: build/site
+use_directory_urls: false  # so that the site can be read from disk
+hooks: [docs/site_hooks.py]
+extra_css: [docs/site.css]
+
+theme:
+  name: readthedocs
+  highlightjs: false  # it would be loaded from a CDN
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Overview: README.md
+  - Contents: docs/index.md
+  - Tutorial:
+      - docs/tutorial/first-node.md
+      - docs/tutorial/failover.md
+      - docs/tutorial/history-and-cdc.md
+      - docs/tutorial/testing.md
+  - Guides:
+      - docs/guides/install.md
+      - docs/guides/deploy.md
+      - docs/guides/secure.md
+      - docs/guides/monitor.md
+      - docs/guides/backups.md
+      - docs/guides/upgrade.md
+      - docs/guides/troubleshoot.md
+      - docs/guides/cdc.md
+      - docs/guides/logical-replication.md
+      - docs/guides/history.md
+      - docs/guides/as-of.md
+  - Concepts:
+      - docs/concepts/transactions.md
+      - docs/concepts/regions.md
+      - docs/concepts/journal.md
+      - docs/concepts/glossary.md
+  - Reference:
+      - docs/reference/compatibility.md
+      - docs/reference/commands.md
+      - docs/reference/settings.md
+      - docs/reference/metrics.md
+      - docs/reference/errors.md
+      - docs/reference/sys.md
+      - docs/reference/benchmarks.md
+      - docs/reference/optimizations.md
+      - docs/reference/optimization-gains.md
+  - Internals:
+      - docs/internals/architecture.md
+      - docs/internals/statement-execution.md
+      - docs/internals/storage.md
+      - docs/internals/consensus.md
+      - docs/internals/testing.md
+      - docs/internals/optimizations.md
+      - docs/internals/failure-scenarios.md
+      - docs/internals/experiments.md
+  - Project:
+      - CHANGELOG.md
+      - CONTRIBUTING.md
+      - SECURITY.md
+
+# The Markdown files next to the code are reached through links.
+not_in_nav: |
+  /*/**/*.md
+  !/docs/**/*.md
