@@ -222,7 +222,7 @@ def test_unflushed_events_are_gone_after_a_crash_and_the_frontier_with_them(tmp_
     """Check that a storage view, which has no WAL, reopens with the rows and frontier of its last flush."""
     script = (
         "import os, sys; from pathlib import Path; from tests.storage.test_view import *\n"
-        "view = View(Path(sys.argv[1])); view.apply([event(1, [(KEYS[0], b'a', 0)])]); view.flush()\n"
+        "view = StorageView(Path(sys.argv[1])); view.apply([event(1, [(KEYS[0], b'a', 0)])]); view.flush()\n"
         "view.apply([event(2, [(KEYS[1], b'b', 0)])]); os._exit(9)"
     )
     subprocess.run([sys.executable, "-c", script, str(tmp_path / "view")], check=False, cwd=Path(__file__).parents[2])
