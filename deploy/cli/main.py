@@ -27,7 +27,7 @@ from deploy import config as configuration
 from deploy.cli.backup import backup, restore
 from deploy.cli.cluster import cert, cluster, member, token
 from deploy.cli.debug import debug
-from deploy.cli.errors import CommandError, describe, explain, hint, report_errors
+from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, report_errors
 from deploy.cli.hosts import hosts
 from deploy.cli.sql import sql
 from deploy.debug import stacks
@@ -71,7 +71,8 @@ _http_port = click.option(
 def start(config_file: Path | None, **flags: Any) -> None:
     """Start a node in the foreground.
 
-    SIGTERM or Ctrl-C stops the node after its open transactions have finished. SIGHUP reloads certificates and access rules.
+    SIGTERM or Ctrl-C stops the node after its open transactions have finished. SIGHUP reloads certificates and access
+    rules.
 
     \b
     Exit status:
@@ -343,7 +344,7 @@ def _fetch_status(url: str, ca: str | None) -> NodeStatus:
 @click.option(
     "--timeout",
     "seconds_max",
-    type=click.FloatRange(0),
+    type=NumberRange(0, 86_400),
     default=60.0,
     show_default=True,
     metavar="SECONDS",
