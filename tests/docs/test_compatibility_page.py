@@ -86,6 +86,22 @@ REFUSED: dict[str, list[str]] = {
         "CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'",
         "CREATE PROCEDURE p() LANGUAGE sql AS 'SELECT 1'",
     ],
+    "User-defined aggregates, operators and casts": [
+        "CREATE AGGREGATE page_a (int) (SFUNC = int4pl, STYPE = int)",
+        "CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int)",
+        "CREATE CAST (int AS text) WITH INOUT",
+    ],
+    "Foreign tables": ["CREATE FOREIGN TABLE x (a int) SERVER s"],
+    "Tablespaces": ["CREATE TABLESPACE x LOCATION '/tmp'"],
+    "GiST, SP-GiST and BRIN indexes": [
+        f"CREATE INDEX ON page_t USING {name} (b)" for name in ("gist", "spgist", "brin")
+    ],
+    "`ALTER SYSTEM`": ["ALTER SYSTEM SET work_mem = '1MB'"],
+    "`LOAD`, and functions that access server files": [
+        "LOAD 'x'",
+        "SELECT pg_read_file('x')",
+        "SELECT pg_ls_dir('.')",
+    ],
     "Table partitioning": ["CREATE TABLE p (a int) PARTITION BY RANGE (a)"],
     "Table inheritance": ["CREATE TABLE i () INHERITS (page_t)"],
     "User-defined base types": ["CREATE TYPE b (INPUT = f, OUTPUT = g)"],

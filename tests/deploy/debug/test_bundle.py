@@ -138,7 +138,8 @@ def test_collector_has_time_and_size_limits() -> None:
 @pytest.fixture
 def busy() -> Iterator[subprocess.Popen[bytes]]:
     """Yield a process that holds the GIL indefinitely, so that no other Python thread can run."""
-    work = "import re; from deploy.debug.stacks import install_handler; install_handler(); print(flush=True); re.match('(a*)*b', 'a' * 99)"
+    work = "from deploy.debug.stacks import install_handler; install_handler(); print(flush=True); "
+    work += "import re; re.match('(a*)*b', 'a' * 99)"
     with subprocess.Popen([sys.executable, "-c", work], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         process.stdout.readline()
