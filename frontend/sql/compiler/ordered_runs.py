@@ -8,23 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.ordering import produce_sort, row_key_code
-from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline, produced, references
+from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.windows import produce_window
 from frontend.sql.executor import spilling
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.nodes import plan_node
 from frontend.sql.plan.physical import PresortedSort, PresortedWindow
-
-if TYPE_CHECKING:
-    from dataclasses import dataclass
-else:
-    from frontend.sql.plan.dataclass import dataclass
+from frontend.sql.plan.walk import produced_columns, references
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@plan_node
 class _Run(logical.Plan):
     """Plan node that reads one run from the list `variable`. `places` is the row layout from `Pipeline.pack`."""
 
@@ -65,7 +62,7 @@ def _runs(
     needed: Needed,
 ) -> tuple[str, _Run]:
     """Emit a function that yields the runs of the input; return (its call, a node that reads one run)."""
-    wanted = (needed | references(tuple(walk.expressions_of(node)))) & produced(node.input)
+    wanted = (needed | references(tuple(walk.expressions_of(node)))) & produced_columns(node.input)
     layout: dict[int, tuple[int, bool]] = {}
 
     def write(inner_pipe: Pipeline, inner_scope: Scope) -> None:

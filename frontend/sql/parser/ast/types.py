@@ -1,11 +1,11 @@
-"""Syntax tree nodes for DDL on user-defined types and domains. See also `frontend.sql.parser.syntax_commands`."""
+"""Syntax tree nodes for DDL on user-defined types and domains."""
 
 from __future__ import annotations
 
 from typing import Literal
 
-from frontend.sql.parser.syntax import Expression, Node, Statement, TypeName
-from frontend.sql.parser.syntax_commands import ColumnDefinition, Constraint
+from frontend.sql.parser.ast.base import Expression, Node, Statement, TypeName
+from frontend.sql.parser.ast.tables import ColumnDefinition, Constraint
 
 
 class CreateEnum(Statement):
@@ -21,7 +21,7 @@ class AlterEnum(Statement):
     names: list[str]
     label: str = ""
     place: Literal["", "before", "after"] = ""
-    neighbour: str = ""
+    neighbor: str = ""
     if_not_exists: bool = False
     renamed: str | None = None
 
@@ -81,8 +81,8 @@ class AlterDomain(Statement):
 
     names: list[str]
     action: Literal[
-        "set default", "drop default", "set not null", "drop not null", "add constraint", "drop constraint", "validate constraint",
-        "rename constraint",
+        "set default", "drop default", "set not null", "drop not null", "add constraint", "drop constraint",
+        "validate constraint", "rename constraint",
     ]  # fmt: skip
     expression: Expression | None = None
     constraint: Constraint | None = None
