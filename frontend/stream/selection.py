@@ -15,7 +15,7 @@ from frontend.access.memberships import LoggedIn
 from frontend.access.privileges import Principal, denied, history_denied, is_secured
 from frontend.errors import SqlError
 from frontend.sql.parser.lexer import tokenize
-from frontend.sql.parser.token_stream import Cursor
+from frontend.sql.parser.token_stream import TokenStream
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.privileges import could_follow, could_read_messages, has_history, reads_messages
 from frontend.stream.relations import StreamedRelation
@@ -33,17 +33,15 @@ def parse_tables(text: str) -> frozenset[TableName]:
         SqlError: The list is malformed (22023).
     """
     try:
-        parser = Cursor(tokenize(text))
+        parser = TokenStream(tokenize(text))
         names = parser.qualified_names()
         if parser.type != "EOF":
             raise parser.error()
     except SqlError as error:
-        raise SqlError(
-            "22023", f"tables: {error.message}", hint='It is a list such as account,sales."Order".'
-        ) from error
+        raise SqlError("22023", f"tables: {error.message}", hint='Use a list such as account,sales."Order".') from error
     for name in names:
         if len(name) > 2:
-            raise SqlError("22023", f"tables: {'.'.join(name)} has more than a schema and a name")
+            raise SqlError("22023", f"tables: {'.'.join(name)} has too many dotted names")
     return frozenset([("public", name[0]) if len(name) == 1 else (name[0], name[1]) for name in names])
 
 

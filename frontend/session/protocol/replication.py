@@ -1,6 +1,6 @@
 """Sessions of replication connections (`replication=database`).
 
-    CREATE_REPLICATION_SLOT, IDENTIFY_SYSTEM, … ──▶ one row (`frontend.stream.replication_commands`, `frontend.stream.slots`)
+    CREATE_REPLICATION_SLOT, IDENTIFY_SYSTEM, … ──▶ one row (`frontend.stream.replication_commands`)
     START_REPLICATION ──▶ CopyBoth: `Sender` streams committed changes and receives the client's progress
     anything else ──▶ SQL, using the simple query protocol
 
@@ -20,7 +20,7 @@ from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import in_failed_transaction
 from frontend.session.state.walsender import Sender
 from frontend.sql.executor.values import waiting
-from frontend.sql.parser import syntax_commands
+from frontend.sql.parser import ast
 from frontend.stream import replication_commands
 from frontend.stream.cursors import format_lsn
 from frontend.stream.output_options import PLUGIN, output_of
@@ -53,13 +53,13 @@ def require_replication(role: Role, catalog_role_is_superuser: bool) -> None:
 class ReplicationSession(Session):
     """A session that also accepts replication commands. See `frontend.wire.session_contract.Session`."""
 
-    def __init__(self, connection: Connection, gateway: Gateway, who: LoggedIn) -> None:
-        record = gateway.view.catalogs.first.objects[who.role]
+    def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
+        record = gateway.view.catalogs.first.objects[login.role]
         assert isinstance(record, Role)  # the role has just logged in
-        require_replication(record, is_superuser(gateway.view.catalogs.first, who.role))
+        require_replication(record, is_superuser(gateway.view.catalogs.first, login.role))
         if gateway.stream is None:
             raise SqlError("0A000", "change streaming is not available on this node", severity="FATAL")
-        super().__init__(connection, gateway, who)
+        super().__init__(connection, gateway, login)
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         """Check whether a read barrier is needed. Replication commands need one to read slots and positions."""
@@ -84,7 +84,7 @@ class ReplicationSession(Session):
         self.tasks.start(waiting(self._run(sql)))
 
     def _only_shows(self, sql: str) -> bool:
-        return all(isinstance(each.statement, syntax_commands.Show) for each in self.gateway.parse(sql))
+        return all(isinstance(each.statement, ast.Show) for each in self.gateway.parse(sql))
 
     def _run(self, sql: str) -> Steps[None]:
         if self.block.status == "E":

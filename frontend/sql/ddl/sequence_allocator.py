@@ -39,6 +39,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.proposer import Proposer
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from storage.catalog.objects import FIRST_TEMPORARY_OID, SEQUENCE_STORAGE_ID, Catalog, Sequence, is_temporary
 from storage.encoding import keys
@@ -143,13 +144,6 @@ class View(Protocol):
     def snapshot(self) -> int: ...
 
 
-class Journal(Protocol):
-    """The interface for submitting proposals to the journal."""
-
-    def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
-        """Submit the proposal. `callback` gets the verdict after this node's storage view has applied the event."""
-
-
 class Node(Protocol):
     """The parts of the gateway that the allocator uses."""
 
@@ -157,7 +151,7 @@ class Node(Protocol):
     def view(self) -> View: ...
 
     @property
-    def journal(self) -> Journal: ...
+    def journal(self) -> Proposer: ...
 
     @property
     def next_transaction_id(self) -> Callable[[], int]: ...
@@ -184,8 +178,9 @@ class SequenceState:
     """
 
     __slots__ = (
-        "_allocator", "_before_run", "_began", "_block_count", "_in_flight", "_has_ended", "_in_run", "_is_called", "_known_through",
-        "_last", "_left", "_next", "_own_ts", "_refused", "_row_ts", "_spare", "_stored", "_view", "_waiting", "definition", "key",
+        "_allocator", "_before_run", "_began", "_block_count", "_has_ended", "_in_flight", "_in_run", "_is_called",
+        "_known_through", "_last", "_left", "_next", "_own_ts", "_refused", "_row_ts", "_spare", "_stored", "_view",
+        "_waiting", "definition", "key",
     )  # fmt: skip
 
     def __init__(self, definition: Sequence, allocator: SequenceAllocator) -> None:

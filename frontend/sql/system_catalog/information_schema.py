@@ -16,7 +16,7 @@ from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.stored_text import parsed_expression, walk
-from frontend.sql.parser import syntax
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import (
     expression_text,
@@ -433,9 +433,9 @@ def _referential_constraints(context: Context) -> Iterator[Row]:
         index = catalog.index(constraint.index)
         owned = bool(index.constraint)
         yield (
-            database, schema, constraint.name, database if owned else None, schema_name(catalog, target) if owned else None,
-            index.name if owned else None, "FULL" if constraint.match_full else "NONE", _RULES[constraint.on_update],
-            _RULES[constraint.on_delete],
+            database, schema, constraint.name, database if owned else None,
+            schema_name(catalog, target) if owned else None, index.name if owned else None,
+            "FULL" if constraint.match_full else "NONE", _RULES[constraint.on_update], _RULES[constraint.on_delete],
         )  # fmt: skip
 
 
@@ -466,7 +466,7 @@ def _column_column_usage(context: Context) -> Iterator[Row]:
         for column in item.columns if isinstance(item, Table) else ():
             if column.generated and not column.dropped:
                 nodes = walk(parsed_expression(column.default or ""))
-                names = {node.names[-1] for node in nodes if isinstance(node, syntax.ColumnReference) and node.names}
+                names = {node.names[-1] for node in nodes if isinstance(node, ast.ColumnReference) and node.names}
                 for used in item.columns:
                     if used.name in names and not used.dropped:
                         yield (context.database_name, schema, item.name, used.name, column.name)
@@ -494,8 +494,9 @@ def _sequences(context: Context) -> Iterator[Row]:
         if isinstance(table, Table) and table.columns[item.owned_by_column - 1].identity:
             continue  # An identity column's sequence is an implementation detail.
         yield (
-            context.database_name, schema_name(catalog, item), item.name, format_type(item.type), _INTEGER_BITS[item.type], 2, 0,
-            str(item.start), str(item.minimum), str(item.maximum), str(item.increment), _yes(item.cycle),
+            context.database_name, schema_name(catalog, item), item.name, format_type(item.type),
+            _INTEGER_BITS[item.type], 2, 0, str(item.start), str(item.minimum), str(item.maximum), str(item.increment),
+            _yes(item.cycle),
         )  # fmt: skip
 
 
