@@ -167,7 +167,7 @@ class PrintingClient(Client):
         context.columns = context.rows = context.stream = None
 
     def _print_error(self, data: bytes, context: Context) -> None:
-        """Print an error at once, because the server closes the connection after a fatal one."""
+        """Print an error immediately, because the server closes the connection after a fatal one."""
         self.handle_ERROR_RESPONSE(data, context)
         _report(data, context.statement)
 

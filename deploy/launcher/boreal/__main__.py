@@ -11,7 +11,10 @@ def main() -> None:
     if not server.is_dir():  # an editable install: this is deploy/launcher/boreal in a checkout
         server = here.parents[2]
     sys.path.insert(0, str(server))
-    from deploy.cli.main import main as command
+    try:
+        from deploy.cli.main import main as command
+    except KeyboardInterrupt:  # click handles Ctrl-C from here on
+        sys.exit(130)
 
     command(prog_name="boreal")
 
