@@ -50,6 +50,7 @@ nav:
       - docs/reference/benchmarks.md
       - docs/reference/optimizations.md
       - docs/reference/optimization-gains.md
+      - docs/reference/optimization-gains.md
   - Internals:
       - docs/internals/architecture.md
       - docs/internals/statement-execution.md

@@ -16,38 +16,30 @@ from loadtest.application_queries import QUERIES, Query
 from loadtest.applications import Side
 from loadtest.compare import SCRIPTS, run
 from loadtest.datasets import Connection, connect
+from loadtest.target import Target
 from loadtest.tpch_queries import TPCH_QUERIES, text
 
 TPCH_SCALE = 0.02
-ACCOUNTS = 200_000
-DATA_SET = f"a shop with {shop.ORDERS:,} orders, TPC-H at scale {TPCH_SCALE} and pgbench with {ACCOUNTS:,} accounts"
+PGBENCH_SCALE = 5
+DATA_SET = f"a shop with {shop.ORDERS:,} orders, TPC-H at scale {TPCH_SCALE} and pgbench at scale {PGBENCH_SCALE}"
 
-_MORE_TABLES = f"""
+_ARTICLES = """
 CREATE TABLE article (id bigint PRIMARY KEY, title text NOT NULL, tags int[] NOT NULL, day date NOT NULL, score int);
 INSERT INTO article SELECT i, 'Title ' || i, ARRAY[i % 500, 500 + i % 37], date '2022-01-01' + i / 20, i * 7919 % 1000
     FROM generate_series(1, 20000) i;
 CREATE INDEX ON article USING gin (tags);
 CREATE INDEX ON article (day, id);
 CREATE INDEX ON article (title);
-CREATE INDEX ON article (score) WHERE score > 900;
-CREATE TABLE pgbench_branches (bid int NOT NULL, bbalance int, filler char(88));
-CREATE TABLE pgbench_tellers (tid int NOT NULL, bid int, tbalance int, filler char(84));
-CREATE TABLE pgbench_accounts (aid int NOT NULL, bid int, abalance int, filler char(84));
-CREATE TABLE pgbench_history (tid int, bid int, aid int, delta int, mtime timestamp, filler char(22));
-INSERT INTO pgbench_branches SELECT i, 0 FROM generate_series(1, {ACCOUNTS // 100_000}) i;
-INSERT INTO pgbench_tellers SELECT i, 1 + (i - 1) / 10, 0 FROM generate_series(1, {ACCOUNTS // 10_000}) i;
-INSERT INTO pgbench_accounts SELECT i, 1 + (i - 1) / 100000, 0, '' FROM generate_series(1, {ACCOUNTS}) i;
-ALTER TABLE pgbench_branches ADD PRIMARY KEY (bid);
-ALTER TABLE pgbench_tellers ADD PRIMARY KEY (tid);
-ALTER TABLE pgbench_accounts ADD PRIMARY KEY (aid)
+CREATE INDEX ON article (score) WHERE score > 900
 """
 
 
 def load(connection: Connection) -> None:
     """Create and fill all tables. Those of TPC-H are in the schema `tpch`."""
     shop.load(connection, shop.Shop())
-    for statement in _MORE_TABLES.split(";"):
+    for statement in _ARTICLES.split(";"):
         connection.execute(statement.encode())
+    run("pgbench", Target("Boreal", connection.info.host, connection.info.port), "-i", "-s", str(PGBENCH_SCALE))
     connection.execute("CREATE SCHEMA tpch; SET search_path = tpch")
     tpch.load(connection, TPCH_SCALE)
 
@@ -330,11 +322,7 @@ WORKLOADS: dict[str, Workload] = {
         "CREATE TABLE job (id bigserial PRIMARY KEY, task text); INSERT INTO job (task) SELECT name FROM product; "
         "DELETE FROM job WHERE id <= 2000",
     ),
-    "row_hints": sql(
-        "200 rows by a primary key that was added after loading",
-        "SELECT sum(abalance) FROM generate_series(1, 200) g JOIN pgbench_accounts "
-        f"ON aid = ({{order}}::int + g * 997) % {ACCOUNTS}",
-    ),
+    "row_hints": pgbench("select-only", "prepared", 1000),
     "row_counts": APPLICATIONS["number of orders"],
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
