@@ -216,7 +216,7 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "implied_predicates": sql("range within a partial index", "SELECT id FROM article WHERE score > 995"),
     "inverted_index_scans": sql("articles with a tag", "SELECT id FROM article WHERE tags @> ARRAY[{category}::int]"),
-    "or_scans": APPLICATIONS["or: two ways to be found"],
+    "or_scans": APPLICATIONS["or: either of two conditions"],
     "ordered_scans": APPLICATIONS["findMany, newest"],
     "incremental_sort": sql(
         "newest articles, ties by score", "SELECT * FROM article ORDER BY day DESC, score DESC LIMIT 20"
