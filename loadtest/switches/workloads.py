@@ -338,7 +338,7 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "bulk_values": _INSERT,
     "extended_fast_path": pgbench("select-only", "prepared", 200),
-    "optimistic_execution": APPLICATIONS["does a customer have orders"],
+    "optimistic_execution": APPLICATIONS["average rating of a product"],
     "forking": sql(
         "regular expression over a long text",
         "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))",
