@@ -251,6 +251,8 @@ def _drop_temporary(client: Client) -> None:
 def _prepare(client: Client, node: syntax_commands.Prepare, arguments: Arguments) -> CommandResult:
     if node.name in client.statements.by_name:
         raise SqlError("42P05", f'prepared statement "{node.name}" already exists')
+    if client.block.must_plan_again:
+        client.block.advance_snapshot()
     declared = [client.gateway.resolve_type(client.context, type_name)[0] for type_name in node.types]
     prepared = PreparedStatement(node.name, client.current_sql, node.statement, declared, postgres_now(), True)
     client.statements.plan_first(prepared)
@@ -263,6 +265,8 @@ def _execute(client: Client, node: syntax_commands.Execute, arguments: Arguments
     result: CommandResult
     if prepared.node is None or isinstance(prepared.node, (*PLANNABLE, syntax.AsOfQuery)):
         result = yield from client.runner.execute(partial(_execute_plan, client, prepared, node))
+    elif client.block.compounds and isinstance(prepared.node, do_block.REFUSED):
+        raise unsupported(f"{prepared.sql.split(maxsplit=1)[0].upper()} in DO")
     else:  # a Parse message can prepare any statement
         given = Arguments(_values(client, prepared, node), prepared.parameters)
         result = yield from run(client, prepared.node, prepared.sql, given)
@@ -401,6 +405,8 @@ def _run_ddl(client: Client, node: syntax.Statement, arguments: Arguments) -> St
 def _lock(client: Client, node: syntax_commands.Lock, arguments: Arguments) -> Steps:
     if not client.block.has_several:
         raise SqlError("25P01", "LOCK TABLE can only be used in transaction blocks")
+    if client.block.must_plan_again:
+        client.block.advance_snapshot()
     tables: dict[int, Table] = {}
     for target in node.targets:
         relation = client.gateway.resolve_relation(client.context, target.relation)

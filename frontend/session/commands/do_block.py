@@ -38,7 +38,7 @@ _NEVER_CAUGHT = ("0A", "XX")
 """SQLSTATE classes that no handler catches: unsupported features and internal errors. PostgreSQL may well run the
 statement, so a handler that ignored the error would let a migration succeed without doing its work."""
 
-_REFUSED = (
+REFUSED = (
     syntax_commands.Transaction,
     syntax_commands.Copy,
     syntax_commands.DeclareCursor,
@@ -47,6 +47,8 @@ _REFUSED = (
     syntax_commands.Discard,
     syntax_commands.Vacuum,
 )
+"""Statements that a DO cannot run, whether directly or as a prepared statement."""
+
 _SEE_VARIABLES = (*PLANNABLE, syntax_commands.CreateTable, syntax_commands.Explain)
 
 
@@ -162,7 +164,7 @@ class _Execution:
         """Run one SQL statement. A `dynamic` one comes from EXECUTE: it sees no variables and does not set FOUND."""
         client = self._client
         node = parsed.statement if dynamic else self._with_variables(parsed.statement)
-        if isinstance(node, _REFUSED):
+        if isinstance(node, REFUSED):
             raise unsupported(f"{parsed.source.split(maxsplit=1)[0].upper()} in DO")
         try:
             if not isinstance(node, PLANNABLE):

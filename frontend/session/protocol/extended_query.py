@@ -49,14 +49,14 @@ def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal,
         if not portal.tag and not (yield from _run_command(client, portal, node, prepared)):
             return
     elif portal.state is None and not portal.finished:
-        scope = client.context.scope()
         if not row_count_max:
-            yield from _complete(client, partial(_run_whole, client, portal, scope))
+            yield from _complete(client, partial(_run_whole, client, portal))
             return
         if planned.writes:
-            yield from client.runner.execute(lambda: _gather(client, portal, scope))
+            yield from client.runner.execute(lambda: _gather(client, portal))
         else:
             client.block.next_statement()
+            portal.planned = _plan_of(client, portal)
             client.portals.start(portal, incremental=True)
     count = 0
     while not portal.finished:
@@ -82,26 +82,29 @@ def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal,
     _send_or_hold(client, tag)
 
 
-def _gather(client: Client, portal: Portal, scope: int) -> Generator[Signal, None, None]:
-    portal.planned = _plan_of(client, portal, scope)
+def _gather(client: Client, portal: Portal) -> Generator[Signal, None, None]:
+    portal.planned = _plan_of(client, portal)
     yield from client.portals.gather(portal)
 
 
-def _plan_of(client: Client, portal: Portal, scope: int) -> PlannedStatement:
-    """Return the plan made at Bind, or a new one if the plan cache scope is no longer `scope`."""
+def _plan_of(client: Client, portal: Portal) -> PlannedStatement:
+    """Return the plan made at Bind, or a new one if the transaction's snapshot has another schema.
+
+    Bind takes no snapshot, and COMMIT detects only the schema changes that come after the snapshot.
+    """
     assert portal.planned is not None
-    if portal.prepared is not None and client.context.scope() != scope:
+    if portal.prepared is not None and client.block.catalog is not portal.catalog:
         return client.statements.plan(portal.prepared) or portal.planned
     return portal.planned
 
 
-def _run_whole(client: Client, portal: Portal, scope: int) -> Generator[Signal, None, bytes]:
+def _run_whole(client: Client, portal: Portal) -> Generator[Signal, None, bytes]:
     """Run a portal to completion in a single Execute. The work may be offloaded to a forked worker."""
     portal.exhausted = portal.finished = True
     is_large = portal.prepared is not None and portal.prepared.node is LONG
 
     def attempt() -> Work:
-        return stream(client, _plan_of(client, portal, scope), portal.parameters, portal.formats, describes=False)
+        return stream(client, _plan_of(client, portal), portal.parameters, portal.formats, describes=False)
 
     try:
         reply: bytes = yield from client.runner.execute(attempt, "worker" if is_large else "anywhere")

@@ -258,11 +258,13 @@ class Session(Client):
         catalog, parameters = block.snapshot_catalog, runner.state.parameters
 
         def attempt() -> Generator[Signal, None, bytes]:
-            nonlocal catalog, planned, parameters
+            nonlocal catalog, formats, planned, parameters
             yield from ()
             if block.snapshot_catalog is not catalog:
                 catalog = block.snapshot_catalog
                 planned, parameters = self._plan_again(prepared, parameters)
+                if described:  # the result columns of a simple query may have changed
+                    formats = planned.text_formats
             rows = planned.compiled.run_inline(runner.prepare(runner.transaction_for(planned), parameters))
             return self._answer(planned, rows, formats, described=described, before=before)
 
@@ -295,6 +297,8 @@ class Session(Client):
             self.connection.send((yield from self.runner.until_committed(run)))
         else:
             self.replies.held_reply = yield from run()
+            if self.replies.repeat is not None:
+                self.replies.repeat = run  # it has the current plan, if the schema changed during the wait
 
     # ── simple queries ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -369,6 +373,9 @@ class Session(Client):
             self._prepared.pop("", None)
         elif name in self._prepared:
             raise SqlError("42P05", f'prepared statement "{name}" already exists')
+        # Bind reports any conflict, because this may be the Parse of a ROLLBACK.
+        if self.block.must_plan_again and self.block.predict_conflict() is None:
+            self.block.advance_snapshot()
         if len(sql) > large_statements.TEXT_KEPT_MAX and self.workers.enabled:
             self.tasks.start(self._parse_long(name, sql, parameter_types))
         elif self.gateway.is_planned(sql, parameter_types, self.context.scope()):
@@ -509,6 +516,7 @@ class Session(Client):
         parameters: list[bytes | None],
         result_formats: Sequence[int],
     ) -> None:
+        catalog = self.block.catalog  # read first, because the schema may change during planning
         planned = self.statements.plan(prepared)
         columns = planned.columns if planned is not None else dispatch.columns_of(self, prepared.node)
         count = len(prepared.parameters)
@@ -518,7 +526,7 @@ class Session(Client):
         if count or prepared.values is not None:
             values = self.statements.decode(prepared, parameter_formats, parameters, portal)
         formats = expand_formats(result_formats, len(columns), "result") if columns else ()
-        self.portals.open(Portal(portal, prepared, planned, values, formats, columns))
+        self.portals.open(Portal(portal, prepared, planned, values, formats, columns, catalog))
         self.connection.send(messages.BIND_COMPLETE)
 
     def describe_portal(self, name: str) -> None:
@@ -551,7 +559,14 @@ class Session(Client):
         found = self.portals.find(portal)
         planned = found.planned
         prepared = found.prepared
-        if planned is not None and planned.compiled.inline and found.state is None and not row_count_max:
+        if (
+            planned is not None
+            and planned.compiled.inline
+            and found.state is None
+            and not (found.finished or row_count_max)
+            and found.catalog is self.block.catalog
+            and not self.block.must_plan_again
+        ):
             if self.block.status == "E":
                 raise in_failed_transaction()
             self.current_sql = prepared.sql if prepared is not None else ""

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.sql.executor.state import ExecutionState
     from frontend.sql.plan.logical import Column
+    from storage.catalog.objects import Catalog
 
 Rows = list[Sequence[Any]]
 
@@ -48,6 +49,7 @@ class Portal:
         name: "" for the unnamed portal.
         prepared: The statement that it was bound from; None for a cursor created by DECLARE.
         planned: The plan of a query or DML statement; None for a utility statement.
+        catalog: The catalog at Bind, which `planned` is valid for; None for a cursor created by DECLARE.
         parameters: The decoded parameter values.
         formats: Result format codes, one per column.
         state: The execution state, once started.
@@ -68,9 +70,9 @@ class Portal:
     """
 
     __slots__ = (
-        "at_end", "columns", "created_us", "exhausted", "failed", "finished", "formats", "held", "held_bytes",
-        "held_elsewhere", "held_values", "hold", "iterator", "kept", "level", "name", "parameters", "place", "planned",
-        "prepared", "rows", "scroll", "sql", "state", "tag",
+        "at_end", "catalog", "columns", "created_us", "exhausted", "failed", "finished", "formats", "held",
+        "held_bytes", "held_elsewhere", "held_values", "hold", "iterator", "kept", "level", "name", "parameters",
+        "place", "planned", "prepared", "rows", "scroll", "sql", "state", "tag",
     )  # fmt: skip
 
     def __init__(
@@ -81,10 +83,12 @@ class Portal:
         parameters: Sequence[Any],
         formats: tuple[int, ...],
         columns: Sequence[Column],
+        catalog: Catalog | None = None,
     ) -> None:
         self.name = name
         self.prepared = prepared
         self.planned = planned
+        self.catalog = catalog
         self.parameters = parameters
         self.formats = formats
         self.columns = columns

@@ -60,7 +60,7 @@ class Replies:
     """The pending replies and row encoders of one session.
 
     Attributes:
-        away: In a forked worker that runs a statement of this session, the channel to the node; otherwise None.
+        worker_side: In a forked worker that runs a statement of this session, the channel to the node; otherwise None.
         held_reply: The CommandComplete of a statement that Sync has yet to commit.
         reply: The messages to send when the pending COMMIT succeeds.
         prefix: The messages to send before an error that replaces the reply.

@@ -15,6 +15,7 @@ import os
 import random
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -25,6 +26,7 @@ import pytest
 from tests.frontend.session.test_protocol import (
     COPY_DONE,
     FIXTURE,
+    FLUSH,
     SCHEMA,
     SYNC,
     bind,
@@ -36,7 +38,7 @@ from tests.frontend.session.test_protocol import (
     readable,
     run,
 )
-from tests.frontend.wire.serving import RawClient, closing_raw
+from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
 from tests.oracle import Oracle
 from tests.server import Server
 
@@ -202,6 +204,16 @@ CASES |= {
         (_BEGIN, query("insert into e values (1)"), query("alter table t alter c type float8"), query("commit")),
     ),
 }
+_CREATES = "select pg_advisory_xact_lock(9); create table made (a int)"
+_WAITS_FOR_CREATOR = query("begin; select pg_advisory_xact_lock(9)")
+for _name, _text in {"PREPARE": "prepare p as select * from made", "LOCK": "lock made"}.items():
+    CASES[f"{_name} sees a new table"] = (_CREATES, 2, (_WAITS_FOR_CREATOR, query(f"{_text}; commit")))
+    CASES[f"{_name} in DO sees a new table"] = (
+        _CREATES,
+        1,
+        (query(f"do $$ begin perform pg_advisory_xact_lock(9); {_text}; end $$"),),
+    )
+CASES["Parse sees a new table"] = (_CREATES, 3, (_WAITS_FOR_CREATOR, run("table made"), SYNC, query("commit")))
 
 
 def _answers(dsn: str, address: tuple[str, int] | str, held: str, ready_count: int, parts: tuple[bytes, ...]) -> object:
@@ -226,6 +238,70 @@ def _answers(dsn: str, address: tuple[str, int] | str, held: str, ready_count: i
 def test_a_statement_that_has_waited_is_answered_once(boreal: Server, oracle: Oracle, name: str) -> None:
     expected = _answers(oracle.dsn, f"{oracle.directory}/.s.PGSQL.5432", *CASES[name])
     assert _answers(boreal.dsn, ("127.0.0.1", boreal.port), *CASES[name]) == expected
+
+
+@pytest.fixture
+def sessions(boreal: Server) -> Iterator[tuple[RawClient, Connection]]:
+    """Yield a raw client and a second session, both with the tables of `FIXTURE`."""
+    with boreal.connect() as other, closing_raw(RawClient.to(("127.0.0.1", boreal.port))) as client:
+        other.execute(f"{FIXTURE} set search_path = {SCHEMA}")
+        client.start(search_path=SCHEMA)
+        yield client, other
+
+
+def _rows(received: list[tuple[bytes, bytes]]) -> list[bytes]:
+    assert "E" not in kinds(received), received
+    return [body for kind, body in received if kind == b"D"]
+
+
+def test_cached_simple_query_returns_a_column_added_while_it_waited(sessions: tuple[RawClient, Connection]) -> None:
+    client, other = sessions
+    update = "update t set c = 1 where a = 2 returning *"
+    client.query(update)
+    with other.transaction():
+        other.execute("alter table t add d int default 7")
+        client.send(query(update))
+        while other.execute("select count(*) from pg_locks where not granted").fetchone() == (0,):
+            time.sleep(0.001)
+    assert _rows(client.read_until_ready()) == _rows(client.query("select a, b, c, d from t where a = 2"))
+
+
+@pytest.mark.parametrize("first", ["select", "begin"])
+@pytest.mark.parametrize(("where", "row_count_max"), [("a = 1", 0), ("b = 'one'", 0), ("a = 1", 5)])
+def test_write_maintains_an_index_created_between_bind_and_execute(
+    sessions: tuple[RawClient, Connection], first: str, where: str, row_count_max: int
+) -> None:
+    """PostgreSQL is no oracle here, because its Bind takes a lock that CREATE INDEX waits for."""
+    client, other = sessions
+    client.query(first)
+    client.send(parse(f"update t set c = 77 where {where}"), bind(), FLUSH)
+    assert client.read() == (b"1", b"") and client.read() == (b"2", b"")
+    other.execute("create index on t (c)")
+    client.send(execute(row_count_max), SYNC, query("commit"))
+    assert "E" not in kinds(client.read_until_ready(2))
+    other.execute("set enable_seqscan = off")
+    assert other.execute("select a from t where c = 77").fetchall() == [(1,)]
+
+
+@pytest.mark.parametrize("row_count_max", [0, 5])
+def test_query_reads_a_table_rewritten_between_bind_and_execute(
+    sessions: tuple[RawClient, Connection], row_count_max: int
+) -> None:
+    client, other = sessions
+    client.send(parse("select b from t"), bind(), FLUSH)
+    assert client.read() == (b"1", b"") and client.read() == (b"2", b"")
+    other.execute("truncate t; insert into t values (6, 'six')")
+    client.send(execute(row_count_max), SYNC)
+    assert _rows(client.read_until_ready()) == _rows(client.query("select 'six'"))
+
+
+def test_do_cannot_commit_through_a_prepared_statement(sessions: tuple[RawClient, Connection]) -> None:
+    client, other = sessions
+    client.send(parse("commit", "p"), SYNC)
+    client.read_until_ready()
+    received = client.query("do $$ begin insert into e values (1); execute 'execute p'; raise 'fails'; end $$")
+    assert other.execute("select count(*) from e").fetchone() == (0,)
+    assert error_fields(received[0][1])["C"] == "0A000"
 
 
 _RANDOM_BEFORE = query(
