@@ -11,7 +11,7 @@ BIN := $(VENV)/bin
 # would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run check test lint soak hosts clean
+.PHONY: run check test lint docs soak hosts benchmarks clean
 
 $(VENV)/.run-ready: pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
@@ -27,9 +27,14 @@ $(VENV)/.test-ready: pyproject.toml
 run: $(VENV)/.run-ready
 	$(BIN)/boreal start
 
-lint: $(VENV)/.test-ready
+# Builds the documentation site into build/site. A broken link in any Markdown file of the repository fails the build.
+docs: $(VENV)/.test-ready
+	$(BIN)/mkdocs build --strict
+
+lint: docs
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/python -m tests.docs.vocabulary
 	$(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/mypy
 
@@ -57,11 +62,16 @@ soak: $(VENV)/.test-ready
 	BOREAL_SOAK=1 $(BIN)/python -m pytest $(CLUSTERS)
 	$(BIN)/python -m pytest tests/hosts
 
-# Test installation, upgrade and replacement on three hosts with systemd and sshd (docs/operating.md). This needs root
-# and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client.
+# Test installation, upgrade and replacement on three hosts with systemd and sshd (docs/guides/deploy.md). This needs
+# root and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client.
 hosts: $(VENV)/.test-ready
 	$(BIN)/pip install -q --no-compile -e '.[soak]'
 	$(BIN)/python -m pytest tests/hosts
+
+# Measure Boreal and PostgreSQL, and rewrite docs/reference/benchmarks.md. Needs an idle machine and a clean tree.
+benchmarks: $(VENV)/.run-ready
+	$(BIN)/pip install -q -e '.[load]'
+	$(BIN)/python -m loadtest.report
 
 clean:
 	rm -rf $(VENV) build dist *.egg-info

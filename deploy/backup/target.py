@@ -158,9 +158,7 @@ class BucketTarget:
             import obstore
             from obstore.store import from_url
         except ImportError as error:
-            raise BackupError(
-                f"{address} requires a package that is not installed: pip install boreal[backup]"
-            ) from error
+            raise BackupError(f"{address} requires a package that is not installed: pip install obstore") from error
         self._obstore = obstore
         endpoint = os.environ.get("AWS_ENDPOINT_URL", os.environ.get("AWS_ENDPOINT", ""))
         try:
@@ -172,7 +170,10 @@ class BucketTarget:
         except (obstore.exceptions.BaseError, ValueError) as error:
             if "No CA certificates" in str(error):  # the client needs them even for http://
                 raise BackupError(f"{address}: this host has no CA certificates: install ca-certificates") from error
-            raise BackupError(f"{address}: {_first_line(error)}") from error
+            raise BackupError(
+                f"{address}: {_first_line(error).removeprefix('Generic URL error: ')}; name a directory or a URL such "
+                "as s3://bucket/folder, and check the provider's environment variables"
+            ) from error
 
     def __str__(self) -> str:
         return self._address

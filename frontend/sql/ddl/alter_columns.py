@@ -27,9 +27,9 @@ from frontend.sql.ddl.columns import (
 )
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.indexes import check_indexable
+from frontend.sql.ddl.indexes import rebound_index
 from frontend.sql.ddl.sequences import altered
-from frontend.sql.parser import syntax, syntax_commands
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
 from storage.catalog.objects import AnyView, Column, Constraint, Index, Sequence, Table, View
@@ -39,7 +39,7 @@ from storage.encoding.rows import encode_value
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Work
 
-    Action = syntax_commands.AlterTableAction
+    Action = ast.AlterTableAction
     Handler = Callable[[DdlEnvironment, int, Action], Work]
 
 
@@ -351,8 +351,11 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         if _same_storage(column, changed):
             after = msgspec.structs.replace(after, columns=_with_missing(after, column))
     references: dict[int, tuple[int, Constraint]] = {}
+    for index in draft.catalog.indexes_of(source):
+        rebound = rebound_index(environment, index, source, after, {column.number for column, _ in changes})
+        if rebound != index:
+            draft.put(rebound)
     for _, changed in changes:
-        after = _reindexed(environment, source, after, changed)
         after = _rebound_checks(environment, after, changed)
         for child, constraint in constraints.check_reference_types(environment, after, changed):
             references[constraint.oid] = child, constraint
@@ -391,7 +394,7 @@ def _with_type(
     type_oid, typmod, collation = column_type(environment, column.name, action.type, action.collation)
     types = Types(draft.catalog)
     using = action.expression
-    source = using if using is not None else syntax.ColumnReference(names=[column.name])
+    source = using if using is not None else ast.ColumnReference(names=[column.name])
     fields = types.stored_fields(type_oid)
     target = msgspec.structs.replace(column, type=type_oid, typmod=typmod, collation=collation, fields=fields)
     bound = expressions.bind_using(environment, source, before, target, explicit=using is not None)
@@ -403,7 +406,7 @@ def _with_type(
         if type_oid != column.type:
             sequence = draft.catalog.objects[column.sequence]
             assert isinstance(sequence, Sequence)
-            new_type = syntax_commands.SequenceOption(name="as", value=action.type)
+            new_type = ast.SequenceOption(name="as", value=action.type)
             draft.put(altered(environment, sequence, [new_type]))
     return column, msgspec.structs.replace(target, default=default, missing=None, statistics_target=-1), bound
 
@@ -484,29 +487,13 @@ def _converted_default(environment: DdlEnvironment, before: Column, after: Colum
         ) from None
 
 
-def _reindexed(environment: DdlEnvironment, before: Table, after: Table, column: Column) -> Table:
-    """Update the column's type in the key of each index on it. Raise 42704 if the type is not indexable."""
-    for index in environment.draft.catalog.indexes_of(before):
-        parts = tuple(
-            msgspec.structs.replace(part, type=column.type, typmod=column.typmod)
-            if part.number == column.number
-            else part
-            for part in index.key
-        )
-        if parts == index.key:
-            continue
-        check_indexable(Types(environment.draft.catalog), column.type)
-        environment.draft.put(msgspec.structs.replace(index, key=parts))
-    return after
-
-
 def _rebound_checks(environment: DdlEnvironment, table: Table, column: Column) -> Table:
     """Return the table with the CHECK constraints on `column` bound again for the column's new type."""
     rebound = []
     for constraint in table.constraints:
         if constraint.kind == "c" and column.number in constraint.columns and constraint.expression is not None:
             node = expressions.parse_expression(constraint.expression)
-            bound = expressions.bind_row_expression(environment, node, table, "CHECK", None, target=(oids.BOOL, -1))
+            bound = expressions.bind_row_expression(environment, node, table, "CHECK", None)
             constraint = msgspec.structs.replace(constraint, expression=bound.text)
         rebound.append(constraint)
     return msgspec.structs.replace(table, constraints=tuple(rebound))

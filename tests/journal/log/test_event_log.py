@@ -185,9 +185,20 @@ def test_a_replaced_event_breaks_the_chain() -> None:
     forged.hash = log.hash
     forged._segments[0] = log._segments[0]
     first = next(iter(forged.read(1)))
-    assert first.writes[0][1] == b"v" * 20 or True
+    assert first.writes[0][1] == b"v" * 21
     with pytest.raises(CorruptData, match="ends at position"):
         list(forged.verify())
+
+
+def test_segments_start_small_and_double() -> None:
+    disk = SimulatedDisk()
+    for position in range(1, 28):
+        log = opened(disk, 4 << 20)  # reopening must not enlarge a segment
+        append(log, position, position, size=300_000)
+        log.close()
+    segments = [name for name in disk.names(DIRECTORY) if name.endswith(".log")]
+    assert [disk.open(f"{DIRECTORY}/{name}").size() for name in segments] == [1 << 20, 2 << 20, 4 << 20, 4 << 20]
+    assert [each.position for each in opened(disk, 4 << 20).read(1)] == list(range(1, 28))
 
 
 def test_full_disk_and_io_errors() -> None:
