@@ -275,7 +275,7 @@ def test_write_maintains_an_index_created_between_bind_and_execute(
     client, other = sessions
     client.query(first)
     client.send(parse(f"update t set c = 77 where {where}"), bind(), FLUSH)
-    assert client.read() == (b"1", b"") and client.read() == (b"2", b"")
+    assert [client.read(), client.read()] == [(b"1", b""), (b"2", b"")]
     other.execute("create index on t (c)")
     client.send(execute(row_count_max), SYNC, query("commit"))
     assert "E" not in kinds(client.read_until_ready(2))
@@ -289,7 +289,7 @@ def test_query_reads_a_table_rewritten_between_bind_and_execute(
 ) -> None:
     client, other = sessions
     client.send(parse("select b from t"), bind(), FLUSH)
-    assert client.read() == (b"1", b"") and client.read() == (b"2", b"")
+    assert [client.read(), client.read()] == [(b"1", b""), (b"2", b"")]
     other.execute("truncate t; insert into t values (6, 'six')")
     client.send(execute(row_count_max), SYNC)
     assert _rows(client.read_until_ready()) == _rows(client.query("select 'six'"))
