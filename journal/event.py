@@ -333,7 +333,15 @@ def decode_proposal(data: bytes) -> Proposal:
 def encode_block(
     leader: int, timestamp: int, proposals: Sequence[bytes], abandoned: list[int], *, conclusion: bool = False
 ) -> bytes:
-    """Build the Raft entry for a batch of proposals that were encoded by `encode_proposal`."""
+    """Build the Raft entry for a batch of proposals that were encoded by `encode_proposal`.
+
+    Args:
+        leader: The leader's node id.
+        timestamp: Start of the batch's commit timestamps, in µs since the Unix epoch.
+        abandoned: Ids of aborted large transactions, whose fragments must be dropped.
+        conclusion: True if the entry ends large transactions. It then has either exactly one proposal, whose writes
+            were sent in earlier fragments, or only `abandoned` ids.
+    """
     buffer = bytearray(_CONCLUSION_HEADER if conclusion else _BLOCK_HEADER)
     raw = [msgspec.Raw(data) for data in proposals]
     _encode_into(_RawBlock(leader, timestamp, raw, abandoned), buffer, ENTRY_HEADER_BYTES)
@@ -378,7 +386,10 @@ def encode_writes(writes: list[Write]) -> bytes:
 
 
 def ends_with_chunk(packed: bytes) -> bool:
-    """Check whether the last packed write is a value chunk. The last byte is that write's kind."""
+    """Check whether the encoded writes end with a non-final chunk of a large value that was split.
+
+    The last byte of `packed` is the kind of its last write.
+    """
     return packed.endswith(_CHUNK_END)
 
 

@@ -48,12 +48,12 @@ class Joiner:
         self._pieces: list[bytes] = []
 
     def whole(self, event: Event) -> Event:
-        """Return the next event or event part with only complete values.
+        """Return the next event, or part of a large event, with values that were split into chunks reassembled.
 
         A reassembled value appears in the part that contains its last chunk.
 
         Raises:
-            CorruptData: See `join`.
+            CorruptData: The previous part ended with an incomplete value, and this one does not continue it.
         """
         if not event.part:
             self._pieces = []  # discard chunks of an event whose end this reader never saw

@@ -45,9 +45,11 @@ class ControlError(BorealError):
 
 
 class ControlFile(msgspec.Struct):
-    """The contents of control.json: the admin API's URL, its bearer token, and the result of `database_name`.
+    """The contents of control.json, through which local commands find a running node.
 
     Attributes:
+        url, token: The admin API's URL and its bearer token.
+        database: The cluster name or, for a single node, a name derived from the identity of its data directory.
         pg_host, pg_port: Where `boreal sql` connects. The host is the directory of the Unix socket, if there is one.
             The port is 0 on a witness and while the node is starting.
     """
@@ -76,9 +78,10 @@ class LeaderOrder(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class CheckpointOrder(msgspec.Struct, forbid_unknown_fields=True):
-    """Request for a checkpoint.
+    """Request for a checkpoint, which is a consistent copy of the storage view's files.
 
-    The first line of the response is a `LentCheckpoint`. The checkpoint is kept until the connection closes.
+    The first line of the response is a `LentCheckpoint` with its directory. The checkpoint is kept until the connection
+    closes.
     """
 
 

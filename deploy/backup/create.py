@@ -86,7 +86,10 @@ class BaseFile(msgspec.Struct):
 
 
 class Manifest(msgspec.Struct):
-    """The files of a base snapshot. `sha256` is the checksum of the JSON-encoded list."""
+    """The list of files in a base snapshot (a copy of the tables).
+
+    `sha256` is the checksum of the JSON-encoded list.
+    """
 
     files: list[BaseFile]
     sha256: str
@@ -180,7 +183,9 @@ class BackupWriter:
 
     @property
     def newest(self) -> Segment | None:
-        """Return the segment that contains the newest event, or None if there are no segments."""
+        """Return the backup's segment (an object of consecutive events) with the newest event, or None if it has
+        none.
+        """
         return max(self._listing.segments, key=lambda segment: segment.last, default=None)
 
     def advance(self) -> int:
@@ -313,7 +318,11 @@ class BackupWriter:
 
     @property
     def base_is_due(self) -> bool:
-        """Check whether a restore would be impossible, or much slower, without a new base snapshot."""
+        """Check whether the backup needs a new base snapshot (a copy of the tables).
+
+        It does if the newest event cannot be reached by replay from the latest snapshot or from position 1, or if the
+        events since that snapshot take more bytes than both the snapshot and `BASE_BYTES_MIN`.
+        """
         newest = self.newest
         if newest is None:
             return False
@@ -359,10 +368,11 @@ class BackupWriter:
 
 
 def mergeable(segments: Sequence[Segment]) -> list[Segment]:
-    """Return the newest segments if they are numerous and small enough to merge, otherwise [].
+    """Return the newest backup segments if they should be merged into one, otherwise [].
 
-    The segments returned are contiguous and in order. With this policy each event is rewritten only a few times, and
-    the number of segments grows logarithmically with their total size.
+    They should if there are at least `MERGED_MIN` contiguous ones that total at most `BYTES_MAX`, and the oldest is no
+    larger than the others together. They are returned oldest first. With this policy each event is rewritten only a few
+    times, and the number of segments grows logarithmically with their total size.
     """
     run: list[Segment] = []
     byte_count = 0

@@ -223,9 +223,9 @@ class SealedTarget:
                 return stream.read()
 
     def items(self, folder: str) -> list[Item]:
-        """List the objects under `folder`. See `Target.items`."""
+        """List the objects under `folder` recursively, sorted by name. Raise BackupError on failure."""
         return self._target.items(folder)
 
     def remove(self, names: Sequence[str]) -> None:
-        """Delete objects. See `Target.remove`."""
+        """Delete objects in the given order, ignoring missing ones. Raise BackupError on failure."""
         self._target.remove(names)

@@ -48,7 +48,10 @@ class Place(NamedTuple):
 
 
 class Found(NamedTuple):
-    """A record and the point just after it. `is_whole` is False if that point is inside a multi-record event."""
+    """An event log record and the boundary just after it (`place`).
+
+    `is_whole` is False if the record's event continues in the next record.
+    """
 
     record: Record
     place: Place

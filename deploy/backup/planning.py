@@ -51,10 +51,11 @@ class Plan(NamedTuple):
 
 
 def plan(listing: Listing, restore_point: RestorePoint, *, is_recent: bool, is_witness: bool) -> Plan:
-    """Choose the base snapshot and segments needed to reach a restore point.
+    """Choose the base snapshot (a copy of the tables) and journal segments needed to reach a restore point.
 
     Args:
         is_recent: Let the restored journal start at the base snapshot, omitting older segments.
+        is_witness: The node stores no tables, so only the segment that reaches the restore point is chosen.
 
     Raises:
         BackupError: The backup cannot reach the restore point. The message says what is missing.

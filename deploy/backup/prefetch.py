@@ -22,9 +22,10 @@ AHEAD_MAX = 3
 
 
 def fetched(target: SealedTarget, names: Sequence[str], folder: Path | None = None) -> Generator[Path]:
-    """Download objects and yield their temporary files in order, for `SealedTarget.content`.
+    """Download objects and yield their temporary files in order, without decrypting them.
 
-    Each file is valid until the next one is requested. The caller must close the generator.
+    Each file is valid until the next one is requested, and is read with `EncryptingTarget.content`. The caller must
+    close the generator.
 
     Args:
         folder: Directory on whose file system the files are created. None means the system's temporary directory.
@@ -55,7 +56,10 @@ def fetched(target: SealedTarget, names: Sequence[str], folder: Path | None = No
 
 
 def read_base(target: SealedTarget, base: Base, into: Path | None, progress: Callable[[str, int, int], None]) -> None:
-    """Verify a base snapshot against its manifest, and write its files to `into` unless that is None.
+    """Verify a base snapshot's files against their checksums, and write them to `into` unless that is None.
+
+    Args:
+        progress: Called after each file with ("tables", bytes done, total bytes).
 
     Raises:
         BackupError: An object cannot be read.

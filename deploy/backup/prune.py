@@ -65,7 +65,12 @@ def spans(listing: Listing) -> list[Span]:
 
 
 def verify(target: SealedTarget, progress: Callable[[str, int, int], None]) -> Listing:
-    """Verify every event by its record's CRC and the hash chain, and every base snapshot file by its SHA-256.
+    """Verify the whole backup and return its listing.
+
+    Every event is checked by its record's CRC and the hash chain, and every base snapshot file by its SHA-256.
+
+    Args:
+        progress: Called with ("events" or "tables", amount done, total amount).
 
     Raises:
         CorruptData, BackupError: An object is damaged or unreadable, or events are missing. The message names the first

@@ -70,6 +70,9 @@ def restore(
 ) -> Restored:
     """Create the configured data directory from a backup, up to a restore point.
 
+    Args:
+        is_recent: Let the restored journal start at the base snapshot (the copy of the tables), omitting older events.
+
     Raises:
         BackupError: The backup is unreadable or cannot reach the restore point, the configuration does not allow a
             restore, or the directory is not empty.

@@ -57,12 +57,14 @@ def next_segment(reader: JournalReader, begin: Place, through: int | None = None
 
 
 def segment_bytes(reader: JournalReader, begin: Place, end: Place) -> Iterator[bytes]:
-    """Yield the contents of a segment found by `next_segment`, one record at a time.
+    """Yield the bytes of the backup segment that holds the events from `begin` to `end`, one record at a time.
 
-    The journal is read a second time, so that a segment of any size can be encrypted without a plaintext file.
+    `next_segment` has already read these events. The journal is read a second time, so that a segment of any size can
+    be encrypted without a plaintext file.
 
     Raises:
-        CorruptData, Removed: See `next_segment`.
+        CorruptData: The journal is damaged.
+        Removed: The journal no longer retains these events.
         BackupError: The node rewrote the tail of its journal after a crash. The caller should retry.
     """
     yield _header(begin)

@@ -80,7 +80,11 @@ _VALIDATION_PHRASES = (
 
 
 class CommandError(BorealError):
-    """A command cannot continue. `hint` is the next step; if it is empty, the error's cause determines that."""
+    """A command cannot continue.
+
+    `hint` tells the user what to do next. If it is empty, the advice is derived from the exception that caused this
+    one.
+    """
 
     sqlstate = "F0000"
 
@@ -152,7 +156,7 @@ def describe(error: BaseException) -> str:
 
 
 def hint(error: BaseException) -> str:
-    """Return the next step after an error, or "" if its message already gives one."""
+    """Return advice on what the user should do about an error, or "" if its message already says so."""
     import ssl
 
     if isinstance(error, CommandError) and error.next_step:
@@ -187,7 +191,7 @@ def _command_path() -> str:
 
 
 def explain(error: BaseException) -> str:
-    """Return an error's message and the next step on one line, for the log."""
+    """Return an error's message and the advice on what to do about it on one line, for the log."""
     return f"{describe(error).rstrip('.')}. {hint(error)}".rstrip()
 
 
@@ -227,7 +231,10 @@ def _write_report(file: IO[str], error: Exception) -> None:
 
 
 def report_errors(command: click.Command) -> None:
-    """Make a command and all its subcommands report exceptions as described in this module."""
+    """Make a command and all its subcommands print exceptions as an `Error:` line and a `Hint:` line.
+
+    An unexpected exception is reported as a bug, and its traceback is saved to a file.
+    """
     if isinstance(command, click.Group):
         for child in command.commands.values():
             report_errors(child)

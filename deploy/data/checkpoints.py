@@ -40,7 +40,9 @@ class Checkpoints:
 
     @asynccontextmanager
     async def lend(self) -> AsyncIterator[Path]:
-        """Create a checkpoint, yield its directory, and delete it when the context exits.
+        """Create a checkpoint (a consistent copy of the storage view's files) and yield its directory.
+
+        The checkpoint is deleted when the context exits.
 
         Raises:
             CheckpointRefused: `LENT_MAX` checkpoints are already in use (SQLSTATE 53400).

@@ -53,7 +53,13 @@ class Limits(NamedTuple):
 
 
 class Need(NamedTuple):
-    """A holder (`who`) that needs the events from an LSN onward, or after a commit timestamp (µs)."""
+    """A reason to keep old journal events, such as a replication slot.
+
+    Attributes:
+        who: Name of what needs the events, for status reports.
+        lsn, commit_ts: The events from this LSN onward, or after this commit timestamp (µs), must be kept. The defaults
+            keep nothing.
+    """
 
     who: str
     lsn: int = 1 << 63
@@ -78,7 +84,7 @@ class Kept(NamedTuple):
 def choose(
     limits: Limits, now_us: int, begin: int, end: int, beginnings: Iterable[Beginning], needs: Iterable[Need]
 ) -> tuple[Beginning | None, str]:
-    """Choose the new start of the event log.
+    """Choose the new start of the event log, so that it meets `limits` but keeps the events in `needs`.
 
     Args:
         begin, end: The log's first and last LSN.
@@ -167,7 +173,10 @@ class Retention:
     async def lend(self) -> AsyncIterator[str]:
         """Lock the base snapshot and yield its directory, for transfer to another member.
 
-        See `journal.feeds.base_transfer.BaseKeeper`. Raise NotReady if the snapshot is locked or does not exist.
+        The base snapshot is the copy of the tables that stands in for the events removed from the journal.
+
+        Raises:
+            NotReady: The snapshot is already locked or does not exist.
         """
         if self._base_lock.locked() or not self._path.exists():
             raise NotReady("the base snapshot is busy or does not exist")

@@ -69,7 +69,7 @@ def install_received_base(disk: Disk, directory: Path) -> None:
 
 
 class FollowingView:
-    """The open storage view of a data directory.
+    """Opens the storage view of a data directory and keeps it up to date with the journal.
 
     Attributes:
         view: The storage view. `follow` may replace it with a rebuilt one.
@@ -173,11 +173,15 @@ class ViewAheadOfLog:
 
     @property
     def is_behind(self) -> bool:
-        """Return `StorageView.is_behind` of the wrapped storage view."""
+        """Check whether RocksDB has a flush or compaction backlog, so that bulk writers should wait."""
         return self._view.is_behind
 
     def apply(self, events: Sequence[Event]) -> None:
-        """Apply events as in `StorageView.apply`, skipping batches that the storage view already contains."""
+        """Apply the next events to the storage view in order, skipping those that it already contains.
+
+        Raises:
+            DamagedView: The event at the storage view's position has a different commit timestamp than it recorded.
+        """
         if events[0].position <= self._position:
             for event in events:
                 if event.position == self._position and event.commit_ts != self._commit_ts:
@@ -191,7 +195,11 @@ class ViewAheadOfLog:
         self._view.apply(events)
 
     def publish(self, event: Event) -> None:
-        """Publish an event as in `StorageView.publish`, first checking it if the storage view already contains it."""
+        """Apply a large event whose earlier writes were passed to `stage`, unless the storage view contains it.
+
+        Raises:
+            DamagedView: The event is at the storage view's position but has a different commit timestamp.
+        """
         if event.position <= self._position:
             self.apply([event])
         self._view.publish(event)

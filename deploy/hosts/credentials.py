@@ -29,7 +29,10 @@ def authority(kept: Path, kind: str) -> Path:
 
 
 def is_good(certificate: str, authority_certificate: str, name: str, address: str) -> bool:
-    """Check whether the CA issued the certificate for this name and address, and it is not due for renewal."""
+    """Check whether the CA issued the certificate for this name and address, and it needs no renewal yet.
+
+    Both certificates are PEM text. Return False if `certificate` is "" or expires within `RENEW_DAYS` days.
+    """
     if not certificate:
         return False
     found = x509.load_pem_x509_certificate(certificate.encode())

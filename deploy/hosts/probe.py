@@ -29,7 +29,10 @@ SYNCHRONIZATIONS = 15
 
 
 def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
-    """Return the facts that `deploy.hosts.checks` evaluates."""
+    """Return this host's software versions, resources, clock and Boreal installation state, by name.
+
+    The keys are the fields of `deploy.hosts.checks.Facts`. `order` says what to inspect, such as the data directory.
+    """
     data = existing = order["data_directory"]
     while not os.path.isdir(existing):
         existing = os.path.dirname(existing)
@@ -61,7 +64,11 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
 
 
 def check_connectivity(order: dict[str, Any]) -> dict[str, str]:
-    """Connect to the other hosts' peer ports and return the error for each unreachable host, by name."""
+    """Connect to the other hosts' peer ports and return the error for each unreachable host, by name.
+
+    `order["others"]` maps host names to (host, port). If `order["own"]` is set, listen at that address meanwhile, so
+    that the other hosts can run the same check.
+    """
     deadline = time.monotonic() + CONNECTIVITY_CHECK_SECONDS
     listener = None
     if order["own"]:

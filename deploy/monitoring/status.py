@@ -46,9 +46,16 @@ class MemberStatus(msgspec.Struct, kw_only=True):
 
 
 class ClusterStatus(msgspec.Struct, kw_only=True):
-    """The journal's state on one member. See `journal.runtime.report.ReplicaReport`.
+    """The state of Raft and of the journal, as seen by one member.
 
     Attributes:
+        leader: The leader's name, or None if unknown.
+        last_index, committed_index, applied_index: The last Raft entry appended, known to be committed, and applied.
+        lease_ms: Remaining duration of the leader lease. None unless this node leads a cluster of several members.
+        closed_us: The closed timestamp: this node will publish no further commit at or before it.
+        closed_lag_ms: How far the closed timestamp is behind the clock. None if there is none yet.
+        clock_error_us: Error bound of this host's clock. None if unknown.
+        clock_trusted: Whether the other members' clocks confirm that bound.
         clock_distrusted: Whether comparison with the other members showed this node's clock to be wrong. A clock that
             has not been compared is neither trusted nor distrusted.
     """

@@ -24,7 +24,12 @@ _SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAG
 
 
 def exit_status(error: BaseException) -> int:
-    """Return the exit status for a node that was stopped by `error`."""
+    """Return the exit status for a node that was stopped by `error`.
+
+    This is 2 if the journal is damaged or unusable, 3 if the storage view is damaged, and otherwise 4. The special
+    value `EXIT_AGAIN` means that the node has received a copy of another member's tables and restarts within the
+    process.
+    """
     from storage.encoding.versions import (
         DamagedView,  # imported lazily: it loads storage code that other commands do not need
     )

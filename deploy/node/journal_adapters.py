@@ -35,11 +35,18 @@ class JournalAdapter:
 
     @property
     def foresee(self) -> Foresee:
-        """Return the local adjudicator's conflict precheck. See `frontend.gateway.node_state.Journal`."""
+        """Return the function that checks, on this node alone, whether an open transaction already conflicts.
+
+        That function returns the verdict that would abort the transaction if it committed now, or None. Do not cache
+        it: catching up replaces the adjudicator.
+        """
         return self._replica.machine.adjudicator.foresee
 
     def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
-        """Look up a transaction's outcome in a background task, and pass it to `callback`."""
+        """Pass a transaction's status to `callback`: committed, aborted, in progress or unknown.
+
+        The lookup runs in the background, and forces a decision on an outcome that is still open.
+        """
 
         async def ask() -> None:
             callback((await self._replica.resolve(txid)).value)

@@ -21,10 +21,10 @@ FRESH_SECONDS = 2.0
 
 
 class Readiness:
-    """Runs the readiness probe and records when it last succeeded.
+    """Periodically asks a quorum to confirm that this node is up to date, and records the last success.
 
     Args:
-        barrier: Starts a strong read barrier that is not on behalf of a client.
+        barrier: Starts one such probe. It is the check that precedes a strongly consistent read, run without a client.
 
     Attributes:
         reason: Why the last probe failed, or "" if it succeeded.

@@ -36,7 +36,9 @@ Path = Literal["local", "index", "clock"]
 
 
 class ReplicaReads:
-    """Implementation of `frontend.evaluation.strong_reads.StrongReads` for a cluster member.
+    """Makes sure that a read on a cluster member sees every commit acknowledged before it began.
+
+    Implements `frontend.evaluation.strong_reads.StrongReads`.
 
     Args:
         reads: The replica's read interface.
@@ -64,7 +66,11 @@ class ReplicaReads:
 
     @property
     def path(self) -> Path:
-        """Return the read path that a strong read would use now."""
+        """Return how a strongly consistent read would now make sure that it sees all earlier commits.
+
+        `local` relies on this node's leader lease, `index` asks the leader (Raft ReadIndex), and `clock` waits until
+        the leader has promised that no further commit will have a timestamp before the read's start.
+        """
         preference = self._preference
         if preference == "index":
             return "index"
@@ -81,7 +87,7 @@ class ReplicaReads:
 
     @property
     def waits(self) -> bool:
-        """Check whether a strong read must wait for a barrier, because the storage view may be stale.
+        """Check whether a strongly consistent read must call `barrier` first, because this node may lack commits.
 
         Hot path: takes 1 µs on a follower and 5 µs on the leader, which computes its lease.
         """
@@ -93,7 +99,10 @@ class ReplicaReads:
         return uncertainty_us is None or self._reads.closed_us < self._clock.wall_us() + uncertainty_us
 
     def barrier(self, done: BarrierDone) -> None:
-        """Call `done` with None once the read is confirmed, or with a 57P03 error if it cannot be."""
+        """Call `done` with None once this node has every commit that was acknowledged before this call.
+
+        If that cannot be confirmed, call `done` with a 57P03 error.
+        """
         reads = self._reads
         pending = _PendingBarrier(done, 1)
         if self.path == "clock" and (uncertainty_us := self._uncertainty_us()) is not None:
@@ -139,7 +148,7 @@ class _PendingBarrier:
 
 
 def read_error(verdict: Verdict) -> SqlError:
-    """Build the client error (SQLSTATE 57P03) for a strong read that could not be confirmed."""
+    """Build the client error (SQLSTATE 57P03) for a read whose node could not confirm that it is up to date."""
     return SqlError(
         "57P03", "this node cannot currently confirm that its data is up to date", detail=verdict.reason or None
     )

@@ -105,7 +105,7 @@ class Faults:
         return self.settings.delays_ms.get(name, 0.0) / 1000
 
     def is_cut(self, name: str) -> bool:
-        """Check whether the link to a peer is cut."""
+        """Check whether a simulated network partition prevents this node from sending to the peer."""
         return name in self.settings.cut
 
     def track(self, link: _Link) -> None:

@@ -42,7 +42,7 @@ class FaultyFile(SystemFile):
         super().fsync()
 
     def allocate(self, size: int) -> None:
-        """Allocate space as in `DiskFile`, but raise ENOSPC if the disk is full and the file would grow."""
+        """Preallocate the file to `size` bytes. Raise ENOSPC if a full disk is simulated and the file would grow."""
         if self._faults.settings.disk_full and size > self.size():
             raise _no_space(self._path)
         super().allocate(size)
@@ -55,7 +55,7 @@ class FaultyDisk(SystemDisk):
         self._faults = faults
 
     def open(self, path: str, *, create: bool = False) -> FaultyFile:
-        """Open a file as in `Disk`, but raise ENOSPC if the disk is full and the file would be created."""
+        """Open a file. Raise ENOSPC if a full disk is simulated and the file would have to be created."""
         if create and self._faults.settings.disk_full and not os.path.exists(path):
             raise _no_space(path)
         return FaultyFile(open_descriptor(path, create=create), path, self._faults)
@@ -71,7 +71,13 @@ class FaultySynchronizer:
         self._slow: Synchronizer | None = None
 
     def start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> bool:
-        """Start an fsync. See `Synchronizer`."""
+        """Start an fsync of `file`, with the injected delay if any. Return True if it has already succeeded.
+
+        If the result is False, `done` is called later with None or the error.
+
+        Args:
+            may_block: True if blocking the event loop would not delay any client.
+        """
         if not self._faults.settings.disk_delay_ms:
             return self._quick.start(file, done, may_block=may_block)
         if self._slow is None:

@@ -137,6 +137,10 @@ def _entry(acl: Acl, grantee: int, grantor: int) -> frozenset[str]:
 def granted(access: Access, grantor: int, grantee: int, letters: Collection[str], with_option: bool, held: Held) -> Acl:
     """Return the ACL that results from a GRANT.
 
+    Args:
+        letters: One-letter privilege codes, as in PostgreSQL's aclitem.
+        held: Returns a role's privileges and grant options on the object, including inherited ones.
+
     Raises:
         SqlError: 0LP01 if a grant option would go to PUBLIC, or back to a role from which the grantor received it.
     """

@@ -210,7 +210,7 @@ class Principal:
 
     @property
     def reads_all_history(self) -> bool:
-        """Check whether the role has HISTORY on every relation."""
+        """Check whether the role has the HISTORY privilege (reading earlier states of the data) on every relation."""
         return self.has_privileges_of(READ_ALL_HISTORY_ROLE_OID)
 
     def _with_all_data(self, held: frozenset[str]) -> frozenset[str]:
@@ -279,7 +279,11 @@ class Principal:
 
     @property
     def may_grow_journal(self) -> bool:
-        """Check whether the role has REPLICATION, or can write to or create a permanent relation in this database."""
+        """Check whether the role can already cause journal writes by some means.
+
+        This is true for a superuser, a role with REPLICATION, and a role that can write to or create a permanent
+        relation in this database.
+        """
         if self._may_grow_journal is None:
             role = self.catalog.objects.get(self.role)
             self._may_grow_journal = (
@@ -360,8 +364,9 @@ def may_reveal_values(principal: Principal, table: Table, columns: Iterable[int]
 
 
 def earlier_principal(principal: Principal, catalog: Catalog) -> Principal | None:
-    """Return the same role bound to an earlier catalog, or None if it did not exist then or has gained CONNECT
-    since.
+    """Return a principal that checks the same role's privileges against an earlier version of the catalog.
+
+    Return None if the role had no access then: it did not exist, or it lacked the CONNECT privilege that it has now.
     """
     if principal.role not in catalog.objects:
         return None
@@ -382,7 +387,7 @@ def could_read(principal: Principal, catalog: Catalog, table: Table, columns: It
 
 
 def history_denied(kind: str, name: str) -> SqlError:
-    """Return the error (42501) for a role that lacks the HISTORY privilege."""
+    """Return the 42501 error for a role that lacks HISTORY, the privilege to read an object's earlier states."""
     hint = (
         "The owner can GRANT HISTORY on a table or view, and on the tables that its policies read. "
         "Members of pg_read_all_history have it on everything."
@@ -393,7 +398,8 @@ def history_denied(kind: str, name: str) -> SqlError:
 def readable_columns(principal: Principal, table: int, numbers: Iterable[int]) -> list[int]:
     """Return the columns among `numbers` that the role may read in every row version of a table (OID).
 
-    This requires HISTORY and SELECT. Only superusers may read a dropped table.
+    This requires SELECT and HISTORY (the privilege to read earlier states), and that row security does not apply to the
+    role. Only superusers may read a dropped table.
     """
     if principal.is_superuser:
         return list(numbers)

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def extension_function(catalog: Catalog, search_path: Collection[str], names: Sequence[str]) -> str | None:
-    """Resolve a possibly qualified function name to the `procs_by_name` key of an extension function.
+    """Resolve a possibly qualified function name to an extension function's lookup key, `extension.function`.
 
     Return None if no installed extension has such a function in the given schema or on the search path.
     """
@@ -25,7 +25,7 @@ def extension_function(catalog: Catalog, search_path: Collection[str], names: Se
 
 
 def extension_operators(catalog: Catalog, name: str, schema: str | None) -> Iterator[str]:
-    """Yield the `operators_by_name` key that operator `name` would have in each installed extension.
+    """Yield the lookup key, `extension.operator`, that operator `name` would have in each extension in `schema`.
 
     If `schema` is None, all installed extensions match, regardless of the search path.
     """
@@ -44,7 +44,7 @@ def installed_functions(catalog: Catalog) -> Iterator[tuple[Extension, Proc]]:
 def schema_of(catalog: Catalog, key: str) -> str:
     """Return the name of the schema that an extension is installed in.
 
-    `key` is the extension's name or the `procs_by_name` key of one of its functions.
+    `key` is the extension's name, or `extension.function` for one of its functions.
     """
     return catalog.objects[catalog.extensions[key.partition(".")[0]].schema].name
 

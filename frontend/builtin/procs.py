@@ -340,7 +340,7 @@ def signature_of(proc: Proc) -> str:
 
 
 def proc_by_signature(signature: str) -> Proc | None:
-    """Return the entry whose `signature_of` equals `signature`, or None."""
+    """Return the pg_proc entry with a signature such as "array_length(anyarray,int4)", or None if there is none."""
     for proc in procs_by_name(signature[: signature.index("(")]):
         if signature_of(proc) == signature:
             return proc

@@ -165,7 +165,16 @@ def scalar(
     precompile: Callable[..., Callable[[Any], Any]] | None = None,
     blocking: bool = False,
 ) -> Callable[[Function], Function]:
-    """Register the decorated function as the implementation of each signature, e.g. "lower(text)"."""
+    """Register the decorated function as the implementation of each signature, e.g. "lower(text)".
+
+    Args:
+        inline: A Python expression that the plan compiler emits instead of a call. {0}, {1}, ... are the arguments.
+        names: The objects that `inline` refers to, by name.
+        context: Pass the evaluation `Context` as the first argument.
+        typed: Also pass the keywords `argument_types` (OIDs) and `result_type`.
+        precompile: Takes all arguments but the first, if constant, and returns a function of the first alone.
+        blocking: The function is a generator that yields seconds to wait and returns its result.
+    """
 
     def register(function: Function) -> Function:
         implementation = ScalarImplementation(function, inline, names or {}, context, typed, precompile, blocking)
@@ -184,7 +193,15 @@ def aggregate(
     typed: bool = False,
     context: bool = False,
 ) -> Callable[[Function], Function]:
-    """Register the decorated class (or factory) as the accumulator of each signature, e.g. "sum(int4)"."""
+    """Register the decorated class (or factory) as the accumulator of each signature, e.g. "sum(int4)".
+
+    Args:
+        skips_null: Skip rows that have a NULL argument.
+        inline: Python templates (initial state, step, result) that the plan compiler can emit instead of calls.
+        names: The objects that `inline` refers to, by name.
+        typed: Pass the keywords `argument_types` (OIDs) and `result_type` to the factory.
+        context: Pass the evaluation `Context` to the factory.
+    """
 
     def register(factory: Function) -> Function:
         implementation = AggregateImplementation(factory, skips_null, inline, names or {}, typed, context)
@@ -212,7 +229,14 @@ def window(*signatures: str) -> Callable[[WindowFunction], WindowFunction]:
 def set_returning(
     *signatures: str, context: bool = False, typed: bool = False, columns: bool = False, blocking: bool = False
 ) -> Callable[[Function], Function]:
-    """Register a generator function, e.g. "generate_series(int4,int4)"."""
+    """Register a generator as the set-returning function of each signature, e.g. "generate_series(int4,int4)".
+
+    Args:
+        context: Pass the evaluation `Context` as the first argument.
+        typed: Also pass the keywords `argument_types` (OIDs) and `result_type`.
+        columns: Also pass `columns`, the (name, type OID, typmod) entries of the call's column definition list.
+        blocking: The generator yields seconds to wait instead of rows, and finally returns all rows.
+    """
 
     def register(function: Function) -> Function:
         implementation = SetReturningImplementation(function, context, typed, columns, blocking)

@@ -43,7 +43,7 @@ class Context(Protocol):
 
     @property
     def principal(self) -> Principal:
-        """Return the current role bound to the `authority` catalog, for privilege checks."""
+        """Return the current role, for privilege checks against the newest catalog plus this transaction's DDL."""
 
     @property
     def random(self) -> random.Random:

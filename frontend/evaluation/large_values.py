@@ -49,7 +49,7 @@ class ValueTooLarge(BaseException):
 
 
 def check_value_size(size_bytes: int) -> None:
-    """Offload the running statement if a value of this size is too large for the event loop.
+    """Move (offload) the running statement to a forked worker if a value of this size would stall the event loop.
 
     Call this before creating or processing the value.
 
@@ -74,16 +74,20 @@ def check_value_size(size_bytes: int) -> None:
 
 
 def check_numeric_size(digits: int) -> None:
-    """Apply `check_value_size` to a number with this many decimal digits."""
+    """Move the running statement to a forked worker if arithmetic on this many digits would stall the event loop.
+
+    This calls `check_value_size`, counting each decimal digit as 1 KiB, because the arithmetic takes quadratic time.
+    """
     if digits * _BYTES_PER_DIGIT > _bytes_max:
         check_value_size(digits * _BYTES_PER_DIGIT)
 
 
 @contextmanager
 def raising_if_too_large() -> Iterator[None]:
-    """Make size checks on the event loop raise `ValueTooLarge` if the statement cannot be offloaded.
+    """Within this context, raise `ValueTooLarge` for a large value if the statement cannot move to a forked worker.
 
-    This lets the caller fall back to another way of doing the work.
+    Otherwise the value would be processed on the event loop or rejected with 0A000. The exception lets the caller fall
+    back to another way of doing the work.
     """
     before = _raises_if_too_large.set(True)
     try:

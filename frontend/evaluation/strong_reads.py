@@ -29,9 +29,10 @@ class StrongReads(Protocol):
 
     @property
     def waits(self) -> bool:
-        """Check whether a strong read currently has to call `barrier`.
+        """Check whether this node may lack acknowledged commits, so that a new snapshot must first wait for `barrier`.
 
-        Hot path: read for every message that may begin a transaction.
+        This is False on a single node and on a leader with a valid lease. Hot path: read for every message that may
+        begin a transaction.
         """
         ...
 

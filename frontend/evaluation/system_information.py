@@ -225,7 +225,10 @@ class JobRow(NamedTuple):
 
 
 class StatementRow(NamedTuple):
-    """Call count and timing of one statement for a role and database (OIDs). `number` is derived from the text."""
+    """A row of pg_stat_statements: call count and timing of one statement for a role and database (OIDs).
+
+    `number` is the query ID, which is derived from the statement's text.
+    """
 
     role: int
     database: int
@@ -403,7 +406,11 @@ class SystemInformation(Protocol):
         """Return the failed webhook deliveries."""
 
     def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
-        """Run a webhook function (see `frontend.session.system.webhook_functions`), yielding seconds to wait."""
+        """Run `sys.<function>` on the webhook `name` in this transaction, yielding seconds to wait.
+
+        Return the signing secret for create_webhook, the number of messages to resend for resend_webhook_failures, and
+        "" for drop_webhook and resume_webhook.
+        """
 
     def role_of(self, process_id: int) -> int | None:
         """Return the OID of the login role of a session on this node, or None if there is no such session."""
@@ -452,7 +459,9 @@ class SystemInformation(Protocol):
         """Return the rows of pg_stat_statements."""
 
     def reset_statements(self, role: int, database: int, number: int) -> None:
-        """Discard the statement statistics that match a role, database, and statement number. 0 matches all."""
+        """Discard the statement statistics that match a role OID, database OID, and query ID (`number`). 0 matches
+        all.
+        """
 
     def table_activity(self, table: Table) -> TableActivity:
         """Return the table's row counts and ANALYZE history."""
@@ -491,7 +500,10 @@ class SystemInformation(Protocol):
         """
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
-        """Yield the rows of sys.conflicts that the role may see, in batches like `changes`."""
+        """Yield the rows of sys.conflicts (recent transaction conflicts) that the role may see, in batches.
+
+        A batch may be empty. The caller can let other sessions run between batches.
+        """
 
     def end_lsn(self) -> Generator[float, None, int]:
         """Return the end LSN of this node's journal, yielding seconds to wait.
@@ -500,9 +512,10 @@ class SystemInformation(Protocol):
         """
 
     def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Generator[float, None, int]:
-        """Write a logical decoding message to the journal and return `end_lsn`, yielding seconds to wait.
+        """Write a logical decoding message (pg_logical_emit_message), yielding seconds to wait.
 
-        A transactional message commits with this transaction; any other is written immediately.
+        A transactional message commits with this transaction; any other is written immediately. Return the end LSN of
+        this node's journal.
         """
 
     def notify(self, channel: str, payload: str) -> None:

@@ -37,7 +37,7 @@ class LockKey(NamedTuple):
 
 
 class Ticket:
-    """A session's request for an advisory lock, granted or waiting.
+    """A ticket: one session's request for an advisory lock, granted or waiting.
 
     Attributes:
         number: Unique id of the ticket, never reused.
@@ -64,7 +64,7 @@ class Ticket:
 
 
 class Queues:
-    """The queues of all advisory locks known to a node."""
+    """The first-come, first-served request queues of all advisory locks known to a node."""
 
     def __init__(self) -> None:
         self._queues: dict[LockKey, list[Ticket]] = {}
@@ -77,11 +77,11 @@ class Queues:
         return bool(self._queues)
 
     def add(self, ticket: Ticket) -> None:
-        """Append the ticket to the queue of its lock."""
+        """Append the lock request to the queue of its lock."""
         self._queues.setdefault(ticket.key, []).append(ticket)
 
     def remove(self, ticket: Ticket) -> None:
-        """Remove the ticket and call `on_granted` on each later ticket that is not blocked."""
+        """Remove the lock request, and call `on_granted` on each later request in its queue that is not blocked."""
         queue = self._queues[ticket.key]
         place = queue.index(ticket)
         del queue[place]
@@ -92,9 +92,9 @@ class Queues:
                 other.on_granted()
 
     def blockers(self, ticket: Ticket) -> list[Ticket]:
-        """Return the earlier tickets that conflict with `ticket`; an empty list means it is granted.
+        """Return the earlier lock requests that conflict with `ticket`; an empty list means it is granted.
 
-        For a ticket that is not queued yet, return the tickets that would block it.
+        For a request that is not queued yet, return the requests that would block it.
         """
         found = []
         for other in self._queues.get(ticket.key, ()):
@@ -107,8 +107,8 @@ class Queues:
     def deadlock_cycle(self, start: Ticket) -> list[Ticket]:
         """Return the deadlock cycle that queuing `start` has completed, or an empty list if there is none.
 
-        Each ticket in the result waits for the session of the next one. A waiting session requests no further locks, so
-        the session that queues last sees the whole cycle and no other session needs to check.
+        Each lock request in the result waits for the session of the next one. A waiting session requests no further
+        locks, so the session that queues last sees the whole cycle and no other session needs to check.
         """
         newest: dict[int, Ticket] = {}
         for ticket in self:
@@ -144,7 +144,7 @@ class AdvisoryLocks:
         self._queues = Queues()
 
     def ticket(self, key: LockKey, process_id: int, *, is_shared: bool) -> Ticket:
-        """Create a ticket for a session of this node without queuing it."""
+        """Create a lock request for a session of this node without queuing it."""
         return Ticket(self._next_number(), key, self.node_id, process_id, is_shared, time.time_ns() // 1000)
 
     def queues(self) -> Queues:
@@ -152,13 +152,13 @@ class AdvisoryLocks:
         return self._queues
 
     def would_wait(self, ticket: Ticket) -> bool:
-        """Check whether another session's ticket blocks `ticket`, or would block it if it were queued now."""
+        """Check whether another session's request blocks this lock request, or would if it were queued now."""
         return bool(self._queues.blockers(ticket))
 
     def enter(self, ticket: Ticket, done: Done) -> None:
-        """Queue the ticket, then call `done` with the verdict, or with the error that prevented queuing.
+        """Queue the lock request, then call `done` with a committed verdict, or with the error that prevented it.
 
-        A queued ticket is not necessarily granted.
+        A queued request is not necessarily granted.
         """
         self._queues.add(ticket)
         done(COMMITTED)

@@ -56,7 +56,10 @@ class AutoAnalyze:
         self._busy_tables: dict[int, tuple[int, int, int]] = {}
 
     def poll(self) -> None:
-        """Start analyzing the tables that are due and idle, unless an analysis is already running."""
+        """Start a background ANALYZE of the tables in which a large share of the rows has changed.
+
+        Tables that are still being loaded are postponed. Nothing is started while an analysis is already running.
+        """
         self._statistics.check_row_count_drift()
         if self._work is None:
             tables = list(self._view.catalogs.tables())

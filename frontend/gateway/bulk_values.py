@@ -42,7 +42,10 @@ def find_values(sql: str) -> LongValues | None:
 
 
 def literal_rows(context: Context, values: LongValues, planned: PlannedStatement) -> list[tuple[Any, ...]] | None:
-    """Return the rows of an unprepared statement, or None if it has parameters or an invalid literal."""
+    """Convert the literals of an unprepared statement's long VALUES list to the rows that its plan runs over.
+
+    Return None if the list contains parameters or an invalid literal; the caller then uses the regular path.
+    """
     if any(column.numbers for column in values.columns):
         return None
     return _rows(context, values, planned, ())
@@ -51,7 +54,7 @@ def literal_rows(context: Context, values: LongValues, planned: PlannedStatement
 def parameter_rows(
     context: Context, values: LongValues, planned: PlannedStatement, given: Sequence[Any]
 ) -> list[tuple[Any, ...]]:
-    """Return the rows of a prepared statement.
+    """Convert a prepared statement's long VALUES list to the rows that its plan runs over.
 
     Args:
         given: The values of the parameters $1, $2, ...

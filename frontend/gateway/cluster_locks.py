@@ -62,7 +62,7 @@ logger = logging.getLogger(__name__)
 
 
 class Entry(NamedTuple):
-    """The value of a ticket's row."""
+    """The stored value of the row that represents one advisory lock request in the journal."""
 
     node: int
     process_id: int
@@ -94,7 +94,7 @@ def _ticket_of(key: bytes, value: bytes, commit_ts: int) -> Ticket:
 
 
 class JournalledLocks(AdvisoryLocks):
-    """An advisory lock manager that stores its tickets in the journal.
+    """A cluster-wide advisory lock manager that commits each lock request (ticket) as a row through the journal.
 
     Args:
         next_number: Returns a new transaction id; these also serve as ticket numbers.
@@ -125,7 +125,11 @@ class JournalledLocks(AdvisoryLocks):
     # ── the queues ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def queues(self) -> Queues:
-        """Return the tracked queues, or read them from the storage view if they are not being tracked."""
+        """Return the request queues of all advisory locks in the cluster.
+
+        They are kept in memory while this node has, or recently had, requests of its own. Otherwise they are read from
+        the storage view.
+        """
         if self._is_following:
             return self._queues
         queues = Queues()
@@ -185,11 +189,13 @@ class JournalledLocks(AdvisoryLocks):
     # ── sessions ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def would_wait(self, ticket: Ticket) -> bool:
-        """Check whether `ticket` is blocked, ignoring tickets that this node is already deleting."""
+        """Check whether another session's request blocks this lock request, ignoring those this node is deleting."""
         return any(other.number not in self._leaving for other in self.queues().blockers(ticket))
 
     def enter(self, ticket: Ticket, done: Done) -> None:
-        """Commit the ticket's row, then call `done` with the verdict, or with an error if the commit failed."""
+        """Queue a lock request by committing its row; call `done` with the verdict, or an error if the commit
+        failed.
+        """
         self._entered_at = sent_at = self._monotonic()
         if not self._own:
             self._alive_at = self._heartbeat_at = sent_at
@@ -208,7 +214,7 @@ class JournalledLocks(AdvisoryLocks):
         self._propose([(_row_key(ticket), _encode(entry), _INSERT)], decided, number=ticket.number)
 
     def leave(self, ticket: Ticket, done: Done) -> None:
-        """Delete the ticket's row, then call `done`. If the commit fails, `maintain` retries it."""
+        """Release or withdraw a lock request by deleting its row, then call `done`. `maintain` retries on failure."""
         if self._own.pop(ticket.number, None) is None:
             done(COMMITTED)  # the ticket was already revoked
             return
@@ -240,7 +246,11 @@ class JournalledLocks(AdvisoryLocks):
     # ── periodic maintenance ───────────────────────────────────────────────────────────────────────────────────────
 
     def maintain(self) -> None:
-        """Send a heartbeat if one is due, and remove orphaned tickets and the tickets of failed nodes."""
+        """Renew this node's heartbeat every `RENEWAL_SECONDS` while it has lock requests, and remove stale requests.
+
+        Stale requests are this node's rows that no session owns, and those of nodes whose heartbeat has stopped. If
+        this node has committed no heartbeat for `CUT_OFF_SECONDS`, it gives up its own locks.
+        """
         now = self._monotonic()
         if self._own:
             if now - self._alive_at > CUT_OFF_SECONDS:

@@ -36,7 +36,10 @@ _decode = msgspec.msgpack.Decoder(list[int]).decode
 
 
 class Presence:
-    """One node's record of the databases in use. A single node knows all sessions and publishes nothing."""
+    """Publishes through the journal which databases have sessions on this node, and reads the same for other nodes.
+
+    A single-node cluster knows all of its sessions and publishes nothing.
+    """
 
     def __init__(
         self, node_id: int, next_number: Callable[[], int], view: StorageView, journal: Proposer, *, is_alone: bool

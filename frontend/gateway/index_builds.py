@@ -149,7 +149,7 @@ class IndexBuilds:
 
     @property
     def oldest_snapshot(self) -> int | None:
-        """Return the oldest snapshot that a batch is reading, or None. Parked batches have finished reading."""
+        """Return the oldest snapshot at which an index build is still reading rows, or None if none is reading."""
         reading = [work.transaction for work in self._works.values() if not work.is_parked]
         return min([transaction.snapshot for transaction in reading if transaction is not None], default=None)
 

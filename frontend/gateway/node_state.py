@@ -112,19 +112,25 @@ class Journal(Proposer, Protocol):
     """The part of `journal.runtime.replica.Replica` that the gateway uses."""
 
     def propose_large(self, proposal: Proposal, chunks: Iterator[Chunk], callback: Callable[[Verdict], None]) -> None:
-        """Submit a transaction that is too large for one journal batch; otherwise like `propose`."""
+        """Submit a transaction that is too large for one journal batch, and pass the verdict to `callback`.
+
+        Its writes are supplied separately, as `chunks`. If it commits, the callback runs after this node's storage view
+        has applied it.
+        """
 
     @property
     def foresee(self) -> Foresee:
-        """Return this node's `journal.adjudication.adjudicator.Adjudicator.foresee`, the early conflict check.
+        """Return a function that predicts, from this node's adjudicator state, whether a transaction would conflict.
 
-        Do not cache the result: catching up replaces the adjudicator.
+        The function returns the rejecting verdict, or None if no conflict is known. Do not cache it: catching up
+        replaces the adjudicator.
         """
 
     def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
         """Pass the status of a transaction to `callback`: committed, aborted, in progress or unknown.
 
-        The request itself forces a decision on an outcome that is still open.
+        Asking has a side effect: if the transaction is not in the journal, the request races with it to decide the
+        outcome, and a transaction that loses can never commit.
         """
 
 
@@ -141,7 +147,10 @@ class History(Protocol):
         """
 
     def closed_us(self) -> int | None:
-        """Return the timestamp up to which the storage view can receive no more events, or None if unknown."""
+        """Return the timestamp at or before which all commits are already in the storage view, or None if unknown.
+
+        No later commit will get such a timestamp. The unit is microseconds since the Unix epoch.
+        """
 
 
 class PlanningContext(Context, Protocol):
@@ -342,7 +351,7 @@ class Gateway:
         Args:
             authority_version: Version of the catalog that determines the role's privileges.
             role: OID of the current role.
-            is_past: See `PlanningContext.reads_past`.
+            is_historical: Whether the transaction reads at a client-chosen timestamp, which needs extra privileges.
         """
         key = (
             self.statistics.version,
@@ -371,7 +380,10 @@ class Gateway:
     def plan(
         self, context: PlanningContext, node: ast.Statement, sql: str, parameter_types: Sequence[int]
     ) -> PlannedStatement:
-        """Return the plan of a prepared statement, which is shared by all sessions with the same scope."""
+        """Return the plan of a prepared statement from the node's plan cache, planning it if necessary.
+
+        Sessions share the plan if they resolve names identically and have the same privileges.
+        """
         key = (sql, tuple(parameter_types), context.scope())
         found = self.prepared_plans.get(key)
         if found is None:
@@ -575,10 +587,11 @@ class Gateway:
         return self.plan_inner(context, ast.Select(targets=[ast.Target(expression=cast)]), NO_ARGUMENTS)
 
     def oldest_snapshot(self) -> int:
-        """Return the oldest snapshot that is still being read, which is the horizon for garbage collection.
+        """Return the oldest snapshot that is still being read; garbage collection must keep what it sees.
 
         A statement that runs in time slices keeps its transaction in the session's `block` from the first slice to the
-        last, even outside a transaction block. An inline statement finishes before this method can be called.
+        last, even outside a transaction block. A statement that runs in a single call finishes before this method can
+        be called.
         """
         oldest = self.index_builds.oldest_snapshot or self.view.snapshot
         for session in self.sessions:

@@ -59,6 +59,8 @@ NO_ARGUMENTS = Arguments()
 class PlannedStatement:
     """A query or DML statement that is ready to run.
 
+    An optimistic execution (`Runner.run_short`) runs it in a single call, and is abandoned if it turns out to be slow.
+
     Attributes:
         bound: The binder's output: columns, parameters, relations, and whether the statement writes.
         compiled: The executable plan.
@@ -66,14 +68,13 @@ class PlannedStatement:
         returns_rows: True for a query or a statement with RETURNING. A query's rows may have no columns.
         refusal: The permission error for the role it was planned for, or None. The compiled code raises it too.
         tag: The command tag without the row count: "SELECT", "INSERT 0", "UPDATE" or "DELETE".
-        uses_sequences: Whether it may call nextval or setval. These can wait, so the statement must run in a task.
+        uses_sequences: Whether it may call nextval or setval. These can wait, so the execution must be suspendable.
         changes_shared: Whether it changes or locks rows of a non-temporary table, which a read-only transaction must
             not.
         nextval_sequences: OIDs of the sequences from which it takes exactly one value each, if known. It does not wait
             if the node has those values cached.
         has_side_effects: Whether it writes or uses sequences, and therefore needs an implicit transaction.
-        tries: How many more optimistic executions (`Runner.run_short`) may turn out too slow. At 0, the statement is
-            not run optimistically.
+        tries: How many more optimistic executions may turn out too slow. At 0, the statement is not run optimistically.
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
     """
 
@@ -129,7 +130,10 @@ class PlannedStatement:
         self._descriptions: dict[tuple[int, ...], bytes] = {}
 
     def may_retry(self) -> bool:
-        """Count an execution of a plan with no `tries` left, and return whether it gets another attempt."""
+        """Count an execution of a plan that was too slow for the fast path; return True to try that path again.
+
+        A plan that is eligible at all gets one new attempt after every `SKIPS_MAX` regular executions.
+        """
         if self.skips is None:
             return False
         if self.skips:
@@ -139,7 +143,10 @@ class PlannedStatement:
         return True
 
     def renew_tries(self) -> None:
-        """Reset `tries`, with one extra for planning, if the statement is still run optimistically."""
+        """Reset the number of times that the plan may prove too slow for the fast path, unless it has reached 0.
+
+        One extra is allowed for planning.
+        """
         if self.tries:
             self.tries = TRIES + 1
 
@@ -152,7 +159,10 @@ class PlannedStatement:
             raise SqlError("42501", self.refusal)
 
     def steps(self, state: ExecutionState) -> Iterable[Any]:
-        """Return an iterable that runs the plan, yielding row batches (lists) and signals for the task."""
+        """Return an iterable that runs the plan, yielding row batches (lists) and requests to the scheduler.
+
+        The caller must pass the latter (`frontend.offload.tasks.Signal`) on to the session's task runner.
+        """
         if self.compiled.inline:
             # lazy: execution starts when the first batch is requested
             return (self.compiled.run_inline(state) for _ in (0,))

@@ -64,7 +64,7 @@ class Login:
             database: The database to read. None selects the first database, which is `postgres` unless it was renamed.
 
         Raises:
-            Refusal: Authentication failed or the role may not connect (28P01, 28000), the database does not exist
+            HttpError: Authentication failed or the role may not connect (28P01, 28000), the database does not exist
                 (3D000), or a connection limit was reached (53300).
         """
         assert self._view is not None
@@ -80,7 +80,7 @@ class Login:
         """Require that the client may read the node's status and metrics.
 
         Raises:
-            Refusal: A remote client failed authentication or lacks the monitoring privilege (42501).
+            HttpError: A remote client failed authentication or lacks the monitoring privilege (42501).
         """
         if parse_address(_address(request)).is_loopback:
             return

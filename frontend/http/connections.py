@@ -53,7 +53,7 @@ class HttpConnections:
         return HttpConnection(handler, self)
 
     def mark_authenticated(self, request: web.Request, on_lost: Callable[[], object]) -> None:
-        """Exempt the request's connection from the limits on pending connections.
+        """Exempt the request's connection from the idle timeout and count limits for unauthenticated connections.
 
         `on_lost` is called when the connection closes, or immediately if it has already closed.
         """
@@ -92,7 +92,7 @@ class HttpConnection(asyncio.Protocol):
             self._connections.pending.advance(self._transport)
 
     def mark_authenticated(self, on_lost: Callable[[], object]) -> None:
-        """Exempt this connection from the pending-connection limits, and call `on_lost` when it closes."""
+        """Exempt this connection from the limits on unauthenticated connections, and call `on_lost` when it closes."""
         assert self._transport is not None
         self._connections.pending.leave(self._transport)
         self._on_lost = on_lost
@@ -101,7 +101,7 @@ class HttpConnection(asyncio.Protocol):
     # ── Transport callbacks ──────────────────────────────────────────────────────────────────────────────────────────
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register the new connection as pending. Its first byte will show whether it uses TLS."""
+        """Count the new connection as unauthenticated. Its first byte will show whether it uses TLS."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         self._connections.pending.enter(self._transport, transport.get_extra_info("peername")[0])
 

@@ -44,7 +44,17 @@ Choice = TypeVar("Choice")
 
 
 class StreamRequest(NamedTuple):
-    """The parsed parameters of a stream request (see `PARAMETERS`). `tables` is None for all tables."""
+    """The parsed query parameters of a request for an HTTP change stream.
+
+    Attributes:
+        begin: The `from` parameter: a cursor, LSN, journal position or time to resume after, `now` or `beginning`.
+        timeline: The timeline of a position in `begin`.
+        tables: The tables to stream, or None for all.
+        operations: The `Operation` values to stream.
+        messages: Include the messages of pg_logical_emit_message.
+        snapshot: Send all existing rows of the tables first.
+        form: The output format.
+    """
 
     begin: str
     timeline: int
@@ -64,7 +74,7 @@ def parse_request(query: Mapping[str, str], names: list[str], last_event_id: str
         last_event_id: The Last-Event-ID header of a reconnecting EventSource. It overrides `from`.
 
     Raises:
-        Refusal, SqlError: A parameter is unknown, repeated or invalid (22023).
+        HttpError, SqlError: A parameter is unknown, repeated or invalid (22023).
     """
     for name in names:
         if name not in PARAMETERS:
@@ -159,7 +169,7 @@ def find_begin(tail: Tail, wanted: StreamRequest, now_us: int, *, is_current: bo
         is_current: True if this node has applied every transaction that a client could have seen.
 
     Raises:
-        Refusal: `from` is invalid, in the future or on another timeline (22023); this node may not have received it yet
+        HttpError: `from` is invalid, in the future or on another timeline (22023); this node may not have received it yet
             (57P03); or the changes after it are no longer retained (72000).
     """
     log, text = tail.log, wanted.begin

@@ -1,7 +1,7 @@
 """GET /v1/stream: change data capture (CDC) over HTTP. Sends every committed transaction, in order, as JSON.
 
     request ──Login──▶ role ──Selection──▶ tables that the role may read
-       └─from─▶ start point ──Follower──▶ Parts ──LineEncoder──▶ Lines ──StreamWriter──▶ client
+       └─from─▶ start point ──ChangeReader──▶ Parts ──LineEncoder──▶ Lines ──StreamWriter──▶ client
 
 Each stream is one task. It runs at the pace of the journal or of its client, whichever is slower, and has no queue
 between them. docs/guides/cdc.md describes the client interface.
@@ -134,7 +134,7 @@ class Stream:
     """The change stream of one HTTP client.
 
     Raises:
-        Refusal, SqlError: The requested start point or tables are unavailable, or the role may not read them.
+        HttpError, SqlError: The requested start point or tables are unavailable, or the role may not read them.
     """
 
     def __init__(
@@ -198,7 +198,7 @@ class Stream:
         self.end()
 
     def cancel(self) -> None:
-        """Stop as for pg_cancel_backend."""
+        """Stop the stream and send the client error 57014. This implements pg_cancel_backend."""
         self.terminate(SqlError("57014", "canceling statement due to user request"))
 
     def row(self) -> SenderRow:

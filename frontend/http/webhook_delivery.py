@@ -1,6 +1,6 @@
 """Webhook delivery. Each webhook has one sender, on one node, which sends its messages sequentially.
 
-    Follower ──Parts──▶ LineEncoder ──Lines──▶ signed message ──POST──▶ 2xx: the slot advances past the message
+    Reader ────Parts──▶ LineEncoder ──Lines──▶ signed message ──POST──▶ 2xx: the slot advances past the message
                                                       ▲                 ╲ otherwise: retry with backoff; after the
                                                       └─────────────────┘ last attempt, store in sys.webhook_failures
 

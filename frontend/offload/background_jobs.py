@@ -79,7 +79,7 @@ async def run_background_job(workers: WorkerPool, job: BackgroundJob, work: Work
     Raises:
         SqlError: 53000 if there are too many workers.
     """
-    worker = workers.fork(cast("PortableSession", job))
+    worker = workers.fork(cast("OffloadSessionState", job))
     workers.run_if_worker(work)  # The worker never returns from this call.
     assert worker is not None
     following = worker.follow()

@@ -25,14 +25,18 @@ class WorkerLink(Protocol):
         """Send a request for this session to the node, and return its result or raise its error."""
 
     def answer(self, reply: bytes, tag: bytes, *, is_final: bool) -> NoReturn:
-        """Finish the statement with its messages (`reply`) and its CommandComplete message (`tag`), and exit."""
+        """Finish the statement with its messages (`reply`) and its CommandComplete message (`tag`), and exit.
+
+        If `is_final` is false, the statement may still be retried, so `reply` is handed to the node instead of being
+        sent.
+        """
 
     def finish(self, end: BaseException) -> NoReturn:
         """Report the exception that ended the statement to the node, and exit."""
 
 
 class PortableBlock(Protocol):
-    """The session's transaction block."""
+    """The parts of a session's transaction block that offloading to a forked worker uses."""
 
     @property
     def transaction(self) -> Transaction | None: ...
@@ -62,7 +66,7 @@ class PortableContext(Context, Protocol):
 
 
 class PortableReplies(Protocol):
-    """The session's sender of replies to the client."""
+    """The parts of a session's reply sender that offloading to a forked worker uses."""
 
     worker_side: WorkerLink | None
     """The channel to the node, to which a forked worker sends its replies. None in the node."""

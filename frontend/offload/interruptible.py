@@ -107,7 +107,7 @@ def offloaded_to(end: BaseException | None) -> WorkerHandle | None:
 
 
 class OffloadableTask:
-    """The state of one task that may be offloaded.
+    """A wrapper that marks, on the call stack, a session's running work as eligible to move to a forked worker.
 
     Attributes:
         builds_shared_cache: Whether the task's last step spent a long time filling a cache for all sessions.
@@ -120,7 +120,10 @@ class OffloadableTask:
         self.builds_shared_cache = False
 
     def step(self, work: Work, thrown: BaseException | None) -> Any:
-        """Advance `work` to its next signal. The work may be offloaded while this frame is on the stack."""
+        """Resume the generator `work`, throwing `thrown` into it unless None, and return what it yields next.
+
+        The work may be offloaded to a forked worker while this frame is on the stack.
+        """
         return work.send(None) if thrown is None else work.throw(thrown)
 
 

@@ -38,7 +38,7 @@ Packet = tuple[bytes, memoryview]
 
 
 def send_output(to: socket.socket, data: bytes | bytearray | memoryview) -> None:
-    """Send complete client messages of any length as OUTPUT."""
+    """Send complete wire protocol messages of any length from a worker to the node, for relay to the client."""
     for packet in _packets(OUTPUT, memoryview(data)):
         to.sendmsg(packet)
 

@@ -29,12 +29,13 @@ SENT_BYTES = 64 << 10
 
 
 class CatchUpProgress(NamedTuple):
-    """The progress that a catch-up worker has made.
+    """The progress of a forked worker that sends old changes to a lagging change stream consumer.
 
     Attributes:
         position: The position of the next transaction to send.
         end_lsn: The LSN after the last transaction processed.
-        non_silent_lsn: The LSN after the last transaction that was not `Part.is_silent`, or 0.
+        non_silent_lsn: The same, ignoring transactions that only record consumer progress or advisory locks; 0 if there
+            were no others.
         transactions, byte_count: The number of transactions and bytes sent.
     """
 
@@ -53,14 +54,16 @@ async def send_backlog(
     encode: Callable[[Part], bytes],
     deliver: Callable[[bytes], None],
 ) -> CatchUpProgress | None:
-    """Send the next part of the follower's backlog from a forked worker, and return the progress made.
+    """Send a lagging change stream consumer more of its backlog from a forked worker; return the progress made.
 
-    Return None if the backlog is small, or if a worker is not available or cannot make progress.
+    Return None if the backlog is less than `BACKLOG_BYTES_MIN`, or if a worker is not available or cannot make
+    progress.
 
     Args:
-        lsn: The LSN of the next change for the follower.
+        follower: The consumer's read position in the journal, which is advanced past what was sent.
+        lsn: The LSN of the next change for the consumer.
         encode: The consumer's encoder. It runs in the worker, so any state that it changes is lost.
-        deliver: Receives the encoded bytes in the node; see `BackgroundJob`.
+        deliver: Receives the encoded bytes in the node, and must accept them without backpressure.
 
     Raises:
         SqlError: An error raised by `encode`.

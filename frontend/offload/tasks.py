@@ -197,7 +197,9 @@ def _caller() -> greenlet:
 
 
 class TaskRunner:
-    """The driver of a session's tasks, which runs one task at a time.
+    """Runs a session's long work in time slices on the event loop, one task at a time.
+
+    A task is a generator that yields wherever it has to wait or other sessions may run.
 
     Attributes:
         deadline: The perf_counter() time at which the running statement times out, or 0.0 for no timeout.
@@ -238,13 +240,20 @@ class TaskRunner:
         return self._task is not None and self._stack is getcurrent()
 
     def start(self, task: Task) -> None:
-        """Run the task's first slice now, propagating its errors. Suspend the connection if work remains."""
+        """Run the generator `task` for its first time slice now, propagating its errors.
+
+        If work remains, it continues from the event loop, and the connection handles no further client messages
+        meanwhile.
+        """
         self._task = task
         self._cancelled = None
         self._advance(None)
 
     def start_suspended(self, task: Task) -> None:
-        """Start a task like `start`, from a callback for which the connection is already suspended."""
+        """Run the first time slice of the generator `task` now, and the rest from the event loop.
+
+        Unlike `start`, this is for a callback during which the connection has already stopped handling client messages.
+        """
         self._suspended = True
         self.start(task)
 
@@ -253,7 +262,10 @@ class TaskRunner:
         self._advance(None)
 
     def wake(self) -> None:
-        """Resume a parked task. If the task has not parked yet, its next PARK returns immediately."""
+        """Resume a task that is waiting for a callback (it yielded PARK).
+
+        If it is not, its next such wait is skipped.
+        """
         if self._parked:
             self._parked = False
             self._unschedule()

@@ -73,11 +73,11 @@ RUN_MAX = 1024
 
 
 class SequenceProxy:
-    """A worker's proxy for `SessionSequences`.
+    """A forked worker's proxy for the sequence functions of its session, which lives in the node.
 
     The session in the node allocates values, tracks the last ones used, and waits for reservations to become durable.
-    The worker reserves values in runs, each twice as long as the previous one, and finally returns the unused values
-    (`report_usage`).
+    The worker reserves values in batches, each twice as large as the previous one, and finally returns the unused
+    values (`report_usage`).
     """
 
     def __init__(self, worker_side: WorkerSide) -> None:
@@ -87,7 +87,7 @@ class SequenceProxy:
         self._last = 0
 
     def next_value(self, oid: int, catalog: Catalog) -> int:
-        """Return nextval(oid), reserving another run of values from the node if necessary."""
+        """Return nextval(oid), reserving another batch of values from the node if necessary."""
         left = self._left.get(oid, 0)
         if not left:
             before = self._runs.get(oid)
@@ -210,10 +210,10 @@ class WorkerSide:
     # ── the work ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def run(self, work: Work, signal: Any, *, may_return: bool) -> NoReturn:
-        """Run `work` to completion, report the outcome to the node, and exit.
+        """Run the generator `work` to completion, report the outcome to the node, and exit the worker process.
 
         Args:
-            signal: The signal that `work` yielded last, or None.
+            signal: The scheduler request (such as a sleep) that `work` yielded last, or None.
             may_return: Whether the statement may be restarted in the node if it writes too much.
         """
         try:
@@ -243,7 +243,7 @@ class WorkerSide:
             os._exit(0)
 
     def answer(self, reply: bytes, tag: bytes, *, is_final: bool) -> NoReturn:
-        """Finish an inline statement with its rows (`reply`) and its CommandComplete message (`tag`), and exit.
+        """Finish a fast path statement with its rows (`reply`) and its CommandComplete (`tag`), and exit the worker.
 
         The tag is returned to the node as the result, because sending it may have to wait. Unless `is_final` is true,
         the statement may still be retried, so the rows are held back in the same way.

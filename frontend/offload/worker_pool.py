@@ -111,7 +111,11 @@ class WorkerPool:
     # ── admission ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def has_room(self, role: int) -> bool:
-        """Check whether a worker may be forked now for a role (OID), for work that could also stay in the node."""
+        """Check whether optional work of a role (OID) can get a forked worker without waiting.
+
+        This requires a free slot for the role, no eligible statement queued for one, and that the fork rate limit
+        allows it.
+        """
         return perf_counter() >= self._next_at and role not in self._full([role]) and self._first_in_queue() is None
 
     def is_waiting(self, tasks: TaskRunner) -> bool:

@@ -673,8 +673,8 @@ def _internal(name: str, value: str) -> Definition:
 def definitions() -> dict[str, Definition]:
     """Return the definitions of all built-in parameters, keyed by lower-case name.
 
-    Effective and harmless parameters come first, then Boreal's read-only values, then PostgreSQL's remaining parameters
-    as read-only.
+    Settable parameters come first, including those that are accepted but have no effect. Boreal's read-only values
+    follow, then PostgreSQL's remaining parameters as read-only.
     """
     table = {definition.name.lower(): definition for definition in (*EFFECTIVE, *HARMLESS)}
     for name, value in _FACTS.items():
@@ -724,7 +724,10 @@ class Settings:
         return self.live[lowered]() if lowered in self.live else self.stored(lowered)
 
     def stored(self, lowered: str) -> str | None:
-        """Return the stored or default value for a lower-case name, ignoring `live`, or None if it is unknown."""
+        """Return the stored or default value for a lower-case name, or None if the name is unknown.
+
+        Unlike `get`, this does not call the functions that compute some parameters' displayed values.
+        """
         value = self._values.get(lowered)
         if value is not None:
             return value
@@ -832,7 +835,10 @@ class Settings:
         self._put(lowered, None if oid is None else str(oid))
 
     def pin(self, lowered: str) -> None:
-        """Freeze a mode of the current transaction, so that changing its default does not affect it."""
+        """Fix a transaction mode, such as transaction_isolation, at its current value until the transaction ends.
+
+        A later change of the corresponding default_* parameter then does not affect this transaction.
+        """
         if lowered not in self._values:
             self.set(lowered, self.get(lowered), local=True, in_transaction=True)
 

@@ -63,9 +63,9 @@ class Message(NamedTuple):
 
 
 class Definition(NamedTuple):
-    """A table's schema from this transaction on.
+    """A change stream record of a table's schema, which is valid starting with the transaction that contains it.
 
-    If `is_dropped`, the table exists until the transaction's last change.
+    `is_dropped` means that the transaction drops the table, which still exists for all of that transaction's changes.
     """
 
     relation: StreamedRelation
@@ -118,7 +118,7 @@ class Part(msgspec.Struct):
     parts: dict[int, Part] = {}
 
     def of(self, database: int) -> Part:
-        """Return this part filtered to one database. All callers get the same cached object.
+        """Return this decoded transaction filtered to one database (OID). All callers get the same cached object.
 
         Hot path: called once per transaction for each consumer.
         """
@@ -137,7 +137,9 @@ class Part(msgspec.Struct):
 
     @property
     def catalog(self) -> Catalog:
-        """Return the catalog of the part's database after the event, or an empty one if it did not exist yet."""
+        """Return the catalog of `database` as of the end of this transaction, or an empty one if it did not exist
+        yet.
+        """
         return self.catalogs.of(self.database) or _NOTHING
 
     @property

@@ -29,9 +29,10 @@ the transaction is not found in that range.
 
 
 def conflict_rows(conflicts: Iterable[Conflict], context: Context, find: FindAuthor) -> Iterator[list[tuple[Any, ...]]]:
-    """Yield batches of sys.conflicts rows for the conflicts that the role may see.
+    """Yield batches of sys.conflicts rows for the transaction conflicts that the role may see.
 
-    An empty batch marks the end of a time slice.
+    Empty batches are yielded while `find` searches for the origin of a winning transaction, so that the caller can let
+    other sessions run.
     """
     principal = context.principal
     sees_all = principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)

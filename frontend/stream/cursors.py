@@ -16,7 +16,9 @@ from typing import NamedTuple
 
 
 class Cursor(NamedTuple):
-    """A resume point in the change stream. The module docstring lists its text forms.
+    """A resume point in the change stream, valid on any node.
+
+    Its text form is an LSN (`0/16B3748`), optionally followed by `-m<messages>` or `-t<table>-<key>`.
 
     Attributes:
         lsn: LSN of the last byte that the consumer has received.

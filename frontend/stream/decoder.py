@@ -73,7 +73,7 @@ ReadParts = Callable[[], Iterator[Located]]
 
 
 class Decoder:
-    """Decodes consecutive events into `Part` objects.
+    """Decodes consecutive journal events into transactions with row changes (`Part` objects), for CDC.
 
     Args:
         view: A storage view that has applied every event to be decoded.
@@ -83,8 +83,8 @@ class Decoder:
         tables: The tables whose changes are needed, by their names at the time of the change, or None for all. Changes
             to other tables may be omitted.
         known: Table metadata from another decoder, for reuse.
-        beyond_history: Also decode events older than the storage view's retention horizon. Their before-images are None
-            or `KeyOnly`, and they use the table schemas as of the horizon.
+        beyond_history: Also decode events older than the oldest timestamp that the storage view can still read. Their
+            before-images are None or contain only the primary key, and they use the table schemas as of that timestamp.
     """
 
     def __init__(
@@ -117,7 +117,10 @@ class Decoder:
         self._old_rows.release()
 
     def decode(self, located: Located) -> Part:
-        """Decode an event that is stored in a single part. Hot path."""
+        """Decode the next journal event into a transaction with its row changes. Hot path.
+
+        The event must fit in one log record. Use `decode_large` for one that spans several.
+        """
         event, lsn, end_lsn = located
         node, user, application = event.provenance
         catalogs = self._relations.catalogs
@@ -156,10 +159,13 @@ class Decoder:
         return part
 
     def decode_large(self, read: ReadParts) -> Iterator[Part | None]:
-        """Yield a large event as parts of bounded size. The last part is empty.
+        """Decode one large transaction incrementally, yielding its changes in chunks (`Part`) of bounded size.
 
-        None is yielded after each few milliseconds of work without output, so that the caller can yield to the event
-        loop.
+        The last chunk is empty and has `more` set to False. None is yielded after each few milliseconds of work without
+        output, so that the caller can let the event loop run.
+
+        Args:
+            read: Iterates over the event's log records, starting from the first on every call.
         """
         read = _with_whole_values(read)
         parts = read()

@@ -326,7 +326,10 @@ class History:
 
 
 def members(table: Table, numbers: Collection[int]) -> Members:
-    """Return the `Members` of the columns with the given attribute numbers, for use with `jsonb_object`."""
+    """Return (index in the row, JSON key text, type) for the columns with these attribute numbers.
+
+    The entries are in jsonb key order. `jsonb_object` uses them to format rows.
+    """
     columns = [column for column in table.columns if column.number in numbers]
     return tuple(
         [

@@ -341,7 +341,7 @@ def empty_transaction(end_lsn: int, time_us: int) -> bytes:
 
 
 def messages_of(data: bytes, txid: int) -> Iterator[tuple[int, int, bytes]]:
-    """Split the output of `PgOutput.encode` into (LSN, transaction ID, message) tuples.
+    """Split encoded pgoutput CopyData messages into (LSN, transaction ID, pgoutput message) tuples.
 
     A Relation message gets the LSN of the message that follows it.
     """

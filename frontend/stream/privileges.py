@@ -29,7 +29,10 @@ if TYPE_CHECKING:
 
 
 def has_history(view: StorageView, principal: Principal, relation: StreamedRelation) -> bool:
-    """Check whether the role has HISTORY on a table, or had it when the table was dropped."""
+    """Check whether the role has HISTORY (the privilege to read earlier states) on a table.
+
+    For a dropped table, the privileges at the time of the drop apply.
+    """
     table = view.last_known(relation.oid)
     return HISTORY in principal.relation_privileges(table) if isinstance(table, Table) else principal.reads_all_history
 
@@ -49,13 +52,17 @@ def could_follow(
 
 
 def reads_messages(principal: Principal) -> bool:
-    """Check whether the role may read the messages of pg_logical_emit_message."""
+    """Check whether the role may read pg_logical_emit_message messages: it has REPLICATION or pg_read_all_data."""
     role = principal.catalog.objects.get(principal.role)
     return principal.has_privileges_of(READ_ALL_DATA_ROLE_OID) or (isinstance(role, Role) and role.replication)
 
 
 def could_read_messages(principal: Principal, part: Part) -> bool:
-    """Check whether the role could read messages when a transaction committed, or may read all history."""
+    """Check whether the role may receive the pg_logical_emit_message messages of the transaction `part`.
+
+    It may if it had REPLICATION or pg_read_all_data when the transaction committed, or now has the HISTORY privilege on
+    every relation.
+    """
     if principal.reads_all_history:
         return True
     earlier = earlier_principal(principal, part.catalog)

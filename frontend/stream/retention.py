@@ -81,7 +81,11 @@ class SlotRetention:
                 self._slots.invalidate(slot, f"Its consumer was more than {limit} (slot_bytes_max) behind", _ignore)
 
     def status(self, slot: Slot, now_us: int) -> Status:
-        """Return the slot's pg_replication_slots.wal_status (see `Status`)."""
+        """Return the slot's pg_replication_slots.wal_status at `now_us` (microseconds since the Unix epoch).
+
+        The result is "reserved" (within normal retention), "extended" (history is retained only for the slot),
+        "unreserved" (over the byte limit and about to be invalidated), or "lost" (invalidated).
+        """
         if slot.lost:
             return "lost"
         if self._retention_us and self.safe_bytes(slot) < 0:

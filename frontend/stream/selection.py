@@ -141,7 +141,8 @@ class Selection:
         """Return the tables of an initial snapshot as the consumer sees them. Call `move_to` first.
 
         Raises:
-            SqlError: 42501, as for `changes`, or because a key column is hidden. Snapshot cursors would reveal the key.
+            SqlError: 42501 if the consumer requested a table by name that it may not read, or if a key column is hidden
+                from it, because snapshot cursors would reveal the key.
         """
         found = list(filter(None, map(self.visible, relations)))
         for relation in found:
@@ -152,7 +153,8 @@ class Selection:
     def visible(self, relation: StreamedRelation) -> StreamedRelation | None:
         """Return the table as the consumer may see it under the catalogs set by `move_to`, or None if hidden.
 
-        Raises the same errors as `changes`.
+        Raises:
+            SqlError: The consumer requested the table by name but may not read it (42501).
         """
         if relation not in self._visible:
             is_shown = self.shows(relation)
@@ -176,7 +178,11 @@ class Selection:
         return relation.without(dropped)
 
     def shows(self, relation: StreamedRelation) -> bool:
-        """Check whether the consumer receives the table's changes. Raises the same errors as `changes`."""
+        """Check whether the consumer subscribes to the table and currently has the privileges to read it.
+
+        Raises:
+            SqlError: The consumer requested the table by name but may not read it (42501).
+        """
         found = self._shown.get(relation)
         if found is None:
             if relation.database != self._newest.catalog.database_oid:

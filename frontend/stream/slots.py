@@ -294,7 +294,10 @@ class Slots:
     # ── Slot operations ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def create(self, slot: Slot, done: Done, provenance: Provenance = NO_PROVENANCE) -> None:
-        """Create a slot. `done` receives the verdict, or an error such as those of `require_new`."""
+        """Create a slot, and call `done` with the commit verdict or an error.
+
+        The error is 42602 for an invalid name, 42710 for a name in use, or 53400 if there are too many slots.
+        """
         name = slot.name
         stored = self._stored(name)
         gone = stored if stored is not None and self._is_gone(stored) else None

@@ -22,12 +22,12 @@ _BEHIND_KEY = b"\xff" * 9
 
 
 class TableSnapshot:
-    """Reads the rows of a set of tables as of one commit timestamp.
+    """Reads the rows of a set of tables, in OID and key order, as of one commit timestamp.
 
     Args:
-        commit_ts: Commit timestamp of the last transaction that is visible.
+        commit_ts: Commit timestamp of the last visible transaction, in microseconds since the Unix epoch.
         relations: The tables, as defined at that timestamp.
-        table, key: The point to resume after; see `frontend.stream.cursors`.
+        table, key: Resume after this row key in the table with this OID. The defaults start at the beginning.
     """
 
     def __init__(

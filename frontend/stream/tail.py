@@ -1,11 +1,12 @@
-"""Follows the journal on this node, decoding each new transaction once for all consumers that are caught up.
+"""Tails the journal on this node, decoding each new transaction once for all consumers that are caught up.
 
-    event log ──append──▶ Tail: decodes new events every few ms ──▶ cache of recent Parts ──▶ caught-up Followers
-        └──────────────── read and decoded separately by each lagging follower ─────────────▶ lagging Follower
+    event log ──append──▶ JournalTailer: decodes every few ms ──▶ cache of recent Parts ──▶ caught-up ChangeReaders
+        └──────────────── read and decoded separately by each lagging reader ─────────────▶ lagging ChangeReader
 
-Nothing is decoded while there are no followers. A caught-up follower costs only its share of encoding and sending. A
-lagging follower reads the event log at its own pace, and all lagging followers together use at most `LOOP_SHARE` of the
-event loop's time. A stalled follower costs nothing, because nothing is queued for it.
+Each consumer has a `ChangeReader`, also called a follower of the tailer (unrelated to Raft followers). Nothing is
+decoded while there are no readers. A caught-up reader costs only its share of encoding and sending. A lagging reader
+reads the event log at its own pace, and all lagging readers together use at most `LOOP_SHARE` of the event loop's time.
+A stalled reader costs nothing, because nothing is queued for it.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ WRITES_MAX = 500
 
 
 class Tail:
-    """Decodes newly committed transactions and distributes them to the followers on one node.
+    """Decodes newly committed transactions once and distributes them to this node's change stream readers.
 
     Args:
         log, view: This node's event log and storage view.
@@ -61,7 +62,7 @@ class Tail:
     def follow(
         self, position: int, database: int, *, before_images: bool = False, tables: frozenset[TableName] | None = None
     ) -> Follower:
-        """Create a follower that receives all transactions from `position` on.
+        """Create and register a change stream reader that receives all transactions from journal `position` on.
 
         Args:
             database: OID of the database whose changes it receives.
@@ -82,7 +83,7 @@ class Tail:
         return follower
 
     def leave(self, follower: Follower) -> None:
-        """Unregister a follower. Decoding stops when the last one leaves."""
+        """Unregister a change stream reader. Decoding stops when none is left."""
         self.followers.discard(follower)
         if not self.followers:
             self.log.on_append = None
@@ -90,7 +91,10 @@ class Tail:
             self._new.clear()
 
     def has_more(self, position: int) -> bool:
-        """Check whether the log has an event at `position` that is not about to be dispatched to followers."""
+        """Check whether a reader at `position` should read the event log itself instead of waiting.
+
+        This is true if the log has an event at `position` that is not queued for shared decoding.
+        """
         is_coming = bool(self._new) and self._new[0].event.position <= position
         return self.log.position >= position and not is_coming
 
@@ -107,7 +111,10 @@ class Tail:
             self._waiting.discard(future)
 
     async def throttle(self, worked: float) -> None:
-        """Sleep after `worked` seconds of catch-up work, to keep all such work within `LOOP_SHARE` of the loop."""
+        """Sleep after a lagging reader has spent `worked` seconds reading and decoding the event log.
+
+        The pause limits all such readers together to the fraction `LOOP_SHARE` of the event loop's time.
+        """
         self.reading += 1
         try:
             await asyncio.sleep(min(worked * (self.reading / LOOP_SHARE - 1), PAUSE_SECONDS_MAX))
@@ -188,12 +195,14 @@ class Tail:
 
 
 class Follower:
-    """One consumer's position in the journal. Call `next` to read transactions and `close` when done.
+    """One change stream consumer's reader of the journal. Call `next` to read transactions and `close` when done.
 
     Attributes:
         position: Position of the next transaction, or of the large transaction in progress.
-        database, before_images, tables: See `Tail.follow`.
-        is_at_end: True if the follower has recently caught up with the journal.
+        database: OID of the database whose changes it receives.
+        before_images: Whether updates include the complete old row.
+        tables: The tables whose changes it needs, or None for all. It may also receive changes to other tables.
+        is_at_end: True if the reader has recently caught up with the journal.
     """
 
     def __init__(
@@ -211,7 +220,7 @@ class Follower:
 
     @property
     def is_inside_large(self) -> bool:
-        """Check whether the follower is in the middle of a large transaction."""
+        """Check whether `next` has started, but not finished, a large transaction that it returns in several chunks."""
         return self._large is not None
 
     def skip_to(self, position: int) -> None:
@@ -220,12 +229,20 @@ class Follower:
         self._decoder = self._place = None
 
     def close(self) -> None:
-        """Stop following and release the decoder."""
+        """Unregister this change stream reader and release its decoder."""
         self._tail.leave(self)
         self._large = self._decoder = None
 
     async def next(self, seconds_max: float) -> list[Part]:
-        """Return the next transactions, filtered to the follower's database. See `_next` for waiting and errors."""
+        """Return the next transactions, or the next chunk of a large one, filtered to this reader's database.
+
+        An empty list does not end the stream: nothing was committed within `seconds_max`, or decoding has no output
+        yet.
+
+        Raises:
+            IndexError: The position is no longer retained.
+            HistoryRemoved: The before-images of the next changes have been garbage-collected.
+        """
         database = self.database
         return [part.of(database) for part in await self._next(seconds_max)]
 
@@ -297,7 +314,11 @@ class Follower:
 
 
 def parts_of(log: EventLog, position: int, before: Place | None) -> Callable[[], Iterator[Located]]:
-    """Return the reader that `Decoder.decode_large` needs for the event at `position`, located after `before`."""
+    """Return a function that iterates over the log records of the event at `position`, from the first on each call.
+
+    Args:
+        before: A record boundary at or before the event, from which to read, or None to look the position up.
+    """
 
     def read() -> Iterator[Located]:
         for events, _ in log.located(position, before):

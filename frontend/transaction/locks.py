@@ -181,7 +181,7 @@ class LockTable:
         return True
 
     def take_nowait(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
-        """Try to acquire a lock like `take`, for a statement with NOWAIT or SKIP LOCKED.
+        """Try to acquire a lock for NOWAIT or SKIP LOCKED. Return False if another transaction's lock conflicts.
 
         A forked worker also acquires the lock in the node, so that only one of several workers gets the row.
         """
@@ -192,7 +192,7 @@ class LockTable:
         return self.take(key, transaction, strength)
 
     def require(self, key: LockKey, transaction: LockOwner, strength: int) -> None:
-        """Acquire a lock like `take`, but raise `LockConflict` if it is not available."""
+        """Acquire a lock without waiting, or raise `LockConflict` if it is not available."""
         if not self.take(key, transaction, strength):
             raise LockConflict(key, strength)
 

@@ -275,7 +275,7 @@ class Transaction(Reader):
         return self.store.get_joined(key, self.snapshot)
 
     def find(self, key: bytes) -> bytes | None:
-        """Read `key` like `get`, for a uniqueness check before writing the same key.
+        """Return the visible value of `key`, or None, for a uniqueness check before writing the same key.
 
         Raises:
             LockConflict: Another open transaction has written the key, or the row that the index entry points to.
@@ -349,10 +349,11 @@ class Transaction(Reader):
         self.reads.clear()
 
     def written_keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]:
-        """Iterate over the keys with low <= key < high in the in-memory write buffer, and some that have left it.
+        """Iterate over the keys with low <= key < high in the in-memory write buffer. An empty `high` is unbounded.
 
-        Keys are sorted on demand rather than on each write, because most transactions that write many rows scan nothing
-        afterwards. The iterator is valid until the next call of this method or of `view`.
+        The result may include keys that have since been removed from the buffer. Keys are sorted on demand rather than
+        on each write, because most transactions that write many rows scan nothing afterwards. The iterator is valid
+        until the next call of this method or of `view`.
         """
         if self._ordered is None:
             self._ordered = SortedSet([*in_memory(self.writes), *self._removed_keys])
@@ -455,9 +456,9 @@ class Transaction(Reader):
         self.writes.update(entries)
 
     def put_private(self, writes: list[tuple[bytes, bytes, int]]) -> None:
-        """Buffer new (key, value, kind) writes that no other transaction can encounter, like `put_new`.
+        """Buffer (key, value, kind) writes to new keys that need no locks, because no other transaction can see them.
 
-        If the `write_only` buffer accepts the writes, they must not be read before COMMIT.
+        If the transaction has a `write_only` buffer and it accepts the writes, they must not be read before COMMIT.
         """
         if not put_write_only(self, writes):
             self.put_new({key: (value, kind) for key, value, kind in writes}, is_private=True)

@@ -79,13 +79,13 @@ class Reader:
         """Return False if there is certainly no visible uncommitted write with low <= key < high."""
 
     def get_joined(self, key: bytes) -> bytes | None:
-        """Read a row like `get`, and cache it. Use this for rows that other rows reference, as in a join."""
+        """Return the row under `key`, or None, and cache it. Use this for rows that others reference, as in a join."""
         if self.serializable or self.written(key) is not None:
             return self.get(key)
         return self.store.get_joined(key, self.snapshot)
 
     def get_each(self, keys: Sequence[bytes], batch_size: int = 0) -> Iterable[bytes | None]:
-        """Return the result of `get` for each of `keys`, which must belong to one table.
+        """Return the visible value, or None, of each of `keys` in order. The keys must belong to one table.
 
         Args:
             batch_size: The number of rows to read ahead; 0 means all. A serializable transaction never reads ahead.
@@ -115,7 +115,12 @@ class Reader:
     def scan_columns(
         self, low: bytes, high: bytes, places: Sequence[int], added: Sequence[Any]
     ) -> ColumnScan | RowScan:
-        """Scan some columns of all rows between `low` and `high`; see `storage.cache.column_pages.ColumnScan`."""
+        """Scan selected columns of all visible rows of the table whose keys lie between `low` and `high`.
+
+        Args:
+            places: Zero-based positions of the wanted columns (attribute number - 1).
+            added: For every column of the table, its value in rows written before the column was added.
+        """
         if self.serializable or low >= TEMPORARY_KEYS or self.may_have_written(low, high):
             return RowScan(self.scan(low, high), places, added)
         return self.store.scan_columns(low, high, self.snapshot, places, added)

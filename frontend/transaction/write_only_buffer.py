@@ -132,7 +132,7 @@ class WriteOnlyBuffer:
 
 
 class Packing(Protocol):
-    """The parts of a transaction that this module uses."""
+    """The parts of a transaction that are needed to manage its write-only buffer and enforce its size limit."""
 
     write_only: WriteOnlyBuffer | None
     overflow: Overflow | None
@@ -146,7 +146,7 @@ class Packing(Protocol):
 def put_write_only(transaction: Packing, writes: list[Write]) -> bool:
     """Add writes to the transaction's write-only buffer. Return False if it has none or the buffer has no room.
 
-    The writes must meet the conditions of `Transaction.put_private`.
+    The keys must be new, need no locks, and not be read before COMMIT.
 
     Raises:
         SqlError: 54000 if the transaction size limit is exceeded; 53100 if writing to disk fails.
@@ -186,7 +186,10 @@ def make_readable(transaction: Packing) -> Iterator[None]:
 
 
 def merge_if_small(transaction: Packing) -> None:
-    """Merge a write-only buffer of less than one chunk into the ordinary writes before COMMIT, to save a fragment."""
+    """Merge a write-only buffer of less than one chunk into the ordinary writes before COMMIT.
+
+    This avoids sending those writes to the journal as a separate chunk ahead of the proposal.
+    """
     if transaction.write_only is not None and not transaction.write_only.chunks:
         transaction.writes.update([(key, (value, kind)) for key, value, kind in transaction.write_only.rows])
         transaction.write_only = None

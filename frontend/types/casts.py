@@ -252,7 +252,10 @@ def _io_cast(source: int, target: int) -> ScalarImplementation:
 
 
 def typmod_cast(oid: int, typmod: int, explicit: bool) -> Callable[[Any], Any] | None:
-    """Return a function that applies the type modifier as the second step of a cast, or None without one."""
+    """Return a function that coerces a value to a length or precision, or None if `typmod` is negative.
+
+    This is the second step of a cast to a type such as varchar(10). `explicit` says whether the query wrote the cast.
+    """
     if typmod < 0:
         return None
     apply = type_by_oid(oid).apply_typmod

@@ -118,7 +118,14 @@ class _DisplacementError(Exception):
 
 
 class Reading(NamedTuple):
-    """A parsed input: either a special word, or local days and microseconds with the zone named in the text, if any."""
+    """The parsed text of a date/time value.
+
+    Attributes:
+        special: The special word, such as infinity, if the text is one. Otherwise None.
+        days: The local date in days since 2000-01-01, or None if the text has no date.
+        time: The local time in microseconds since midnight.
+        zone: The zone named in the text, or None.
+    """
 
     special: str | None
     days: int | None
@@ -738,7 +745,7 @@ def plain_date(data: bytes) -> int | None:
 
 
 def plain_timestamp(data: bytes, zone: Zone | None) -> int | None:
-    """Parse an ISO timestamp into microseconds. Return None if the input needs the full parser.
+    """Parse an ISO timestamp into microseconds since 2000-01-01. Return None if it needs the full parser.
 
     If `zone` is given, the result is UTC, converted with the offset in the text or else with `zone`. If `zone` is None,
     any offset in the text is ignored.

@@ -22,7 +22,10 @@ _BASE = len(_DIGITS)
 
 
 def first_keys(count: int) -> list[str]:
-    """Return `count` evenly spaced keys for a new enum, as short as possible while leaving gaps between them."""
+    """Return `count` ascending keys, the strings that are stored in place of a new enum's labels.
+
+    The keys are evenly spaced and as short as possible while leaving gaps for labels added later.
+    """
     width = 1
     while _BASE**width <= 2 * count:
         width += 1
@@ -38,7 +41,7 @@ def _key(number: int, width: int) -> str:
 
 
 def key_after(last: str) -> str:
-    """Return a key that sorts after `last`.
+    """Return the key (the stored, sortable string) for an enum label added after the one with key `last`.
 
     It takes the next digit rather than the midpoint of the remaining space, because most labels are added at the end.
     """
@@ -49,7 +52,10 @@ def key_after(last: str) -> str:
 
 
 def key_between(low: str, high: str) -> str:
-    """Return a key between two adjacent keys. `low` is empty to get a key before the first label."""
+    """Return the key (the stored, sortable string) for an enum label added between two adjacent keys.
+
+    `low` is empty to get a key before the first label.
+    """
     shared = 0
     while (low[shared] if shared < len(low) else _DIGITS[0]) == high[shared]:
         shared += 1
@@ -71,7 +77,7 @@ def _middle_above(low: str) -> str:
 
 
 def enum_behavior(record: EnumType) -> TypeBehavior:
-    """Build the `TypeBehavior` of an enum type, which converts between labels and keys."""
+    """Build the `TypeBehavior` of an enum type, which converts between labels and the strings stored for them."""
     keys = {label.name: label.key for label in record.labels}
     names = {label.key: label.name for label in record.labels}
     encoded = {label.key: label.name.encode() for label in record.labels}

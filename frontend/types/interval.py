@@ -513,7 +513,10 @@ def interval_send(value: Interval) -> bytes:
 
 
 def interval_receive(data: bytes) -> Interval:
-    """Decode the binary format of `interval_send`. The caller must have checked the length."""
+    """Decode an interval from PostgreSQL's binary format: microseconds, days, months.
+
+    The caller must have checked the length.
+    """
     microseconds, days, months = _BINARY.unpack(data)
     return Interval(months, days, microseconds)
 

@@ -74,7 +74,10 @@ def _check_digits(digits: int) -> None:
 
 
 def normalize(value: Decimal) -> Decimal:
-    """Apply this module's three invariants to any Decimal. Raises 22003 if it has too many integer digits."""
+    """Return a Decimal in the form that numeric requires: no positive exponent, negative zero or signed NaN.
+
+    Raises 22003 if it has too many integer digits.
+    """
     if value.is_finite():
         exponent = value.as_tuple().exponent
         assert isinstance(exponent, int)

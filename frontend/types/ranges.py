@@ -64,14 +64,22 @@ class RangeType:
     following: Callable[[Any], Any] | None = None
 
     def lower_cut(self, value: Range) -> Cut:
-        """Return the cut at which a non-empty range starts."""
+        """Return a comparable tuple for the point at which a non-empty range starts (a cut).
+
+        The point is just before an inclusive bound, just after an exclusive one, or before all values if there is no
+        bound. It can be compared with the start or end of any range of this type.
+        """
         bound = value.lower
         if bound is None:
             return _BEFORE_ALL
         return 0, bound if self.key is None else self.key(bound), value.bounds[0] == "("
 
     def upper_cut(self, value: Range) -> Cut:
-        """Return the cut at which a non-empty range ends."""
+        """Return a comparable tuple for the point at which a non-empty range ends (a cut).
+
+        The point is just after an inclusive bound, just before an exclusive one, or after all values if there is no
+        bound. It can be compared with the start or end of any range of this type.
+        """
         bound = value.upper
         if bound is None:
             return _AFTER_ALL

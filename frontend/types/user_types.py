@@ -88,7 +88,7 @@ def user_range(record: UserRange) -> RangeType:
 
 
 def row_reader(oid: int, find: Find, context: Context) -> TypeBehavior:
-    """Return the behavior that parses values of a relation's row type or its array type.
+    """Return the I/O functions (`TypeBehavior`) that parse values of a relation's row type or its array type.
 
     Raises 42704 if no relation has that type.
     """

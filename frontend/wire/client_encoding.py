@@ -54,9 +54,10 @@ def _to_server(recoder: Recoder, kind: int, body: bytes) -> bytes:
 
 
 def handle_translated(session: Session, recoder: Recoder, kind: int, body: bytes) -> bool:
-    """Convert a message to UTF-8 and pass it to the session, as `PostgresConnection._dispatch` does.
+    """Convert a client message to UTF-8, parse it, and call the session method that handles it.
 
-    Return False, without handling the message, if it is not one of the common types.
+    Return True for Query, Parse, Bind, Describe, Execute and Sync. Return False, without handling the message, for any
+    other type byte `kind`.
     """
     body = _to_server(recoder, kind, body)
     if kind == _QUERY:

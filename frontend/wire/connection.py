@@ -223,11 +223,11 @@ class PostgresConnection(asyncio.Protocol):
         self.write_paused = False
 
     def suspend(self) -> None:
-        """Stop dispatching until the session calls `resume` or `answer`."""
+        """Leave the current message unfinished, and buffer later ones until the session calls `resume` or `answer`."""
         self._blocked |= SUSPENDED
 
     def resume(self, error: SqlError | None = None) -> None:
-        """Finish the suspended message, reporting `error` if given, and continue dispatching."""
+        """Finish the message that `suspend` left in progress, reporting `error` if given, and handle buffered input."""
         if self._blocked & CLOSED:
             return
         self._blocked &= ~SUSPENDED
@@ -238,7 +238,10 @@ class PostgresConnection(asyncio.Protocol):
             self._continue()
 
     def answer(self, reply: bytes) -> None:
-        """Send `reply` and resume, with a fast path for a Sync that has no input waiting behind it."""
+        """Send `reply`, finish the message that `suspend` left in progress, and handle buffered input.
+
+        There is a fast path for a Sync that has no input waiting behind it.
+        """
         if (
             self._command != SYNC
             or self._blocked != SUSPENDED
@@ -294,7 +297,11 @@ class PostgresConnection(asyncio.Protocol):
         return not (held or self._buffered or self._dispatching)
 
     def tune(self, parameter: str, amount: int) -> None:
-        """Apply a TCP setting or client_connection_check_interval (in milliseconds) to this connection."""
+        """Set a connection parameter to `amount`.
+
+        The unit is milliseconds for client_connection_check_interval and tcp_user_timeout, seconds for
+        tcp_keepalives_idle and tcp_keepalives_interval, and probes for tcp_keepalives_count.
+        """
         if parameter == "client_connection_check_interval":
             self._disconnect_grace_seconds = amount / 1000
         else:
@@ -303,7 +310,7 @@ class PostgresConnection(asyncio.Protocol):
     # --- called by the listener -----------------------------------------------------------------------------------
 
     def cancel(self) -> None:
-        """Cancel the suspended statement or the COPY FROM in progress, if there is one."""
+        """Cancel the statement or the COPY FROM that is in progress, if there is one."""
         if self._blocked & (SUSPENDED | CLOSED):
             if self.session is not None and not self._blocked & CLOSED:
                 self.session.cancel()

@@ -12,7 +12,10 @@ logger = logging.getLogger(__name__)
 
 
 def as_sql_error(error: Exception, process_id: int) -> SqlError:
-    """Convert an exception to the SqlError that the client receives. Re-raise one that must stop the node."""
+    """Convert an exception to the SqlError that the client receives. An unexpected one is logged and becomes XX000.
+
+    A `BorealError` that is not marked `deterministic` is re-raised instead, which stops the node.
+    """
     if isinstance(error, BorealError):
         if not error.deterministic:
             raise error  # reaches the event loop's exception handler, which stops the node

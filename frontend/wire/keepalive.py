@@ -40,7 +40,10 @@ def watch(transport: asyncio.BaseTransport) -> None:
 
 
 def set_socket_option(transport: asyncio.BaseTransport, parameter: str, amount: int) -> None:
-    """Apply one of PostgreSQL's TCP parameters. As in PostgreSQL, it is ignored on a Unix socket."""
+    """Apply tcp_keepalives_idle or _interval (seconds), tcp_keepalives_count, or tcp_user_timeout (milliseconds).
+
+    An `amount` of 0 selects the default. As in PostgreSQL, the parameter is ignored on a Unix socket.
+    """
     connected = _tcp_socket(transport)
     option = getattr(socket, _OPTIONS[parameter], None)
     if connected is not None and option is not None:

@@ -46,7 +46,7 @@ class Listener:
         tls: The TLS configuration. None refuses TLS.
         registry: The cancel keys of this node.
         limits: Buffer, timeout and connection limits.
-        busy_poll_seconds: See `frontend.wire.write_batching.LoopTurn`; 0 disables busy polling.
+        busy_poll_seconds: How long the event loop polls instead of sleeping after activity; 0 disables busy polling.
     """
 
     def __init__(

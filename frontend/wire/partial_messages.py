@@ -34,7 +34,11 @@ class IncompleteMessages:
         self._sizes: dict[Sender, int] = {}  # least recently active first
 
     def grow(self, sender: Sender, size: int) -> None:
-        """Record that `size` bytes of the sender's message have arrived, and enforce the limit."""
+        """Record that `size` bytes of the sender's message have arrived so far.
+
+        While the total exceeds the limit, terminate the other senders with 53200, starting with the one that has been
+        silent longest.
+        """
         self.leave(sender)
         self._sizes[sender] = size
         self.bytes += size

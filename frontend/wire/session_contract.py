@@ -103,7 +103,11 @@ class Connection(Protocol):
         """Append one or more complete protocol messages to the output buffer."""
 
     def flush(self) -> None:
-        """Write the buffered output. This is needed only between the time slices of a suspended message."""
+        """Write the buffered output now.
+
+        The connection flushes when a message completes, so only a session that sends output over several event loop
+        iterations needs this.
+        """
 
     def redirect(self, transport: asyncio.Transport) -> None:
         """Send all further output to `transport`; called in a forked worker.
@@ -112,13 +116,19 @@ class Connection(Protocol):
         """
 
     def suspend(self) -> None:
-        """Mark the current message as still in progress after the session method returns."""
+        """Mark the current message as still in progress after the session method returns.
+
+        Later messages stay buffered until the session calls `resume` or `answer`.
+        """
 
     def resume(self, error: SqlError | None = None) -> None:
-        """Complete the suspended message, with `error` if it failed. Ignored if the connection is closed."""
+        """Complete the message that `suspend` left in progress, with `error` if it failed, and handle buffered input.
+
+        The call is ignored if the connection is closed.
+        """
 
     def answer(self, reply: bytes) -> None:
-        """Send `reply` and resume. Hot path: this is how a COMMIT completes."""
+        """Send `reply` and complete the message that `suspend` left in progress. Hot path: completes every COMMIT."""
 
     def report(self) -> None:
         """Request a call of `Session.report` before the next ReadyForQuery, to send asynchronous messages."""
@@ -166,9 +176,10 @@ class Session(Protocol):
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         """Check whether handling a message would read shared data without an already fixed snapshot.
 
-        `kind` is the type byte of a Query, Parse, Describe, Bind or Execute message. Parse and Describe of a statement
-        read the catalog. For Bind, the result applies to the Execute that follows. The connection calls this only when
-        strong reads need a read barrier.
+        If so, the connection delays the message until this node has applied all acknowledged commits (a read barrier).
+        It calls this only while the node may be behind. `kind` is the type byte of a Query, Parse, Describe, Bind or
+        Execute message. Parse and Describe of a statement read the catalog. For Bind, the result applies to the Execute
+        that follows.
         """
 
     def query(self, sql: str) -> None:
@@ -200,12 +211,13 @@ class Session(Protocol):
 
         Args:
             body: The body of the Bind message, as received.
-            permitted: Whether the connection has already taken care of the read barrier.
+            permitted: Whether the connection has already waited, as far as necessary, for this node to apply all
+                acknowledged commits (the read barrier).
 
         Returns:
-            The reply; b"" if it has been sent or will be sent later (the method may suspend); or None if nothing was
-                done and the session needs the messages one by one. The result is None in particular for a statement
-                that needs a snapshot while `reads.waits` is True, unless `permitted`.
+            The reply; b"" if it has been sent or will be sent asynchronously; or None if nothing was done and the
+                session needs the messages one by one. The result is None in particular for a statement that needs a
+                snapshot while this node may be behind (`reads.waits`), unless `permitted`.
         """
 
     def take_prefix(self) -> bytes:
@@ -234,7 +246,10 @@ class Session(Protocol):
         """Handle a Flush message: send every reply that can be produced now."""
 
     def report(self) -> None:
-        """Send ParameterStatus for changed settings, and pending notifications; see `Connection.report`."""
+        """Send ParameterStatus for changed settings, and pending notifications.
+
+        The connection calls this before ReadyForQuery if the session has requested it with `Connection.report`.
+        """
 
     def sync(self) -> None:
         """End the implicit transaction of the extended-query batch: commit it, or roll it back if it failed."""
@@ -256,7 +271,7 @@ class Session(Protocol):
         """
 
     def cancel(self) -> None:
-        """Handle a CancelRequest. Called only while a message is suspended or a COPY is in progress.
+        """Handle a CancelRequest. Called only while a message is being handled asynchronously or during a COPY.
 
         The session should stop the work promptly and call `resume(SqlError("57014", …))`. If it is waiting for COPY
         input, the connection raises 57014 itself and then calls `failed`. A commit that has already been proposed is

@@ -45,7 +45,7 @@ class Flushable(Protocol):
 
 
 class LoopTurn:
-    """The write batcher and busy poller of one event loop.
+    """Batches the socket writes of an event loop's connections, and busy-polls the loop briefly after activity.
 
     Args:
         loop: The event loop.
@@ -55,7 +55,8 @@ class LoopTurn:
         ready: Connections with replies to write. A caller that appends directly instead of using `add` must call
             `added` if `scheduled` is False or the list has reached `REPLIES_MAX`.
         scheduled: Whether a flush is scheduled for the next event loop iteration.
-        only: The connection that may write its replies immediately and must then call `touch`, or None.
+        only: The connection that has recently been the only one to reply, or None. It may bypass batching and write
+            immediately, and must then call `touch`.
     """
 
     __slots__ = (
@@ -102,7 +103,7 @@ class LoopTurn:
             self._flush()
 
     def forget(self, connection: Flushable) -> None:
-        """Stop treating a closed connection as the only active one."""
+        """Drop the record that a closed connection was the last to reply, which could exempt it from batching."""
         if connection is self._last:
             self._last = self.only = None
 

@@ -83,7 +83,7 @@ History = Callable[[int, int], Iterable[Event]]
 
 
 class Staged(Protocol):
-    """The fragments of a large transaction that this replica has staged."""
+    """The fragments (batches of writes and locks) of a large transaction that this replica holds until its proposal."""
 
     @property
     def fragments_count(self) -> int:
@@ -212,7 +212,11 @@ class _Recent:
 
 
 def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, list[Lock]]:
-    """Return (number of checked keys, strongest lock per relation prefix) for one fragment."""
+    """Return (number of conflict-checked keys, strongest lock per relation) for these writes and row locks.
+
+    Each lock in the result is (4-byte key prefix of the relation, LockStrength). Writes of kinds that are never checked
+    for conflicts are ignored.
+    """
     strongest: dict[bytes, int] = {}
     keys_count = 0
     # A fragment has few distinct relations and write kinds, so the only Python work per write is slicing its key.
@@ -411,7 +415,10 @@ class Adjudicator:
         return max(snapshot, self.commit_ts) if conflict is None else snapshot
 
     def is_bulk(self, proposal: Proposal, staged: Staged | None) -> bool:
-        """Check whether the proposal has so many keys that it is checked per relation."""
+        """Check whether the transaction has more than `bulk_keys_max` keys, including those in its fragments.
+
+        Such a bulk transaction is checked for conflicts per relation instead of per key.
+        """
         if staged is None:
             return len(proposal.writes) + len(proposal.locks) > self.bulk_keys_max
         return staged.keys_count + len(proposal.writes) + len(proposal.locks) > self.bulk_keys_max
@@ -430,9 +437,10 @@ class Adjudicator:
         return None if known is None else (known >> _TIMESTAMP_BITS, known & _TIMESTAMP_MASK)
 
     def given_up(self, txid: int) -> bool:
-        """Check whether a known event has marked the transaction as aborted.
+        """Check whether a known event has fenced the transaction, so that it can never commit.
 
-        See `journal.proposals.transaction_status`.
+        A status request commits such an event for a transaction that is still undecided
+        (`journal.proposals.transaction_status`).
         """
         return txid in self._catalog
 

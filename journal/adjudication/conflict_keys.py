@@ -53,7 +53,11 @@ class Touches(msgspec.Struct, gc=False, frozen=True):
 
 
 def strengths_of(kinds: Collection[int]) -> set[int]:
-    """Return the distinct strengths of these kinds. Raises IndexError for an unknown kind."""
+    """Return the distinct conflict strengths of these WriteKind or LockStrength values.
+
+    The strengths are 0 (never conflicts), 1 (share), 2 (non-key update) and 3 (exclusive). Raises IndexError for an
+    unknown kind.
+    """
     different = set(kinds)
     if different and not 0 <= min(different) <= max(different) < len(STRENGTH):
         raise IndexError(f"unknown kind of write or lock: {min(different)} … {max(different)}")
@@ -94,7 +98,7 @@ class TouchedKeys:
             (self.share if strength == SHARE else self.update if strength == UPDATE else self.exclusive).update(chosen)
 
     def strength(self, key: bytes) -> int:
-        """Return the highest strength with which `key` is accessed, or NONE."""
+        """Return the strongest access to `key`: EXCLUSIVE, UPDATE, SHARE, or NONE if it is not accessed."""
         if key in self.exclusive:
             return EXCLUSIVE
         return UPDATE if key in self.update else SHARE if key in self.share else NONE

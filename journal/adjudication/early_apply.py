@@ -44,7 +44,7 @@ class EarlyView(Protocol):
         ...
 
     def stage(self, txid: int, writes: list[Write]) -> None:
-        """Stage more rows of an uncommitted transaction. They are not yet visible to readers."""
+        """Store more rows of an uncommitted transaction. They stay invisible to readers until `publish`."""
         ...
 
     def unstage(self, txid: int) -> None:
@@ -52,7 +52,7 @@ class EarlyView(Protocol):
         ...
 
     def publish(self, event: Event) -> None:
-        """Apply the transaction's event. All writes other than those in `event` have already been staged."""
+        """Apply a committed transaction: the writes in `event`, and all rows passed to `stage` earlier."""
         ...
 
     def move(self) -> int:
@@ -74,7 +74,10 @@ class _Transaction:
 
 
 class Ahead:
-    """The queue of fragments waiting to be staged in one storage view.
+    """A queue that writes the rows of large transactions to one storage view before they commit.
+
+    The rows arrive in fragments (one Raft entry each) and stay invisible to readers until the transaction's event is
+    published.
 
     Args:
         load: Returns the packed writes of the fragment at a Raft index.
@@ -109,7 +112,9 @@ class Ahead:
 
     @property
     def is_full(self) -> bool:
-        """Check whether senders should hold back further fragments."""
+        """Check whether large transactions should pause sending writes, because this queue or the view has a
+        backlog.
+        """
         return len(self._queue) >= QUEUE_MAX or self._unmoved >= UNMOVED_MAX or self._view.is_behind
 
     def add(self, txid: int, number: int, index: int, writes: list[Write] | None = None) -> None:
@@ -147,12 +152,15 @@ class Ahead:
         return transaction is not None and transaction.come == fragments_count
 
     def is_staged(self, txid: int, fragments_count: int) -> bool:
-        """Check whether the storage view has staged the rows of all `fragments_count` fragments."""
+        """Check whether the storage view has stored all rows that an uncommitted transaction has sent so far.
+
+        `fragments_count` is the number of fragments (batches of writes) that the transaction has sent.
+        """
         transaction = self._transactions.get(txid)
         return transaction is not None and transaction.staged == fragments_count
 
     def publish(self, event: Event) -> None:
-        """Publish the last part of an event whose other rows are already staged."""
+        """Pass the last part of a committed event to the storage view, which already holds its other rows."""
         del self._transactions[event.txid]
         self._view.publish(event)
         self._unmoved += 1

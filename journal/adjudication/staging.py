@@ -168,7 +168,7 @@ class Staging:
                 self.ahead.add(fragment.txid, fragment.number, index, writes)
 
     def get(self, txid: int) -> StagedTransaction | None:
-        """Return the staged transaction, or None if it has no staged fragments."""
+        """Return the fragments received so far for a large, undecided transaction, or None if there are none."""
         return self._transactions.get(txid)
 
     def drop(self, txid: int) -> None:
@@ -185,5 +185,5 @@ class Staging:
             self.drop(txid)
 
     def oldest_index(self) -> int | None:
-        """Return the lowest Raft index that holds a staged fragment, or None if nothing is staged."""
+        """Return the lowest Raft index that holds a fragment of an undecided transaction, or None if there is none."""
         return min((staged.indices[0] for staged in self._transactions.values() if staged.indices), default=None)

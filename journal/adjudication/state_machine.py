@@ -94,7 +94,7 @@ class StateMachine:
         return verdicts
 
     def stage(self, index: int, fragment: Fragment) -> None:
-        """Stage the fragment in Raft entry `index` until its proposal arrives."""
+        """Keep one batch of a large transaction's writes, from Raft entry `index`, until its proposal arrives."""
         self.staging.add(index, fragment)
 
     def abandon(self, txids: Iterable[int]) -> None:
@@ -202,7 +202,10 @@ class StateMachine:
         self._publish(events)
 
     def continue_with(self, adjudicator: Adjudicator) -> None:
-        """Resume at the end of the event log after catch-up, with a new adjudicator and nothing staged."""
+        """Resume at the end of the event log after catching up from a peer.
+
+        Switches to `adjudicator` and discards the fragments held for undecided large transactions.
+        """
         self.adjudicator = adjudicator
         ahead = self.staging.ahead
         if ahead is not None:
@@ -212,9 +215,13 @@ class StateMachine:
     # ---- subscribers ------------------------------------------------------------------------------------------------
 
     def subscribe(self, subscriber: Subscriber, after: int | None, ahead: Ahead | None = None) -> None:
-        """Register a subscriber, as described in `journal.runtime.applier.Applier.subscribe`.
+        """Call `subscriber(events)` for every batch of events that is published, in order.
 
-        `ahead`, if given, must feed the same storage view as `subscriber`.
+        Args:
+            after: The position that the subscriber already has. Later events in the event log are replayed within this
+                call. If None, only events published from now on are delivered.
+            ahead: Writes the rows of large transactions before they commit. It must feed the same storage view as
+                `subscriber`.
         """
         if self.is_publishing:
             raise BorealError("a large event is being published; subscribe before or after it")
@@ -231,7 +238,7 @@ class StateMachine:
         return bool(self._waiters)
 
     async def reached(self, position: int) -> None:
-        """Wait until the frontier is at `position` or beyond."""
+        """Wait until the event at `position` has been delivered to the subscribers."""
         if self.frontier.position < position:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiters.append((position, future))

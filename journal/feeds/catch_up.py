@@ -63,7 +63,7 @@ _STILL_VOTER_MAX = 3
 
 
 class Mark(enum.Enum):
-    """The content of the catch-up marker file."""
+    """The content of the marker file that lets a restarted node resume an interrupted catch-up from a peer."""
 
     NONE = b""
     BEHIND = b"behind"
@@ -72,7 +72,7 @@ class Mark(enum.Enum):
 
 
 def read_mark(disk: Disk, directory: str) -> Mark:
-    """Read the catch-up marker, or return `Mark.NONE` if no catch-up was in progress. Raises CorruptData."""
+    """Read the catch-up marker, or return `CatchUpMarker.NONE` if no catch-up was in progress. Raises CorruptData."""
     if _MARK not in disk.names(directory):
         return Mark.NONE
     file = disk.open(f"{directory}/{_MARK}")
@@ -137,7 +137,7 @@ class LaggingMember(Protocol):
         ...
 
     async def continue_after(self, cut: Cut) -> None:
-        """Make the received events durable and let the Raft log resume after the cut."""
+        """Make the received events durable and resume Raft replication after `cut`, the last Raft entry they cover."""
         ...
 
 
@@ -262,7 +262,10 @@ class CatchUp:
 
 
 class StillVoter(BorealError):
-    """The configuration at the cut lists a member with an empty directory as a voter, from its previous directory."""
+    """A node that is joining with an empty data directory is still listed as a voter.
+
+    That vote belongs to the node's previous data directory, so the member must be removed and added again.
+    """
 
     sqlstate = "58000"
 

@@ -34,7 +34,7 @@ class Source(Protocol):
         ...
 
     async def applied(self, position: int) -> None:
-        """Wait until the frontier has reached a position."""
+        """Wait until the event at `position` has been published to the subscribers."""
         ...
 
 

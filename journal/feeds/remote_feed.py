@@ -63,7 +63,8 @@ class FeedRequest(msgspec.Struct, array_like=True):
 
     Attributes:
         position: The first position to send.
-        until_cut: If True, the feed ends with a cut. Otherwise, it continues indefinitely.
+        until_cut: If True, the feed ends with a `FeedCut`, which names the Raft entry after which the consumer can
+            resume Raft replication. Otherwise, it continues indefinitely.
         parts_known: Number of parts of the event at `position` that the consumer already has.
         base: The part of the base snapshot to send instead of events, if any.
     """
@@ -98,7 +99,11 @@ class FeedRecords(msgspec.Struct, array_like=True, tag=2):
 
 
 class FeedCut(msgspec.Struct, array_like=True, tag=3):
-    """The last message of a catch-up feed: all events up to this Raft entry were sent. See `Cut` for `is_newest`."""
+    """The last message of a catch-up feed: all events up to this Raft entry were sent.
+
+    `is_newest` is True if, according to the sender's leader, no configuration is newer than `configuration`. It is
+    False while there is no leader.
+    """
 
     raft_index: int
     raft_term: int
@@ -161,7 +166,7 @@ class FeedSource(Protocol):
         ...
 
     async def applied(self, position: int) -> None:
-        """Wait until the frontier has reached a position."""
+        """Wait until the event at `position` has been published to the subscribers."""
         ...
 
     @property
@@ -362,7 +367,13 @@ class FeedClient:
         until_cut: bool,
         base: BaseWanted = BaseWanted.NOTHING,
     ) -> AsyncIterator[FeedMessage]:
-        """Request a feed and yield its header, then either records and an optional cut, or the base snapshot.
+        """Request a peer's event log from `position` on, and yield a header followed by messages with records.
+
+        Args:
+            parts_known: Number of parts of the event at `position` that the caller already has.
+            until_cut: If True, end with a `FeedCut`, which names the Raft entry after which the caller can resume Raft
+                replication. Otherwise, continue indefinitely.
+            base: The part of the base snapshot to yield instead of records, if any.
 
         Raises:
             OSError: The connection failed or was idle for too long.

@@ -183,7 +183,7 @@ class EventLog:
         self._behind.append((raft_index, events))
 
     def append_parts_later(self, raft_index: int, parts: Iterator[Part]) -> None:
-        """Queue a large event, like `append_later`.
+        """Queue the parts of one large event, to be appended by `write_behind` or before the next read.
 
         The Raft entries that `parts` reads must not be compacted until the event has been appended.
         """
@@ -473,7 +473,10 @@ class EventLog:
     def located(
         self, position: int, after: Place | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
     ) -> Iterator[tuple[list[Located], Place]]:
-        """Yield (events with their LSNs, boundary after the record) for each record that `records` yields."""
+        """Yield (events with their LSNs, boundary after the record) for each record from `position` to the end.
+
+        The first record is the one that contains `position`. Pass a yielded boundary as `after` to resume there.
+        """
         for found in self.records(position, after, read_bytes=read_bytes):
             lsn = found.place.lsn - len(found.record.payload)
             events = []
@@ -506,9 +509,9 @@ class EventLog:
         return max(self.first_position, self._files.index(segment).position_near(lsn) or segment.header.next_position)
 
     def heads(self, after_ts: int) -> Iterator[EventHead]:
-        """Yield the head of each event part, without decoding its writes.
+        """Yield the leading fields of each event or part of a large event, without decoding its writes.
 
-        Iteration starts at or shortly before the first event after `after_ts`.
+        Iteration starts at or shortly before the first event whose commit timestamp (µs) is after `after_ts`.
         """
         for path, record in self._records_after(after_ts):
             for _, body in bodies_of(path, record):
@@ -565,7 +568,10 @@ class EventLog:
                     yield event
 
     def transaction_ids(self, after_ts: int, through_ts: int) -> Iterator[tuple[int, int]]:
-        """Yield (commit_ts, txid) for each event part that `history` would yield, without decoding its writes."""
+        """Yield (commit_ts, txid) for the events with after_ts < commit_ts <= through_ts, without decoding writes.
+
+        A large event is yielded once for each of its parts.
+        """
         for event in self.heads(after_ts):
             if event.commit_ts > through_ts or event.position > self.position:
                 return
@@ -583,7 +589,11 @@ class EventLog:
                 yield segment.path, record
 
     def verify(self) -> Iterator[int]:
-        """Verify the whole log, yielding the position of each complete event. Raises CorruptData (see `proven`)."""
+        """Verify every event's CRC, position, timestamp and hash, yielding the position of each complete event.
+
+        Raises:
+            CorruptData: A check failed.
+        """
         for event in self.proven():
             if not event.more:
                 yield event.position

@@ -90,9 +90,10 @@ def positions_between(log: EventLog, lsns: tuple[int, int], times: tuple[int, in
 
 
 def some_records(log: EventLog, position: int, place: Place | None) -> list[Found]:
-    """Return about `RECORDS_BYTES` of records, starting at `place` or at the record containing `position`.
+    """Return the next batch of event log records, about 256 KiB, or an empty list at the end of the log.
 
-    The list is empty at the end of the log.
+    The batch starts at `place`, the boundary after a record that was returned earlier. If `place` is None, it starts at
+    the record containing `position`, or at the oldest retained record if that is later.
     """
     found = []
     size = 0
@@ -105,10 +106,10 @@ def some_records(log: EventLog, position: int, place: Place | None) -> list[Foun
 
 
 def author_of(log: EventLog, txid: int, times: tuple[int, int]) -> Generator[float, None, Provenance | None]:
-    """Find the provenance of a transaction that committed with times[0] < commit_ts <= times[1].
+    """Find the node, user and application of a transaction that committed with times[0] < commit_ts <= times[1].
 
-    The generator returns None if there is no such transaction. Between steps, it yields the number of seconds that the
-    caller should sleep.
+    The times are in µs since the Unix epoch. The generator returns None if there is no such transaction. Between steps,
+    it yields the number of seconds that the caller should sleep.
     """
     for count, head in enumerate(log.heads(max(times[0], log.retained_after)), 1):
         if head.txid == txid:

@@ -207,7 +207,10 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         return self.entry(self._first + item)
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Append an entry, or make the existing entry visible again if it has the same index and term."""
+        """Append an entry.
+
+        If `deleteEntriesFrom` hid an entry with the same index and term, restore that one instead.
+        """
         if idx <= self.last_index:
             if self._term_at(idx) == term:
                 self._visible = idx
@@ -238,7 +241,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         raise NodeFatal("Raft log: pysyncobj tried to install a snapshot, but its snapshots are disabled")
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
-        """Provisionally delete the entries from list position `entryFrom` on."""
+        """Hide the entries from list position `entryFrom` on (0 is the oldest retained entry).
+
+        They are really deleted only if `add` then appends an entry with a conflicting term. Otherwise `restore_hidden`
+        makes them visible again.
+        """
         self._visible = min(self._visible, self._first + entryFrom - 1)
         self._last_entry = self.entry(self._visible) if self._visible >= self._first else None
 
@@ -295,7 +302,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         return self._segments[-1].path
 
     def restore_hidden(self) -> None:
-        """Make the entries visible again that a provisional delete hid and no conflict removed."""
+        """Undo `deleteEntriesFrom` for the entries that it hid and that no conflicting entry has since replaced."""
         if self._visible != self.last_index:
             self._visible = self.last_index
             self._last_entry = self.entry(self.last_index) if self.last_index >= self._first else None

@@ -72,7 +72,12 @@ class Record:
 
 
 def encode_record(seed: int, kind: int, batch: int, index: int, term: int, payload: bytes) -> bytes:
-    """Encode one record. `seed` is the segment's number. Takes about 0.7 µs plus 0.2 ms per MiB."""
+    """Encode one log record with its header and CRC. Takes about 0.7 µs plus 0.2 ms per MiB.
+
+    Args:
+        seed: The segment's number, which seeds the CRC.
+        batch: The fsync counter. A record of batch n+1 is written only after batch n is durable.
+    """
     checked = _CHECKED.pack(MARKER, kind, 0, len(payload), batch & 0xFFFFFFFF, index, term)
     crc = _crc32(payload, _crc32(checked, seed & 0xFFFFFFFF))
     return b"".join((checked, crc.to_bytes(4, "little"), payload, _TRAILER_BYTES))
@@ -170,6 +175,7 @@ def scan(
     """Yield the records of a segment in order, stopping at the end of the valid data.
 
     Args:
+        seed: The segment's number, which seeds the CRC.
         start: Offset of the first record to read.
         last: Whether this is the newest segment, whose tail may be torn. In any other segment, a torn record counts as
             corruption.
@@ -178,7 +184,7 @@ def scan(
             whole.
 
     Raises:
-        CorruptData: A record is corrupt rather than torn (see the module docstring).
+        CorruptData: A record is damaged in a way that a write interrupted by a crash (a torn write) cannot explain.
     """
     size = file.size() if end is None else end
     window = memoryview(b"")

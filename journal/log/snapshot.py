@@ -21,7 +21,10 @@ _PREFIX_BYTES = 8
 
 
 class Snapshot(msgspec.Struct, array_like=True):
-    """The content of the snapshot file (see the module docstring)."""
+    """The Raft snapshot: an applied Raft index, with the last event and the membership as of that index.
+
+    It holds no table data, only the event's position, commit timestamp and hash. The data is in the event log.
+    """
 
     version: int
     raft_index: int

@@ -34,7 +34,9 @@ class SparseIndex:
         self.lsns = array("Q")
 
     def due(self, offset: int) -> bool:
-        """Check whether the record at this offset should get an index entry."""
+        """Check whether the record at `offset` should be indexed: it is the first, or 64 KiB past the last indexed
+        one.
+        """
         return not self.offsets or offset - self.offsets[-1] >= STEP_BYTES
 
     def cut(self, end: int) -> None:
@@ -44,7 +46,7 @@ class SparseIndex:
                 column.pop()
 
     def note(self, position: int, commit_ts: int, offset: int, lsn: int) -> None:
-        """Add an entry for a record that was appended or read, if one is due."""
+        """Index the record at `offset` if it is the first, or at least 64 KiB past the last indexed one."""
         if self.due(offset):
             self.positions.append(position)
             self.stamps.append(commit_ts)

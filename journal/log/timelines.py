@@ -78,7 +78,15 @@ class Timelines(msgspec.Struct, array_like=True, frozen=True):
         return number <= self.number and all(lsn - self.offset <= branch.end_lsn for branch in later)
 
     def branch(self, end_lsn: int, seed: bytes) -> Timelines:
-        """Start a timeline at an LSN without offset. Equal seeds give equal timelines. Raises TooManyTimelines."""
+        """Return these timelines plus a new one that branches off at `end_lsn`, for a restore.
+
+        Args:
+            end_lsn: The end of the last restored event, without the offset that a timeline adds to its LSNs.
+            seed: Determines the new timeline's LSN offset. Equal seeds give equal timelines.
+
+        Raises:
+            TooManyTimelines: The LSN space is exhausted.
+        """
         drawn = int.from_bytes(hashlib.sha256(seed).digest()[:3], "big") << 32
         offset = self.offset + _GAP_BYTES_MIN + drawn
         if offset > _OFFSET_MAX:

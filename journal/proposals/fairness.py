@@ -84,7 +84,10 @@ class Fairness:
             self._ages_us.append(self._now_us() - proposal.snapshot)
 
     def try_delay(self, waiting: Waiting, proposal: Proposal) -> bool:
-        """Delay a local proposal if fairness requires it. Only needs to be called while `contended` is not empty.
+        """Delay a proposal from the leader's own clients if it writes a key on which remote clients have conflicts.
+
+        The delay lasts until its snapshot is as old as the median for forwarded proposals, at most `HOLD_SECONDS_MAX`.
+        Only needs to be called while `contended` is not empty.
 
         Returns:
             True if the proposal is delayed and will be passed to the `release` callback; False if the caller must queue

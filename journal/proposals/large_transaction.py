@@ -28,7 +28,12 @@ _LOST = Verdict(Outcome.NOT_LEADER, reason="the leader changed while the transac
 
 
 class PackedWrites(NamedTuple):
-    """The encoded writes of a fragment and their summary; see `journal.event.Fragment`."""
+    """One batch of a large transaction's writes, encoded, with a summary for the conflict check.
+
+    Attributes:
+        keys_count: Number of writes and locks that are checked for conflicts.
+        relations: (key prefix of the relation, strongest LockStrength) for each relation with such keys.
+    """
 
     packed: bytes
     writes_count: int
@@ -73,9 +78,11 @@ class Orderer(Protocol):
         ...
 
     def has_staged(self, txid: int, fragments_count: int) -> bool:
-        """Check whether the local storage view has staged the transaction's first `fragments_count` fragments.
+        """Check whether the local storage view has stored the uncommitted rows of the first `fragments_count`
+        fragments.
 
-        Also True if the storage view does not accept rows before COMMIT.
+        A fragment is one batch of a large transaction's writes. Also True if the storage view does not accept rows
+        before COMMIT.
         """
         ...
 

@@ -23,7 +23,7 @@ class LateEntry(Protocol):
         ...
 
     def ordered(self) -> None:
-        """Handle the entry having been appended to this node's log."""
+        """Handle the notification that the entry has been appended to this node's Raft log."""
         ...
 
 

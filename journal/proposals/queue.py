@@ -117,7 +117,11 @@ class ProposalQueue:
 
     @property
     def fragments_wait(self) -> bool:
-        """Return whether backpressure applies, so that fragments must wait before they are added."""
+        """Return whether large transactions must wait before queuing more writes (backpressure).
+
+        This is the case if the queue holds `entry_bytes_max` bytes, four times that has been forwarded to the leader
+        and not yet applied, or the local storage view has a backlog.
+        """
         bound, ahead = self._settings.entry_bytes_max, self._machine.staging.ahead
         is_behind = ahead is not None and ahead.is_full
         return is_behind or self.bytes_count >= bound or self._forwarder.fragment_bytes >= 4 * bound

@@ -173,7 +173,10 @@ class IdMark:
         self._next = 1 - marks.index(self.us) if self.us else 0
 
     def write(self, us: int) -> None:
-        """Advance the mark to `us` and fsync it. Raises NodeFatal on an I/O error."""
+        """Durably record that ids with timestamps up to `us` (µs) may have been used.
+
+        Raises NodeFatal on an I/O error.
+        """
         mark = us.to_bytes(8, "little")
         try:
             self._file.write(_SLOT.pack(us, zlib.crc32(mark)), self._next * _SLOT_BYTES)

@@ -56,7 +56,7 @@ class TransactionStatus(enum.Enum):
 
 
 class StrongReads(Protocol):
-    """See `journal.runtime.reads.Reads`."""
+    """The interface for waiting until this node has applied every acknowledged commit (a linearizable read)."""
 
     def barrier(self, callback: ReadCallback) -> None:
         """Call `callback` once this node has applied every commit that may have been acknowledged to a client."""

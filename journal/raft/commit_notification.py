@@ -23,7 +23,7 @@ _SECONDS = 0.005
 
 
 class Committed(Protocol):
-    """The replication state that notifications depend on; see `journal.raft.replication.Replication`."""
+    """The leader's replication state that decides whether peers still need to be sent the commit index."""
 
     witnesses: frozenset[str]
     """Names of the peers that have no storage view."""
@@ -63,6 +63,9 @@ class CommitNotification:
 
     def is_awaited_by(self, name: str, notified_index: int) -> bool:
         """Check whether to send the commit index to a peer now; if not, schedule a later update where needed.
+
+        The result is True if the peer's clients recently committed or waited for a strong read, or if the timer for its
+        deferred update has expired. An idle witness waits for the next entries or heartbeat instead.
 
         Args:
             notified_index: The commit index that was last sent to the peer.

@@ -153,7 +153,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         transport: The connections to the peers.
         name: This node's name.
         timing: The heartbeat interval and the election timeout range.
-        bytes_in_flight_max: See `ReplicaSettings.peer_bytes_in_flight_max`.
+        bytes_in_flight_max: Limit on the bytes sent to one peer and not yet acknowledged.
         sends_before_disk: Whether a leader sends new entries immediately, so that its fsync overlaps with those of the
             followers (Raft dissertation §10.2.1). Must be False with fast commit, where a follower relies on the
             leader's copy being durable.
@@ -384,9 +384,9 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return min(self._SyncObj__raftMatchIndex.values(), default=None)
 
     def is_caught_up(self, name: str) -> bool:
-        """Check whether a peer recently acknowledged a heartbeat and its log matches and is nearly complete.
+        """Check whether a peer recently acknowledged a heartbeat and its log is at most 1,000 entries behind.
 
-        Leader only.
+        "Recently" means within three heartbeat intervals plus 0.2 seconds. Leader only.
         """
         heard = self._peers.acknowledged.get(name, -1e9)
         recent = self._clock.monotonic() - heard < 3 * self._timing.heartbeat + 0.2
@@ -460,13 +460,20 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return True
 
     def closed(self, index: int, closed_us: int) -> None:
-        """Pass a closed timestamp from the current leader to `on_closed`, if it is the newest so far."""
+        """Pass the current leader's closed timestamp to `on_closed`, if it is the newest so far.
+
+        It promises that no event after Raft entry `index` has a commit timestamp at or below `closed_us`.
+        """
         if closed_us > self._newest_closed_us:
             self._newest_closed_us = closed_us
             self.on_closed(index, closed_us)
 
     def closed_by(self, name: str, term: int, index: int, closed_us: int) -> None:
-        """Handle a closed timestamp sent outside Raft's messages. It is ignored unless the current leader sent it."""
+        """Handle a closed timestamp that the peer `name` sent outside Raft's messages.
+
+        It promises that no event after Raft entry `index` has a commit timestamp at or below `closed_us`. It is ignored
+        unless the current leader sent it.
+        """
         if term == self.raftCurrentTerm and name == self.leader_name:
             self.closed(index, closed_us)
 

@@ -58,7 +58,10 @@ class Disks:
         return (self.seconds(name) or 0.0) > SLOW_SECONDS
 
     def is_slower(self, name: str, than: str) -> bool:
-        """Check whether the disk of `name` is slow and also clearly slower than that of the member `than`."""
+        """Check whether the fsync latency of `name` exceeds both 50 ms and three times that of the member `than`.
+
+        Return False if either latency is unknown.
+        """
         if not self.is_slow(name):
             return False
         other = self.seconds(than)

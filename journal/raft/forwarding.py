@@ -112,7 +112,7 @@ class Forwarder:
         self._send(ForwardedProposal(txid, False, data))
 
     def fragment_applied(self, fragment: Fragment) -> None:
-        """Release the backpressure budget of a fragment that this node has applied."""
+        """Stop counting a forwarded fragment's bytes as in flight, because this node has applied its Raft entry."""
         sizes = self._fragments.get(fragment.txid)
         if sizes is not None:
             self.fragment_bytes -= sizes.pop(fragment.number, 0)

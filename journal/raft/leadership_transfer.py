@@ -81,7 +81,11 @@ class Transfer:
         self.holding = False
 
     def begin(self, name: str | None, callback: TransferCallback | None) -> None:
-        """Start a transfer; see `journal.runtime.members.Members.transfer`. `callback` may run within this call."""
+        """Start transferring the leadership to the voter `name`, or to the best candidate if `name` is None.
+
+        `callback` receives None once another member leads, or a verdict with the reason if the transfer is rejected or
+        times out. It may run within this call.
+        """
         target = name or self._best_successor()
         reason = self._reason_against(target)
         if reason:
@@ -106,7 +110,11 @@ class Transfer:
             self._asked = self._consensus.hand_over(self._target)
 
     def on_timer(self) -> None:
-        """Start an automatic transfer if one is due: to the preferred leader, off a witness, or off a slow disk."""
+        """Start an automatic leadership transfer if another voter that has caught up should lead instead.
+
+        That is the case if this leader is a witness, has a much slower disk, or is not the configured preferred leader.
+        Attempts are rate-limited.
+        """
         now = self._loop.time()
         if not self._consensus.is_leader:
             self._led_since = self._slower_since = 0.0

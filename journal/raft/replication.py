@@ -61,7 +61,7 @@ class Replication:
     Args:
         leader: Provides the term and the commit index.
         batch_bytes: Maximum size of the entries in one message.
-        bytes_in_flight_max: See `ReplicaSettings.peer_bytes_in_flight_max`.
+        bytes_in_flight_max: Limit on the bytes sent to one peer and not yet acknowledged.
 
     Attributes:
         next_index, match_index, connected: Shared with pysyncobj: each peer's next entry to send, its last entry known
@@ -190,7 +190,10 @@ class Replication:
                 self._send(node, False)
 
     def send_to_witnesses(self) -> bool:
-        """Send witnesses their missing entries, unless those can be deferred. Return whether anything was sent."""
+        """Send witnesses their missing entries, and return whether anything was sent.
+
+        Sending is deferred for up to 25 ms while the other voters keep up and form a majority without the witness.
+        """
         now = self._clock.monotonic()
         connected, next_index, last = self.connected, self.next_index, self._log.last_index
         sent = False

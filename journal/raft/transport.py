@@ -413,7 +413,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             after_message()
 
     def run_before_next_tick(self, work: Callable[[], None]) -> None:
-        """Schedule `work` to run in the next `deliver`, when no fsync is in flight."""
+        """Schedule `work` to run in the next `deliver`, just before the next Raft step, when no fsync is in flight."""
         self._changes.append(work)
         self._wake()
 

@@ -107,7 +107,14 @@ class ReadBarriers:
         return bool(self._collecting or self._asked or self._waiting or self._unconfirmed)
 
     def request(self, callback: ReadCallback, *, for_client: bool = True) -> None:
-        """Start a read barrier; see `journal.runtime.reads.Reads.barrier`."""
+        """Call `callback(None)` once this node has applied every commit that may have been acknowledged so far.
+
+        The callback may run within this call. It receives a rejection verdict instead if too many reads are waiting or
+        the wait times out.
+
+        Args:
+            for_client: False if the caller only checks whether strong reads are possible.
+        """
         if self._consensus.may_answer():
             target = self._target()
             if self._applied() >= target:

@@ -143,21 +143,25 @@ class ClockWatch:
 
     @property
     def may_promise(self) -> bool:
-        """Return whether a leader may publish closed timestamps from this clock, which other nodes' reads rely on.
+        """Return whether a leader may use this clock to promise that no later commit will have an earlier timestamp.
 
-        If no clock has an error bound, or only this one has, no client uses clock-based reads. The closed timestamp
-        then keeps advancing for historical (AS OF) reads.
+        Other nodes' reads rely on these promises (closed timestamps), so the peers' clocks must confirm this one. The
+        result is also True if this clock has no error bound, or only this one has. No client then uses clock-based
+        reads, and the closed timestamp keeps advancing for historical (AS OF) reads.
         """
         if self.trusted or self._error.error_us() is None:
             return True
         return bool(self._offsets) and all(each.bound_us is None for each in self._offsets.values())
 
     def may_read(self, leader: str | None, closed_us: int) -> bool:
-        """Check whether a clock-based read is safe.
+        """Check whether a strong read may rely on clocks, instead of asking the leader, without missing a commit.
+
+        This requires that the peers' clocks confirm this node's clock, that the leader's clock agrees with it, and that
+        `closed_us` is no later than a correct clock could have issued.
 
         Args:
             leader: The leader's name; "" if this node is the leader; None if no leader is known.
-            closed_us: The closed timestamp that the read would rely on.
+            closed_us: The timestamp up to which this node has every commit (its closed timestamp).
         """
         if not self.trusted or leader is None:
             return False
@@ -176,7 +180,7 @@ class ClockWatch:
     # ---- messages ---------------------------------------------------------------------------------------------------
 
     def on_timer(self) -> None:
-        """Probe the peers that are due, and reevaluate whether this node's clock is trusted."""
+        """Ask each peer for its time, at most once a second, and reevaluate whether this node's clock is trusted."""
         now = self._clock.monotonic()
         peers = self._peers()
         for name in [*self._samples, *self._asked]:

@@ -53,7 +53,7 @@ class ClosedTimestamp:
         self.closed_us = 0
 
     def promised(self, index: int, closed_us: int) -> None:
-        """Record the current leader's promise that `closed_us` is closed once entry `index` has been applied."""
+        """Record the leader's promise that no event after Raft entry `index` has a commit timestamp <= `closed_us`."""
         if closed_us <= self.closed_us:
             return
         promises = self._promises
@@ -72,7 +72,7 @@ class ClosedTimestamp:
             self._promises = deque(list(promises)[1::2])
 
     def progressed(self) -> None:
-        """Advance the closed timestamp after more entries have been applied."""
+        """Advance the timestamp up to which this node has every commit, after more Raft entries have been applied."""
         promises = self._promises
         if not promises:
             return
@@ -85,7 +85,10 @@ class ClosedTimestamp:
             self._release_waiters()
 
     def wait(self, timestamp_us: int, callback: ReadCallback, timeout_seconds: float) -> None:
-        """Wait for the closed timestamp; see `journal.runtime.reads.Reads.wait_closed`."""
+        """Call `callback(None)` once this node has every commit up to `timestamp_us`, possibly within this call.
+
+        The callback receives a rejection verdict instead after `timeout_seconds`, or if too many reads are waiting.
+        """
         if self.closed_us >= timestamp_us:
             callback(None)
         elif len(self._waiters) >= WAITERS_MAX:

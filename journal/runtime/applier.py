@@ -342,7 +342,11 @@ class Applier:
     # ---- verdicts ---------------------------------------------------------------------------------------------------
 
     def answer(self, callbacks: Iterable[Callback | None], verdict: Verdict) -> None:
-        """Deliver a verdict to the callbacks. With a commit lead, first wait until the commit timestamp has passed."""
+        """Deliver a verdict to the callbacks.
+
+        If commit timestamps are configured to run ahead of the clock (`commit_lead_ms`), delivery is delayed until the
+        clock has passed the commit timestamp.
+        """
         if self._lead_us and verdict.commit_ts:
             late_us = self._late_us(verdict.commit_ts)
             if late_us > 0:

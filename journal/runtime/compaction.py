@@ -76,7 +76,11 @@ class Housekeeper:
 
     @property
     def due(self) -> bool:
-        """Return whether the Raft log needs compaction or the event log needs an fsync."""
+        """Return whether it is time to compact the Raft log or fsync the event log.
+
+        That is when the Raft log exceeds `compact_bytes`, or the event log has changed and its last fsync is older than
+        `event_log_sync_seconds`. While a large event is being written, only a far larger Raft log counts.
+        """
         if self._events.large_behind and self._log.bytes_kept < _OVERSIZE_FACTOR * self._settings.compact_bytes:
             return False  # a large event that is being written incrementally would have to be written in one go
         if self._log.bytes_kept > self._settings.compact_bytes:

@@ -108,7 +108,7 @@ class Feeds:
 
     @property
     def closed_us(self) -> int:
-        """Return the closed timestamp."""
+        """Return the closed timestamp in µs: this node will publish no further event at or below it."""
         return self._reads.closed.closed_us
 
     @property
@@ -250,7 +250,9 @@ class Feeds:
                     self._applier.answer(self._forwarder.take(event.txid), verdict)
 
     async def continue_after(self, cut: Cut) -> None:
-        """Finish catch-up and resume Raft replication after `cut`. The event log must have all events up to it.
+        """Finish catch-up and resume Raft replication after the Raft entry that `cut` names.
+
+        The event log must have all events up to that entry.
 
         Raises:
             StillVoter: This node started with an empty directory but is configured as a voter.

@@ -94,7 +94,7 @@ class Members:
         return self._membership.configuration
 
     def on_log_changed(self) -> None:
-        """Resolve provisional deletes in the Raft log and switch to its newest configuration.
+        """Restore Raft log entries that were deleted without a conflict, and switch to the newest configuration.
 
         Must be called after each delivered message, and after anything else that may have changed the log.
         """
@@ -234,7 +234,7 @@ class Members:
         return member is not None and member.directory not in (0, identity) and added <= member.added
 
     def may_be_added(self, added: Added) -> bool:
-        """Check whether the addition `added` comes after the last entry that this node has applied."""
+        """Check whether this node has yet to apply the Raft entry `added` (term, index), which added a member."""
         return added[1] > self._applier.index
 
     # ---- this node's own membership ---------------------------------------------------------------------------------

@@ -100,7 +100,10 @@ class Proposer:
         self._wake()
 
     async def submit(self, proposal: Proposal) -> Verdict:
-        """Submit a proposal as `propose` does, and wait for its verdict."""
+        """Submit a transaction's proposal for commit, and wait for its verdict.
+
+        The journal takes ownership of the proposal and its lists.
+        """
         future: asyncio.Future[Verdict] = self._loop.create_future()
 
         def answer(verdict: Verdict) -> None:
@@ -243,16 +246,20 @@ class Proposer:
         return None
 
     def has_staged(self, txid: int, fragments_count: int) -> bool:
-        """Check whether the local storage view has staged the transaction's first `fragments_count` fragments.
+        """Check whether the local storage view has stored the uncommitted rows of the first `fragments_count`
+        fragments.
 
-        Also True if the storage view does not accept rows before COMMIT.
+        A fragment is one batch of a large transaction's writes. Also True if the storage view does not accept rows
+        before COMMIT.
         """
         ahead = self._machine.staging.ahead
         return not self._lifetime.running or ahead is None or ahead.is_staged(txid, fragments_count)
 
     async def renewed(self, header: Proposal) -> int:
-        """Return the newest snapshot that gives the same verdict as `header.snapshot`
-        (`Adjudicator.renew_snapshot`).
+        """Return the newest snapshot timestamp at which the transaction gets the same verdict as at `header.snapshot`.
+
+        This keeps a long transaction from being rejected only for its age. The result is `header.snapshot` if the
+        transaction already conflicts or this node cannot rule out a conflict.
         """
         steps = self._machine.adjudicator.renew_snapshot(header, self._machine.staging.get(header.txid))
         while True:

@@ -158,7 +158,10 @@ class Reads:
         return self._clock.now_us()
 
     def wait_closed(self, timestamp_us: int, callback: ReadCallback, timeout_seconds: float) -> None:
-        """Call `callback(None)` once `closed_us` reaches `timestamp_us`, or pass a rejection (57P03) on timeout."""
+        """Call `callback(None)` once this node has every commit up to `timestamp_us`.
+
+        After `timeout_seconds`, the callback receives a rejection verdict (SQLSTATE 57P03) instead.
+        """
         if not self._lifetime.running:
             callback(Verdict(Outcome.NOT_LEADER, reason="this node is stopping"))
         else:
@@ -177,9 +180,10 @@ class Reads:
 
     @property
     def may_read_by_clock(self) -> bool:
-        """Return whether the local clock, the leader's clock and the closed timestamp allow a clock-based read.
+        """Return whether a strong read may rely on clocks, instead of asking the leader, without missing a commit.
 
-        See `journal.reads.clock_skew`.
+        This requires that the node is running, the peers' clocks confirm its clock, the leader's clock agrees with it,
+        and the closed timestamp is no later than a correct clock could have issued.
         """
         leader = "" if self._consensus.is_leader else self._consensus.leader_name
         return self._lifetime.running and self.clock_watch.may_read(leader, self.closed.closed_us)
@@ -187,9 +191,10 @@ class Reads:
     # ---- publishing closed timestamps -------------------------------------------------------------------------------
 
     def close_time(self) -> int:
-        """Close the current time on this leader and return the closed timestamp to send to followers.
+        """Promise that no later commit will have a timestamp at or before the current time, and return that time.
 
-        Return 0 if this node does not hold the lease or may not rely on its clock.
+        The result is the closed timestamp to send to followers, in µs since the Unix epoch. Return 0, and promise
+        nothing, if this node does not hold the leader lease or may not rely on its clock.
         """
         if not self._consensus.has_lease or not self.clock_watch.may_promise:
             return 0
@@ -198,7 +203,11 @@ class Reads:
         return closed_us
 
     def promise(self) -> None:
-        """Broadcast a closed timestamp now and then every `closed_seconds`, in addition to those in heartbeats."""
+        """Send followers a closed timestamp now and then every `closed_seconds`, while this node is the leader.
+
+        A closed timestamp promises that no later commit will have a timestamp at or before it. Heartbeats also carry
+        one.
+        """
         if not self._lifetime.running:
             return
         if not self._membership.is_alone and (closed_us := self.close_time()):
@@ -208,7 +217,7 @@ class Reads:
         self._lifetime.loop.call_later(self._settings.closed_seconds, self.promise)
 
     def on_closed(self, index: int, closed_us: int) -> None:
-        """Record a closed timestamp from the current leader."""
+        """Record the leader's promise that no event after Raft entry `index` has a commit timestamp <= `closed_us`."""
         self._clock.observe(closed_us)  # this node must honor it too if it becomes the leader
         self.closed.promised(index, closed_us)
 

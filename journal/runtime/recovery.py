@@ -93,7 +93,10 @@ def adjudicator_for(events: EventLog, settings: ReplicaSettings) -> Adjudicator:
 
 
 def restage(machine: StateMachine, log: RaftLog, applied: int) -> None:
-    """Stage again the fragments, among the applied entries, of transactions that have not ended."""
+    """Reload the fragments (batches of writes) of undecided large transactions into `machine` after a restart.
+
+    They are read from the Raft entries up to the index `applied`.
+    """
     indices = log.indices_of_kind(EntryKind.FRAGMENT, applied)
     if not indices:
         return

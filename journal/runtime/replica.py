@@ -452,7 +452,16 @@ class Replica:
         return self.machine.frontier
 
     def subscribe(self, subscriber: Subscriber, after: int | None = None, early: EarlyView | None = None) -> None:
-        """Subscribe to events; see `journal.runtime.applier.Applier.subscribe`."""
+        """Call `subscriber(events)` for every batch of committed events, in order.
+
+        A large event arrives in several parts with the same position, all but the last with `more` set.
+
+        Args:
+            subscriber: Must not raise; an exception stops the node.
+            after: The position that the subscriber already has. Later events in the event log are replayed within this
+                call. If None, only events published from now on are delivered.
+            early: The storage view behind `subscriber`, if it accepts rows of large transactions before they commit.
+        """
         self.applier.subscribe(subscriber, after, early)
 
     async def resolve(self, txid: int) -> TransactionStatus:

@@ -196,7 +196,7 @@ class SimulatedDisk:
         self._failures[operation] = (after, code, path)
 
     def check(self, operation: str, path: str) -> None:
-        """Trigger the crash or raise the injected error that is due at this operation, if any."""
+        """Count one disk operation, and trigger any crash or error that `stop_after` or `fail` scheduled for it."""
         if self._stop is not None and operation != "read":
             remaining, stop = self._stop
             self._stop = (remaining - 1, stop) if remaining else None

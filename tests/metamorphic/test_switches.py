@@ -107,7 +107,7 @@ WITNESSES = {
     "spilling": ("spill_sorted", "set work_mem = 64", "select s from t order by b, id", "reset work_mem"),
     "bulk_inserts": ("insert_many", "insert into c select i from generate_series(2001, 2010) i"),
     "bulk_foreign_keys": (
-        "Gathered.add",
+        "ReferencedKeys.add",
         "alter table c add foreign key (b) references t",
         "insert into c select i, 1, 1 from generate_series(2001, 2010) i",
     ),

@@ -397,7 +397,7 @@ MUTANTS: dict[str, Mutant] = {
         SQL,
     ),
     "old_adjudicator": Mutant(
-        "the adjudicator of before catching up is asked", JournalAdapter, "foresee", _ask_the_first_one, 400, SQL
+        "the adjudicator of before catching up is asked", JournalAdapter, "predict_conflict", _ask_the_first_one, 400, SQL
     ),
     "reserve_from_memory": Mutant(
         "values are reserved from where the sequence was, and checked against when they are proposed",

@@ -58,7 +58,10 @@ def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Sig
 
 
 def must_defer(client: Client, node: ast.CreateIndex) -> bool:
-    """Check whether a CREATE INDEX ASYNC is a transaction of its own that would have to wait for open writers."""
+    """Check whether a CREATE INDEX ASYNC is a transaction of its own that would have to wait for open writers.
+
+    If so, the caller uses `run_deferred`, which commits without waiting for them.
+    """
     block = client.block
     if block.has_several or block.read_only or (block.transaction is not None and block.transaction.must_propose):
         return False

@@ -51,7 +51,10 @@ def prepare(client: Client, name: str, sql: str, parameter_types: Sequence[int])
 def plan(
     client: Client, statement: PreparedStatement, make: Callable[[], PlannedStatement | None]
 ) -> Generator[Signal, None, bool]:
-    """Plan a statement in a forked worker and store its outline. Return False if it has no plan."""
+    """Plan a very long statement in a forked worker, and keep only what Bind and Describe need.
+
+    Each Execute plans the statement again. Return False if `make`, which builds the plan, returns None.
+    """
     block, context, gateway = client.block, client.context, client.gateway
     began = block.transaction is None
     block.current()

@@ -39,7 +39,7 @@ def warn_outside_block(client: Client, what: str) -> None:
 
 
 def run_hot(client: Client, node: ast.Transaction, prefix: bytes = b"") -> bytes | None:
-    """Run a common form of BEGIN, COMMIT or ROLLBACK without a task.
+    """Run a common form of BEGIN, COMMIT or ROLLBACK directly, bypassing the session's task scheduler.
 
     Returns:
         The reply to send now (`prefix` and CommandComplete); b"" if it will be sent once the commit is durable; or

@@ -23,7 +23,7 @@ from frontend.wire.codec import messages
 
 
 def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal, None, None]:
-    """Handle an Execute message as a task.
+    """Handle an Execute message: run the portal and send its rows, yielding so that other sessions can run.
 
     Args:
         row_count_max: Maximum number of rows to return, or 0 for all.

@@ -48,11 +48,11 @@ It raises struct.error if the message is truncated, and propagates errors from t
 
 
 class PreparedBatch:
-    """The cached state for running one prepared statement on the fast path.
+    """The cached state for answering Bind, [Describe,] Execute and Sync of one prepared statement in one call.
 
     Attributes:
         prepared: The statement. The entry is not valid for a later statement with the same name.
-        head_bytes: Length of the Bind message's head.
+        head_bytes: Length of the part of the Bind message that precedes the parameter values.
         node: The BEGIN, COMMIT or ROLLBACK statement, in which case the plan attributes are unused; otherwise None.
         catalog, authority, settings_version: The schema, privileges and settings that the entry is valid for. If one of
             them changes, the entry is rebuilt.
@@ -60,7 +60,8 @@ class PreparedBatch:
         formats: Result format codes, one per column.
         described: BindComplete followed by RowDescription or NoData.
         run: The compiled statement.
-        is_short: The plan is not inline, but is run optimistically as if it were, as long as it finishes quickly.
+        is_short: The plan's work has no fixed bound, so it is run optimistically and abandoned unless it finishes
+            quickly.
         was_long: The last optimistic run was abandoned, so the next one is skipped.
         encode: Encodes rows as DataRow messages; None if the statement returns no rows.
         tags: CommandComplete messages for small row counts.
@@ -121,7 +122,11 @@ class PreparedBatch:
         self.counts_rows = planned.tag == "SELECT"
 
     def may_run(self, in_block: bool) -> bool:
-        """Check whether to try running a non-inline statement optimistically on the fast path."""
+        """Check whether to try the fast path for a statement whose amount of work has no fixed bound.
+
+        Return False if it has just proved too slow or does so repeatedly, or if it has side effects outside a
+        transaction block.
+        """
         if self.was_long:
             self.was_long = False  # this is the same message, delivered again
             return False

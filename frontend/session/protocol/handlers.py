@@ -81,7 +81,10 @@ Repeat = Callable[[], Generator[Signal, None, bytes]]
 
 
 class Session(Client):
-    """A SQL session. See `frontend.wire.session_contract.Session` for the contract of each method."""
+    """A SQL session, which handles the PostgreSQL protocol messages of one authenticated connection.
+
+    It implements `frontend.wire.session_contract.Session`.
+    """
 
     timer: StatementTimer | None
 
@@ -152,7 +155,7 @@ class Session(Client):
         self.inbox.deliver()
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
-        """Check whether a read barrier must run before this message is handled."""
+        """Check whether this node must catch up with the latest commits (a read barrier) before handling a message."""
         return wants_snapshot(self, kind, body)
 
     # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -615,8 +618,14 @@ class Session(Client):
     def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
         """Handle Bind, [Describe,] Execute and Sync in one call. Hot path of prepared statements.
 
-        Return the reply, b"" if it will be sent later, or None if the messages must be handled one by one. See
-        `frontend.wire.session_contract.Session`.
+        Args:
+            body: The body of the Bind message.
+            described: Whether the batch includes Describe.
+            permitted: Whether the connection has already waited for this node to have the latest commits.
+
+        Returns:
+            The reply; b"" if it has been or will be sent separately; or None if the messages must be handled one by
+                one.
         """
         timer = self.timer
         began = perf_counter() if timer is not None else 0.0

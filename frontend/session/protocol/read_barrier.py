@@ -55,9 +55,10 @@ def _unwrapped(node: ast.Statement) -> ast.Statement:
 
 
 def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
-    """Check whether a read barrier must run before the message of type `kind` is handled.
+    """Check whether this node must catch up with the latest commits (a read barrier) before handling a message.
 
-    Return False for an invalid message, whose handler reports the error.
+    This is the case if the message, of type `kind`, reads current data or schema and the transaction has no snapshot
+    yet. Return False for an invalid message, whose handler reports the error.
     """
     if client.block.transaction is not None or client.block.status == "E":
         return False

@@ -62,7 +62,10 @@ class ReplicationSession(Session):
         super().__init__(connection, gateway, login)
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
-        """Check whether a read barrier is needed. Replication commands need one to read slots and positions."""
+        """Check whether this node must catch up with the latest commits before handling a message.
+
+        Replication commands need this to read slots and positions.
+        """
         if kind == _QUERY and replication_commands.is_command(body[:-1].decode(errors="replace")):
             return self.block.transaction is None
         return super().wants_snapshot(kind, body)

@@ -39,7 +39,7 @@ def run(client: Client, sql: str) -> Generator[Signal, None, None]:
 
 
 def begin_statement(client: Client) -> None:
-    """Reset the timestamps, timeout and restorers at the start of a statement that runs in a task."""
+    """Begin a statement: reset its timestamps, start statement_timeout, and clear the undo callbacks for retries."""
     client.context.begin_statement(client.block.in_block or client.block.transaction is not None)
     client.limits.begin_statement()
     client.block.restorers.clear()

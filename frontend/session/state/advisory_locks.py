@@ -246,7 +246,7 @@ class SessionLocks:
     # ── statement retries ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def undo(self, mark: int) -> None:
-        """Uncount the transaction-level locks acquired since `mark`, but keep them reserved for the retry."""
+        """Undo the transaction-level acquisitions after the first `mark`, but keep the locks reserved for the retry."""
         while len(self._taken) > mark:
             held = self._taken.pop()
             held.transaction_count -= 1
@@ -276,7 +276,7 @@ class SessionLocks:
     # ── transactions (`frontend.session.state.transaction_block.Participant`) ─────────────────────────────────────────
 
     def mark(self) -> int:
-        """Return the number of transaction-level acquisitions so far (see `Participant`)."""
+        """Return the number of transaction-level acquisitions so far, as a savepoint for `rollback_to` and `undo`."""
         return len(self._taken)
 
     def rollback_to(self, mark: int) -> None:

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 
 class Client:
-    """The components of one session (see the module docstring).
+    """The components of one session: settings, transaction state, prepared statements, portals, locks and replies.
 
     Attributes:
         gateway: State shared with the node's other sessions. `view` and `workers` are shortcuts into it.
@@ -94,7 +94,7 @@ class Client:
 
     @property
     def session(self) -> Client:
-        """Return the session that owns inline work on this object's methods (see `frontend.evaluation.safepoints`)."""
+        """Return this object. Offloading reads `self.session` from a stack frame to find a statement's session."""
         return self
 
     def _transaction_ended(self, committed: bool) -> None:

@@ -51,7 +51,9 @@ _SEVERITY_LEVELS = {"DEBUG": 4, "LOG": 5, "INFO": 8, "NOTICE": 6, "WARNING": 7}
 
 
 class SessionContext:
-    """The evaluation context of one session. See `frontend.evaluation.context.Context` for the meaning of each member.
+    """The session state that SQL expressions can read or change: time, roles, settings and sequences.
+
+    It implements `frontend.evaluation.context.Context`.
 
     Attributes:
         statement_us: Statement start time in microseconds since 2000-01-01 UTC; 0 until it is first needed.

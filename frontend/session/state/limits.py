@@ -69,17 +69,20 @@ class Limits:
             self.files.log_bytes_min = _bytes(settings.amount("log_temp_files"))
 
     def begin_statement(self) -> None:
-        """Start statement_timeout for a statement that runs as a task."""
+        """Start the statement_timeout clock for a statement that runs in time slices."""
         self.refresh()
         self._tasks.deadline = perf_counter() + self._timeout_seconds if self._timeout_seconds else 0.0
 
     def idle(self) -> None:
-        """Start the idle timer after a message has been handled, if an idle timeout may apply."""
+        """Start the idle timer after a message has been handled, if an idle timeout is set or the settings changed."""
         if self.idle_in_block_ms or self.idle_ms or self._version != self._settings.version:
             self.watch()
 
     def watch(self) -> None:
-        """Start the timer of idle_in_transaction_session_timeout or idle_session_timeout, if one applies."""
+        """Restart the idle timer, unless its setting is 0.
+
+        The setting is idle_in_transaction_session_timeout inside a transaction block, and idle_session_timeout outside.
+        """
         self.refresh()
         self.close()
         in_block = self._block.status != "I"

@@ -77,7 +77,7 @@ class SessionInbox:
             self._block.join()
 
     def mark(self) -> int:
-        """Return the number of pending changes (see `frontend.session.state.transaction_block.Participant`)."""
+        """Return the number of pending LISTEN and UNLISTEN commands, as a savepoint for `rollback_to` and `undo`."""
         return len(self._changes)
 
     def rollback_to(self, mark: int) -> None:

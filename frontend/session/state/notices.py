@@ -38,9 +38,9 @@ class Notices:
         self._connection.send(message)
 
     def mark(self) -> int:
-        """Return a mark for the start of a statement's notices.
+        """Return the count of notices sent before the current statement, to be passed to `begin_retry`.
 
-        The mark includes notices that the statement sent before its COMMIT failed with a conflict.
+        Notices that the statement sent before its COMMIT failed with a conflict count as the statement's own.
         """
         return self._count - len(self._sent_before)
 

@@ -184,7 +184,9 @@ class Statements:
         return statement.planned is not None and statement.validity == self._context.scope()
 
     def plan(self, statement: PreparedStatement) -> PlannedStatement | None:
-        """Return the statement's plan, replanning if its scope has changed; None for a utility statement.
+        """Return the statement's plan, or None for a utility statement.
+
+        The statement is replanned if the schema, search path, role or privileges have changed.
 
         Raises:
             SqlError: 0A000 if replanning changes the result columns; any planning error.

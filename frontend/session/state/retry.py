@@ -70,10 +70,10 @@ class StatementRetry:
         return True
 
     def undo_compound(self) -> Generator[Signal, None, None]:
-        """Undo all statements of the innermost compound statement, and advance the snapshot.
+        """Undo all statements run by the innermost enclosing statement, such as DO, and advance the snapshot.
 
         Raises:
-            SqlError: 40001 if the conflict is with writes made before the compound statement.
+            SqlError: 40001 if the conflict is with writes made before the enclosing statement.
         """
         yield TICK
         for _ in self._block.undo_compound():

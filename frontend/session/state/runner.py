@@ -64,11 +64,11 @@ SHORT_SECONDS = 0.002
 
 
 class TimeSliceExceeded(Exception):
-    """Raised when a statement run optimistically exceeds its time slice. Its rows are discarded."""
+    """Raised when a statement that was expected to be short exceeds its time slice. Its rows are discarded."""
 
 
 class MustWait(Exception):
-    """Raised instead of running a statement inline if it may have to wait for sequence values. Nothing was done."""
+    """Raised when a statement may have to wait for sequence values, so it cannot run in one call. Nothing was done."""
 
 
 class Runner:
@@ -76,7 +76,7 @@ class Runner:
 
     Attributes:
         session: The session that owns the statements, needed to offload them to a forked worker.
-        state: The execution state that all inline statements reuse.
+        state: The execution state that is reused by all statements that run in a single call.
     """
 
     __slots__ = ("_block", "_context", "_limits", "_retry", "session", "state")
@@ -243,7 +243,7 @@ class Runner:
         return count if planned.tag == "SELECT" else state.processed
 
     def start(self, planned: PlannedStatement, parameters: Sequence[Any]) -> ExecutionState:
-        """Return a new execution state for `planned.steps`. Raise 25006 like `transaction_for`."""
+        """Return a new execution state for `planned.steps`. Raise 25006 if it writes in a read-only transaction."""
         self.transaction_for(planned)
         return self.execution(parameters)
 
@@ -280,7 +280,7 @@ class Runner:
     # ── first attempts in a message handler ───────────────────────────────────────────────────────────────────────────
 
     def prepare(self, transaction: Transaction, parameters: Sequence[Any]) -> ExecutionState:
-        """Reset and return the reusable execution state for an inline statement."""
+        """Reset and return the reusable execution state for a statement that runs in a single call."""
         state = self.state
         block = self._block
         state.transaction = transaction
@@ -292,9 +292,10 @@ class Runner:
         return state
 
     def run_inline(self, planned: PlannedStatement, parameters: Sequence[Any]) -> Any:
-        """Run an inline plan and return its rows. Afterward, `state.processed` is the number of rows changed.
+        """Run a plan that does a small, fixed amount of work (an inline plan) in one call, and return its rows.
 
-        No other session runs between the snapshot and the writes, so no conflict check is needed afterward.
+        Afterward, `state.processed` is the number of rows changed. No other session runs between the snapshot and the
+        writes, so no conflict check is needed afterward.
 
         Raises:
             MustWait, LockConflict, Offloaded: The statement must continue in `execute`.
@@ -311,7 +312,12 @@ class Runner:
         return planned.compiled.run_inline(state)
 
     def write_inline(self, planned: PlannedStatement, state: ExecutionState) -> Any:
-        """Run an inline plan that writes, locks rows or uses sequences, and return its rows. See `run_inline`."""
+        """Run a plan of small, fixed cost that writes, locks rows or uses sequences in one call; return its rows.
+
+        Raises:
+            MustWait, LockConflict, Offloaded: The statement must continue in `execute`.
+            SqlError: 25006 if it writes or locks rows in a read-only transaction.
+        """
         if planned.uses_sequences and not self._context.has_sequence_values(planned.nextval_sequences):
             raise MustWait
         transaction = state.transaction
@@ -322,9 +328,9 @@ class Runner:
         return planned.compiled.run_inline(state)
 
     def run_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
-        """Run a statement that is expected to read few rows (`planned.tries`) without a task; return its rows.
+        """Run a statement that is expected to read few rows in one call, with a CPU time limit; return its rows.
 
-        Most such statements cost a fraction of the overhead of a task, a portal and their messages.
+        Most such statements cost a fraction of the overhead of time-sliced execution, a portal and their messages.
 
         Raises:
             TimeSliceExceeded: The statement ran too long. No results have been sent, but it may have written rows.
@@ -346,7 +352,7 @@ class Runner:
         return rows
 
     def write_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
-        """Run a statement that writes or locks rows with `run_short`, and return its rows.
+        """Run a statement that writes or locks few rows in one call, with a CPU time limit; return its rows.
 
         Raises:
             TimeSliceExceeded: The statement ran too long or must wait for a lock. It has been undone, except for its
@@ -371,7 +377,7 @@ INLINE_EXECUTORS.add(Runner.write_inline, Runner.run_short, Runner.write_short)
 
 
 def drain(batches: Iterable[Any], sink: Sink) -> Generator[Signal, None, int]:
-    """Pass a plan's row batches to `sink` and its signals to the task, and return the number of rows."""
+    """Pass a plan's row batches to `sink`, yield its requests to the scheduler, and return the number of rows."""
     count = 0
     try:
         for batch in batches:

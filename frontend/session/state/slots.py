@@ -69,7 +69,10 @@ class SessionSlots:
         return self.connection.startup.process_id
 
     def on_timeline(self, lsn: int) -> int:
-        """Translate a consumer's LSN to the current timeline. Raise 55000 if it is past a restore's branch."""
+        """Translate a consumer's LSN, which may predate a restore from backup, to the current timeline.
+
+        Raise 55000 if the LSN lies in history that the restore discarded.
+        """
         translated = self.gateway.timelines.translate(lsn)
         if translated is None:
             raise other_timeline(lsn, self.gateway.timelines)
@@ -120,7 +123,7 @@ class SessionSlots:
     # ── slots ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def create(self, name: str, plugin: str, *, temporary: bool = False, start: int | None = None) -> Steps[Point]:
-        """Create a slot and return the point from which it streams all changes.
+        """Create a slot and return its start: a snapshot, and the LSN from which all later changes are streamed.
 
         Args:
             start: Start at this LSN, which another slot must be retaining, instead of at the end of the journal.

@@ -87,11 +87,12 @@ class Savepoint(NamedTuple):
 
 
 class Compound(NamedTuple):
-    """A running statement that executes other statements. It has a savepoint named `INTERNAL_SAVEPOINT`.
+    """A running statement, such as DO, that executes other statements. Its savepoint is `INTERNAL_SAVEPOINT`.
 
     Attributes:
-        restorers: The first restorer of each name that its finished statements have registered.
-        was_alone: The value of `TransactionBlock.is_alone` when it began.
+        restorers: Callbacks, by name, that undo its finished statements' changes to session state. The first of each
+            name is kept.
+        was_alone: Whether, when it began, the transaction was going to end with it.
     """
 
     restorers: dict[Hashable, Callable[[], None]]
@@ -102,7 +103,7 @@ class Participant(Protocol):
     """A session component with transactional state outside the write buffer, such as LISTEN or advisory locks."""
 
     def mark(self) -> int:
-        """Return a mark of the current state, for `rollback_to` and `undo`."""
+        """Return a number that identifies the current state, so that `rollback_to` and `undo` can return to it."""
 
     def rollback_to(self, mark: int) -> None:
         """Discard all changes requested since `mark`."""
@@ -142,7 +143,7 @@ class TransactionBlock:
         temporary: The session's temporary objects; None until it creates one.
         serializable, read_only, read_committed: The transaction's modes.
         default_modes: Default values of (`serializable`, `read_committed`, `read_only`).
-        is_used: Some state was set that the next transaction must not inherit (see `forget`).
+        is_used: Some state was set that the next transaction must not inherit (see `reset_state`).
         deferred: Constraint checks deferred until COMMIT.
         constraints_deferred: The modes from SET CONSTRAINTS. The dict is replaced, not modified, on each change.
         savepoints: The session's only savepoint stack.
@@ -158,7 +159,7 @@ class TransactionBlock:
         exported: (database OID, journal position) of each snapshot that this transaction has exported.
         may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
         counts: Activity counters of all sessions in this database.
-        has_participants: At least one of `participants` must be notified when the transaction ends (see `join`).
+        has_participants: At least one of `participants` must be notified when the transaction ends (`enlist_participants`).
         context, participants: Set once, when the session is constructed, as are the following callbacks.
         ended: Called at the end of every transaction, with whether it committed.
         oldest_cursor: Returns the oldest snapshot that a cursor reads at, or None.
@@ -424,14 +425,16 @@ class TransactionBlock:
         self.is_alone = False  # a later statement may read an earlier one's writes
 
     def undo_compound(self) -> Iterator[None]:
-        """Roll back everything that the innermost compound statement has done, yielding between batches."""
+        """Roll back everything that the innermost enclosing statement, such as DO, has done. Yield between batches."""
         self._collect_restorers()
         self.restore_session()
         yield from self.prepare_rollback_to(INTERNAL_SAVEPOINT)
         self.rollback_to(INTERNAL_SAVEPOINT)
 
     def end_compound(self) -> None:
-        """End the innermost compound statement. `restorers` then undo all of it, as for any other statement."""
+        """End the innermost statement that executes others, such as DO. A retry then undoes it as a single
+        statement.
+        """
         self._collect_restorers()
         self.is_alone = self.compounds.pop().was_alone
         if self.savepoints:  # a terminated session has no savepoints left
@@ -466,7 +469,9 @@ class TransactionBlock:
         self.snapshot_catalog = self.newest_catalog
 
     def remember_settings(self) -> None:
-        """Register a restorer for the settings before the current statement changes them."""
+        """Register a callback that restores the settings if the current statement is retried. Call before changing
+        them.
+        """
         if "settings" not in self.restorers:
             self.restorers["settings"] = partial(self._restore_settings, self._settings.mark(), self.read_only)
 
@@ -481,7 +486,7 @@ class TransactionBlock:
             self.transaction.read_only = False
 
     def restore_session(self) -> None:
-        """Undo the current statement's changes to session state by running its restorers."""
+        """Undo the current statement's changes to session state by running the callbacks that it registered."""
         while self.restorers:
             self.restorers.popitem()[1]()
 
@@ -611,7 +616,10 @@ class TransactionBlock:
         self.is_used = True
 
     def join(self) -> None:
-        """Record that a participant must be notified when the transaction ends."""
+        """Arrange for LISTEN state and advisory locks (`participants`) to be notified when the transaction ends.
+
+        Outside a transaction block, this starts a transaction.
+        """
         self.has_participants = True
         if not self.in_block:
             self.current()  # start a transaction, so that there is one to end

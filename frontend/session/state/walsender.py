@@ -1,6 +1,6 @@
 """The WAL sender: streams changes to one client over PostgreSQL's logical replication protocol.
 
-    Tail ──Parts──▶ pgoutput ──XLogData──▶ client
+    tail ──Parts──▶ pgoutput ──XLogData──▶ client
                                ──keepalive─▶ client    everything before this LSN was sent or is not published
                                ◀──status─── client     everything before this LSN is durable on the client
 

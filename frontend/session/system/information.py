@@ -81,7 +81,10 @@ def _in_node(
 
 
 class SessionInformation:
-    """The session's implementation of `frontend.evaluation.system_information.SystemInformation`."""
+    """Supplies one session's data for the system views and administrative SQL functions.
+
+    It implements `frontend.evaluation.system_information.SystemInformation`.
+    """
 
     __slots__ = ("_client",)
 
@@ -168,7 +171,7 @@ class SessionInformation:
         return max(first, wanted.positions[0]), min(last, wanted.positions[1])
 
     def journal_records(self, position: int, place: Place | None) -> list[Found]:
-        """Return a batch of event log records, starting at `place` or else at the one containing `position`.
+        """Return a batch of event log records, from the file location `place` or, if None, from journal `position`.
 
         A forked worker asks the node to read them, because the log keeps changing in the node, and the worker's copy
         may have been mid-update at the fork.
@@ -420,7 +423,9 @@ class SessionInformation:
         return webhook_functions.failure_rows(self._client)
 
     def change_webhooks(self, function: str, name: str, *arguments: str | int) -> Generator[float, None, str | int]:
-        """Run a webhook function in the session's transaction."""
+        """Run the SQL function `sys.<function>` on the webhook `name` in the session's transaction; return its
+        result.
+        """
         lsn = yield from self.end_lsn()
         return webhook_functions.change(self._client, function, lsn, name, *arguments)
 
@@ -508,7 +513,7 @@ class SessionInformation:
         return SlotFunctions(self._client)
 
     def at_slots(self, method: str, arguments: tuple[Any, ...], named: dict[str, Any]) -> Steps[Any]:
-        """Call a method of `slots` on behalf of a forked worker."""
+        """Call the named replication slot function in the node on behalf of a forked worker, and return its result."""
         return (yield from getattr(self.slots, method)(*arguments, **named))
 
     def prepared_statements(self) -> Iterator[PreparedStatementRow]:

@@ -55,7 +55,10 @@ def _at_node(
 
 
 class SlotFunctions:
-    """The session's implementation of `frontend.evaluation.system_information.ReplicationSlots`."""
+    """The replication slot SQL functions (create, drop, advance, copy, read changes) of one session.
+
+    It implements `frontend.evaluation.system_information.ReplicationSlots`.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client

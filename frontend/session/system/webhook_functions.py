@@ -195,7 +195,7 @@ def rows(client: Client) -> Rows:
 
 
 def failure_rows(client: Client) -> FailureRows:
-    """List the undelivered messages of those webhooks."""
+    """List the undelivered messages of the webhooks that the session's transaction sees."""
     for slot in _webhooks(client):
         for each in _failures(_reader(client), slot.name):
             failed_us, body = each.failed_us - POSTGRES_EPOCH_US, each.body.decode()

@@ -84,14 +84,15 @@ def bind(
     lifted: bool = False,
     stored: bool = False,
 ) -> logical.BoundStatement:
-    """Bind a SELECT, VALUES, INSERT, UPDATE, DELETE or MERGE.
+    """Resolve the names and types of a SELECT, VALUES, INSERT, UPDATE, DELETE or MERGE into a logical plan.
 
     Args:
         search_path: Existing schemas in lookup order. pg_catalog is searched first unless it is listed.
         parameter_types: Declared type OIDs of $1, $2, and so on. 0 means unspecified; the list may be incomplete.
-        system: Resolves virtual relations (`frontend.sql.system_catalog.registry`).
+        system: Resolves the relations of pg_catalog, information_schema and sys
+            (`frontend.sql.system_catalog.registry`).
         context: Used to parse literals, whose values may depend on settings (DateStyle, TimeZone).
-        lifted: Whether the statement's Parameter nodes are lifted literals.
+        lifted: Whether the statement's Parameter nodes stand for literals that were extracted for plan caching.
         stored: Whether the statement comes from the catalog. Such a statement was checked when it was created, so its
             names require no schema privileges.
 

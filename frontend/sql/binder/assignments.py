@@ -164,9 +164,10 @@ def _value(
 
 
 def part_type(binding: StatementBinding, column: Column, written: ast.InsertColumn) -> tuple[int, int]:
-    """Return the (type, typmod) of the field, element or slice that `written` assigns to.
+    """Return the (type, typmod) of the field, element or slice of `column` that `written` assigns to.
 
-    If `assign_part` will reject the assignment, return the type of the column itself.
+    If the column has no such field or elements, return the type of the column itself and leave the error to
+    `assign_part`.
     """
     types = binding.types
     indexes = _indexes(written)

@@ -435,7 +435,7 @@ def bind_grouping(query: Query, node: ast.Grouping) -> logical.Expression:
 
 
 def level_of(query: Query, parts: object) -> Query:
-    """Return the query level that an aggregate belongs to.
+    """Return the query level that an aggregate belongs to, given its argument expressions `parts`.
 
     This is the innermost level whose columns `parts` references, or `query` if it references none.
     """

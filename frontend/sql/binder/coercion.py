@@ -36,7 +36,10 @@ longer bit string.
 
 
 def cast_path(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> CastPath | None:
-    """Return the conversion from `source` to `target`, or None if `context` allows none."""
+    """Return the conversion from type `source` to type `target`, or None if there is none in `context`.
+
+    `context` is "i" (implicit), "a" (assignment) or "e" (explicit), as in pg_cast.castcontext.
+    """
     facts = type_facts()
     if source in facts and target in facts:
         return find_cast(source, target, context)
@@ -78,7 +81,10 @@ def _through_domains(binding: StatementBinding, source: int, target: int, contex
 
 
 def can_coerce(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> bool:
-    """Check whether `source` converts to `target`. `resolution` checks polymorphic targets."""
+    """Check whether type `source` can be cast to `target` in an implicit, assignment or explicit `context`.
+
+    A polymorphic target always gives True; overload resolution checks it separately.
+    """
     if source == target or target == oids.ANY or target in POLYMORPHIC or source == oids.UNKNOWN:
         return True
     if cast_path(binding, source, target, context) is not None:

@@ -167,7 +167,7 @@ def _parsed(query: Query, type_oid: int, text: str, position: int) -> logical.Co
 
 @binds(ast.Parameter)
 def bind_parameter(query: Query, node: ast.Parameter) -> logical.Expression:
-    """Bind $n or a lifted literal."""
+    """Bind $n, or a literal that was replaced by a parameter for plan caching."""
     return query.binding.parameter(node)
 
 

@@ -175,8 +175,12 @@ def table_item(
 ) -> tuple[TableSource, list[NamespaceItem]]:
     """Bind a table as a FROM item or DML target and return (source, namespace items).
 
-    `privilege_codes` and `written_through` are passed to `StatementBinding.require`. The source's
-    `privileges.acting_role` is the role that reads the table.
+    The source's `privileges.acting_role` is the role that reads the table.
+
+    Args:
+        written: The alias clause, whose column list renames the columns, or None.
+        privilege_codes: The privileges to require: any of "r" (SELECT), "a" (INSERT), "w" (UPDATE) and "d" (DELETE).
+        written_through: The required privileges of the view through which the statement writes the table, if any.
     """
     query.binding.use_relation(table.oid, table.version)
     source = TableSource(query, alias, table, row_ids)

@@ -20,7 +20,7 @@ Volatility = Literal["i", "s", "v"]
 
 @cache
 def signature(oid: int) -> str:
-    """Return the function registry's key for a pg_proc OID."""
+    """Return the signature under which the function with this pg_proc OID is registered, such as "abs(int4)"."""
     return signature_of(proc_by_oid(oid))
 
 

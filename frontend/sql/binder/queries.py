@@ -461,9 +461,12 @@ def add_sets(plan: logical.Plan, calls: Sequence[tuple[logical.SetReturningCall,
 def sets_below(
     plan: logical.Plan, query: Query, users: object
 ) -> tuple[logical.Plan, list[tuple[logical.SetReturningCall, logical.Column]]]:
-    """Add the set-returning calls that `users` depends on, and return (plan, remaining calls).
+    """Add ProjectSet nodes for the set-returning calls that must run before grouping or windowing.
 
-    `users` holds the grouping keys and aggregates, or the window definitions.
+    Return (plan, the remaining calls with their result columns).
+
+    Args:
+        users: The grouping keys and aggregates, or the window definitions. The calls that they reference are added.
     """
     used = set(free_columns(users))
     below: list[tuple[logical.SetReturningCall, logical.Column]] = []

@@ -40,12 +40,12 @@ _SIMPLE = (
 
 
 def invalid_filter(detail: str) -> SqlError:
-    """Build the 0A000 error for an invalid row filter."""
+    """Build the 0A000 error for an invalid WHERE clause of a publication."""
     return SqlError("0A000", "invalid publication WHERE expression", detail=detail)
 
 
 def check_row_filter(expression: logical.Expression) -> None:
-    """Raise 0A000 if the expression uses anything that a row filter may not."""
+    """Raise 0A000 unless a publication's WHERE clause uses only columns, constants and immutable built-ins."""
     for item in walk(expression):
         detail = _objection(item)
         if detail is not None:

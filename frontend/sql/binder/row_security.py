@@ -142,9 +142,10 @@ def barrier(source: TableSource) -> logical.Expression | None:
 
 
 def readable(source: TableSource) -> logical.Expression | None:
-    """Return the policy condition for the statement to see, change or lock a row, or None if all pass.
+    """Return the row-level security condition that a row must pass to be read, changed or locked.
 
-    Call this only after the whole query level is bound, when the required privileges are known.
+    Return None if no policies restrict the statement's access to the table. Call this only after the whole query level
+    is bound, when the required privileges are known.
     """
     privileges, query = source.privileges, source.query
     binding = query.binding
@@ -246,9 +247,13 @@ def conflict_checks(
 def existing_checks(
     query: Query, privileges: RequiredPrivileges, existing_ids: tuple[int, ...], commands: str
 ) -> tuple[logical.PolicyCheck, ...]:
-    """Return the USING checks of the policies for `commands`, to be applied to an existing row.
+    """Return the USING checks of the row-level security policies, to be applied to an existing row.
 
     A row that fails one of these checks makes the statement fail.
+
+    Args:
+        existing_ids: The column ids of the row, in attribute order.
+        commands: The commands whose policies to check: any of "r" (SELECT), "w" (UPDATE) and "d" (DELETE).
     """
     found = _secured(query.binding, privileges)
     if found is None:

@@ -79,7 +79,9 @@ class WindowSpecification:
 
 @dataclass(slots=True)
 class Spelling:
-    """Records how the shorthand in a statement was resolved, so that its stored text keeps its meaning.
+    """Records how a statement's unqualified names, `*`, NATURAL joins and untyped literals were resolved.
+
+    They are spelled out in the text that is stored in the catalog, so that the text keeps its meaning.
 
     Attributes:
         columns: (node, name of the FROM item, referencing query level) for each unqualified column name.
@@ -131,7 +133,8 @@ class StatementBinding:
     Args:
         parameter_types: Declared type OIDs of $1, $2, and so on. 0 means unspecified.
         search_path: Schemas in lookup order. pg_catalog is searched first unless it is listed.
-        lifted: Whether the statement's Parameter nodes are lifted literals. Those left untyped become text.
+        lifted: Whether the statement's Parameter nodes stand for literals that were extracted for plan caching. Those
+            left untyped become text.
     """
 
     def __init__(
@@ -258,16 +261,19 @@ class StatementBinding:
             self.search_path, self.parameters, self.lifted, self.acting_role = path, parameters, lifted, acting_role
 
     def compare_as_written(self, expressions: object) -> None:
-        """Force rebinding with the original literals if `expressions` contains a lifted literal.
+        """Raise 42P02 if `expressions` contains a literal that was replaced by a parameter for plan caching.
 
-        Call this where the meaning depends on whether expressions are equal, because equal literals are lifted to
-        different parameters.
+        The statement is then bound again with its original literals. Call this where the meaning depends on whether
+        expressions are equal, because equal literals become different parameters.
         """
         if any(isinstance(item, logical.ParameterRef) for item in walk(expressions)):
             self.need_literals()
 
     def need_literals(self) -> None:
-        """Raise 42P02 if literals were lifted, so that the caller binds the original statement instead."""
+        """Raise 42P02 if the statement's literals were replaced by parameters for plan caching.
+
+        The error makes the caller bind the statement again with its original literals.
+        """
         if self.lifted:
             raise SqlError("42P02", "the meaning of the statement depends on its literals")
 
@@ -307,7 +313,8 @@ class StatementBinding:
     def finished_parameters(self) -> tuple[int, ...]:
         """Return the final type OIDs of all parameters.
 
-        An untyped lifted literal becomes text. Any other untyped parameter raises 42P18.
+        An untyped parameter becomes text if it stands for a literal that was extracted for plan caching. Any other
+        untyped parameter raises 42P18.
         """
         for place, oid in enumerate(self.parameters):
             if oid == 0:

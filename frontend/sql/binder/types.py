@@ -214,7 +214,10 @@ class Types:
         )
 
     def stored_fields(self, oid: int) -> tuple[Field, ...]:
-        """Return the value of `Column.fields` for a column of this type."""
+        """Return the attribute descriptions that the catalog stores to decode a column of a composite type.
+
+        An array of, or a domain over, a composite type gives those of that type. Any other type gives ().
+        """
         oid = self.base(oid)[0]
         record = self._catalog.user_type(self.base(type_oids.element_of(oid) or oid)[0])
         return stored_fields(record.attributes) if isinstance(record, CompositeType) else ()
@@ -379,7 +382,7 @@ class Types:
 
 
 def stored_fields(attributes: Sequence[Column]) -> tuple[Field, ...]:
-    """Convert the attributes of a composite type to the format of `Column.fields`."""
+    """Return the descriptions of a composite type's attributes that are needed to decode stored values."""
     return tuple([Field(item.name, item.type, item.fields, item.dropped) for item in attributes])
 
 

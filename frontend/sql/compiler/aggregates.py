@@ -68,7 +68,7 @@ class _Call:
     def initial(self) -> str:
         """Return the source of the aggregate's initial state."""
         if self.gathers:
-            return f"{self.pipe.module.bind(grouping.Gathered, 'Gathered')}()"
+            return f"{self.pipe.module.bind(grouping.Gathered, 'AggregateInput')}()"
         if self.inline is not None:
             return instantiate(self.pipe.function, self.inline[0], self.implementation.names, [])
         return self.creation()

@@ -42,7 +42,7 @@ _PLAIN = frozenset(
 class NewReferences:
     """The distinct keys that a table's new rows reference through one foreign key.
 
-    For a deferred constraint, this object is queued for COMMIT along with the `Deferred` checks.
+    For a deferred constraint, this object is added to the transaction's list of checks to run at COMMIT.
 
     Attributes:
         values: Maps each referenced key to the number of the first row that references it.
@@ -142,9 +142,11 @@ class Gathered:
 
 
 def gatherer(target: WriteTarget) -> Callable[[], Gathered] | None:
-    """Return a factory of `Gathered` objects for the table, or None if rows must be checked one by one.
+    """Return a factory of collectors that check the foreign keys of a statement's inserted rows in bulk.
 
-    Each execution of an inserting statement creates its own `Gathered`.
+    Each execution creates its own collector. Return None if rows must be checked one by one: the table has a deferrable
+    unique constraint, or a foreign key that is NOT VALID, is MATCH FULL, or has key types whose values cannot be
+    compared directly.
     """
     table = target.table
     for constraint in target.checked_later:

@@ -1,14 +1,14 @@
 """Python source generation: a module of generated functions and the objects that they reference.
 
 `Module` owns the globals of the generated code. `Function` is one function under construction: its lines, its
-indentation, the setup before its first line (`preamble`: parameters and hoisted values), and its ticks. A tick is a
-point where the function yields, so that other sessions can run.
+indentation, the setup before its first line (`preamble`: parameters and hoisted values), and its yield points, at which
+it lets other sessions run.
 
 There are three kinds of functions:
 
-    plain    runs to completion and returns its result          only for small, fixed work; never yields
-    rows     a generator; a tick yields the rows so far         `out` is the batch under construction
-    value    a generator; a tick yields an empty batch          returns one value (subqueries, materialized inputs)
+    plain    runs to completion and returns its result      only for small, fixed work; never yields
+    rows     a generator that yields the rows so far        `out` is the batch under construction
+    value    a generator that yields empty batches          returns one value (subqueries, materialized inputs)
 
 Names cannot collide. Everything that can occur more than once (a row variable, an outer column, a parameter, a bound
 object) is named by `Module.fresh`, which appends an underscore and a number that is unique in the module. All other
@@ -30,7 +30,7 @@ from frontend.evaluation.large_values import check_value_size
 FunctionKind = Literal["plain", "rows", "value"]
 
 EMPTY: list[Any] = []
-WORK_MAX = 512  # Inner loop steps between two ticks.
+WORK_MAX = 512  # Inner loop steps between two yield points.
 _WEIGHT = 10
 """Cost of compiling one character of source, in the unit of `check_value_size` (bytes of a value). Compiling 100 KiB
 takes up to
@@ -87,12 +87,15 @@ class Module:
         return name
 
     def new_account(self) -> int:
-        """Return a new id under which `ExecutionState.keep` tracks the memory of one collection."""
+        """Return a new id under which the memory use of one collection is tracked at run time."""
         self.account += 1
         return self.account
 
     def slot(self, initial: str = "None") -> int:
-        """Allocate a slot in the execution's frame and return its index. `initial` is Python source."""
+        """Allocate an element of `ExecutionState.frame`, the plan's per-execution variables; return its index.
+
+        `initial` is the Python source of its initial value.
+        """
         self.frame.append(initial)
         return len(self.frame) - 1
 
@@ -150,7 +153,7 @@ class Function:
     # ── names ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def need(self, name: str) -> str:
-        """Copy the execution state's attribute `name` to a local in the preamble, and return the name.
+        """Copy the execution state's attribute `name` to a local at the top of the function; return the name.
 
         Examples are transaction, context, parameters and frame.
         """
@@ -170,7 +173,7 @@ class Function:
         return name
 
     def hoist(self, code: str) -> str:
-        """Return a local that holds the value of `code`, computed once in the preamble."""
+        """Return a local that holds the value of `code`, computed once at the top of the generated function."""
         name = self._known.get("hoisted " + code)
         if name is None:
             name = self.module.fresh("h")
@@ -188,7 +191,9 @@ class Function:
     def grows(
         self, collection: str, newest: str, spill: str, counter: str = "", *, hashed: bool = False
     ) -> Iterator[None]:
-        """Make every tick in this context account for the memory of `collection`, and spill it if too large.
+        """Make the code emitted in this context spill `collection` to disk when it exceeds the memory limit.
+
+        The size is checked wherever the generated function yields to let other sessions run.
 
         Args:
             newest: Source of a typical element, used to estimate the size.
@@ -197,7 +202,7 @@ class Function:
             hashed: Apply the memory limit for hash tables.
         """
         count = counter or f"len({collection})"
-        is_full = f"state.keep({self.module.new_account()}, {count}, {newest}{', True' * hashed})"
+        is_full = f"state.needs_spill({self.module.new_account()}, {count}, {newest}{', True' * hashed})"
         reset = f"; {counter} = 0" if counter else ""
         self.growing.append(f"if {counter or collection} and {is_full}: {spill}{reset}")
         yield
@@ -225,7 +230,11 @@ class Function:
         self.lines = ["    try:", *["    " + line for line in self.lines], f"    finally: {text}"]
 
     def push(self, row: str) -> None:
-        """Emit code that outputs a row, and yields before the next row if computing rows has side effects."""
+        """Emit code that appends a row to the function's output batch.
+
+        If computing a row has side effects (row locks, volatile functions), the code also yields the batch, so that no
+        row is computed before it is requested.
+        """
         self.line(f"push({row})")
         if self.has_effects:
             self.tick()
@@ -245,7 +254,11 @@ class Function:
             ]
 
     def tick(self) -> None:
-        """Emit a yield point, at which the memory of growing collections is also accounted for."""
+        """Emit a `yield` of the rows so far, or of an empty batch, so that other sessions can run.
+
+        Before yielding, the code spills collections that have outgrown their memory limit. Nothing is emitted if the
+        function is not a generator.
+        """
         if self.kind == "plain":
             return
         for check in self.growing:
@@ -257,7 +270,7 @@ class Function:
             self.line("yield EMPTY")
 
     def counted_tick(self, cost: str = "1") -> None:
-        """Emit code that adds `cost` to a work counter and ticks after every `WORK_MAX` units."""
+        """Emit code that adds `cost` to a work counter, and yields to other sessions every `WORK_MAX` units."""
         if self.kind == "plain":
             return
         if "work" not in self._known:
@@ -270,7 +283,7 @@ class Function:
 
     @contextmanager
     def loop(self, variable: str, iterable: str) -> Iterator[None]:
-        """Emit a loop over in-memory data that runs in chunks, with a tick after each chunk."""
+        """Emit a loop over in-memory data. In a generator, it yields to other sessions every `WORK_MAX` items."""
         if self.kind == "plain":
             with self.block(f"for {variable} in {iterable}:"):
                 yield
@@ -287,7 +300,7 @@ class Function:
         """Finish the function and add its source to the module.
 
         Args:
-            result: Source of the return value of a plain or value function.
+            result: Source of the return value, or None for no value. It is ignored if the function outputs rows.
         """
         if self.kind == "rows":
             self.line("yield out")

@@ -246,7 +246,7 @@ def _insert_on_conflict(
     if conflict.assignments is not None:
         with function.block("else:"):
             old, new = module.fresh("old"), module.fresh("new")
-            second_time = module.bind(dml_errors.second_time, "second_time")
+            second_time = module.bind(dml_errors.second_time, "row_affected_twice")
             function.line(f"if {pipe.reader()}.is_changed(key): raise {second_time}()")
             changed = frozenset([number for number, _ in conflict.assignments])
             if conflict.where is not None:  # The row is locked even if the condition is false.

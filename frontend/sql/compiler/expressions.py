@@ -66,10 +66,10 @@ def is_none(code: str) -> str:
 def instantiate(
     function: Function, template: str, names: Mapping[str, object], codes: Sequence[str], state: str = ""
 ) -> str:
-    """Return the source of an inline template with its global names bound and its placeholders filled.
+    """Fill in a template of Python source that replaces a function call, and return the resulting source.
 
     Args:
-        names: Objects that the template refers to, by name.
+        names: Objects that the template refers to, by name. They become globals of the generated module.
         codes: Source of the arguments, for the placeholders {0}, {1} and so on.
         state: Source of the aggregate state, for the placeholder {s}.
     """
@@ -366,7 +366,7 @@ class Expressions:
             if expression.strict
             else build([argument.code for argument in arguments])
         )
-        return Binding(f"(yield from {self.module.bind(values.waiting, 'waiting')}({steps}))", True)
+        return Binding(f"(yield from {self.module.bind(values.waiting, 'run_blocking')}({steps}))", True)
 
     # ── conversions ────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -116,10 +116,10 @@ def _is_same(old: tuple[Any, ...], new: tuple[Any, ...]) -> bool:
 
 
 def is_deferred(constraint: Constraint, overrides: dict[int | None, bool] | None) -> bool:
-    """Check whether the constraint is deferred until COMMIT.
+    """Check whether the constraint is deferred until COMMIT, by SET CONSTRAINTS or else by its definition.
 
     Args:
-        overrides: The SET CONSTRAINTS state; see `ExecutionState.constraints_deferred`.
+        overrides: For each constraint OID named in SET CONSTRAINTS, whether it is deferred. The key None means ALL.
     """
     if not constraint.deferrable:
         return False
@@ -188,7 +188,7 @@ def check_no_longer_deferred(
     """Run the pending checks that SET CONSTRAINTS has made immediate, and leave the others pending.
 
     Args:
-        overrides: The SET CONSTRAINTS state; see `ExecutionState.constraints_deferred`.
+        overrides: For each constraint OID named in SET CONSTRAINTS, whether it is deferred. The key None means ALL.
         keep: Also run these checks at COMMIT, because rolling back to a savepoint can make them pending again.
 
     Raises:
@@ -238,7 +238,10 @@ class Parents:
         self._known: set[tuple[int, tuple[Any, ...]]] = set()
 
     def check(self, transaction: Transaction, context: Context, check: Deferred) -> None:
-        """Run `_check_child_side`, unless the parent has already been found and locked."""
+        """Find and lock the parent that a child row references, unless an earlier check already has.
+
+        Raises 23503 if the parent is missing or MATCH FULL is violated.
+        """
         what = check.constraint.oid, check.values
         try:
             is_known = what in self._known
@@ -394,7 +397,10 @@ class ParentFinder:
         self._places = [numbers.index(number) for number in parts]
 
     def find_each(self, transaction: Transaction, wanted: Sequence[Sequence[Any]]) -> list[bytes | None]:
-        """Return the result of `find` for each value list in `wanted`, using one batched read."""
+        """Return the parent row's storage key, or None if there is no parent, for each value list in `wanted`.
+
+        All lookups are done in one batched read.
+        """
         keys = [self.key(values) for values in wanted]
         some = iter(transaction.get_each([key for key in keys if key is not None]))
         found = [None if key is None else next(some) for key in keys]
@@ -403,7 +409,10 @@ class ParentFinder:
         return [None if suffix is None else self._rows_at + suffix for suffix in found]
 
     def key(self, values: Sequence[Any]) -> bytes | None:
-        """Return the row or index key that `find` reads, or None if a value is out of its column's range."""
+        """Return the storage key of the parent row or unique index entry that has the key `values`.
+
+        Return None if a value is out of its column's range, so that no parent can exist.
+        """
         for place, low, high in self._limits:
             if not low <= values[place] <= high:
                 return None

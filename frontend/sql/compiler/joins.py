@@ -27,7 +27,7 @@ BLOCKS_MAX = 8  # Nested loops allowed before a join input becomes a separate fu
 
 
 def blocks(node: logical.Plan) -> int:
-    """Estimate how many nested loops the node generates around its consumer's code."""
+    """Estimate how many nested loops the node's generated code puts around the code that handles its rows."""
     if isinstance(node, logical.Scan):
         path = node.path
         if not isinstance(path, AccessPath):
@@ -139,11 +139,11 @@ def _count_removed(pipe: Pipeline, node: HashJoin | NestedLoop) -> None:
 
 def _finish_table(pipe: Pipeline, table: str) -> None:
     if pipe.function.kind != "plain":
-        pipe.function.line(f"{table} = {pipe.module.bind(spilling.built, 'built')}({table})")
+        pipe.function.line(f"{table} = {pipe.module.bind(spilling.built, 'ready_for_probing')}({table})")
 
 
 def produce_hash_join(pipe: Pipeline, node: HashJoin, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Emit a hash join: as a separate generator function for right and full joins, otherwise in place."""
+    """Emit a hash join. A right or full join becomes a separate generator function."""
     if node.kind in ("right", "full"):
         _as_rows(pipe, node, scope, needed, consume, _hash_join_rows)
         return

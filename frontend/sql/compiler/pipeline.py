@@ -54,11 +54,17 @@ class Pipeline:
     # ── producing ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def produce(self, node: logical.Plan, scope: Scope, needed: Iterable[int], consume: Consume) -> None:
-        """Emit the code that runs `node`, calling `consume` to emit the code that handles each row."""
+        """Emit the loops that generate the rows of `node`, and call `consume` to emit their body.
+
+        Args:
+            scope: The bindings of outer columns.
+            needed: The ids of the node's columns that the operators above it use.
+            consume: Receives the bindings of one row's columns, and emits the code that handles the row.
+        """
         self.plans.produce(self, node, scope, frozenset(needed), consume)
 
     def reader(self) -> str:
-        """Return the local that holds `ExecutionState.reader`."""
+        """Return the name of the local through which the generated code reads rows (`ExecutionState.reader`)."""
         self.plans.reads = True
         return self.function.need("reader")
 
@@ -84,14 +90,15 @@ class Pipeline:
         """Return source that runs the generator call `code` to completion and evaluates to its result.
 
         Args:
-            runtime: Whether the callee is an executor library function, which is a generator even in an inline plan.
+            runtime: True if the callee is an executor library function, which is always a generator. False if it is
+                generated code, which is an ordinary function in a plan that is compiled without generators.
         """
         if self.function.kind != "plain":
             return f"(yield from {code})"
         return f"{self.module.bind(operators.run_to_end, 'run_to_end')}({code})" if runtime else code
 
     def spilled(self, spill: Callable[..., Any], collection: str, *arguments: str) -> str:
-        """Return the source of a statement that spills `collection` to disk, for `Function.grows`."""
+        """Return the source of a statement that replaces `collection` by a disk-backed one, by calling `spill`."""
         name = self.module.bind(spill, spill.__name__)
         return f"{collection} = yield from {name}({', '.join(['state', collection, *arguments])})"
 
@@ -115,7 +122,12 @@ class Pipeline:
         )
 
     def unpack(self, variable: str, places: dict[int, tuple[int, bool]], nullable: bool = False) -> Scope:
-        """Return the bindings of the columns in the row `variable`, whose layout `places` comes from `pack`."""
+        """Return the bindings of the columns in the row `variable`.
+
+        Args:
+            places: (index in the row, whether it can be NULL) by column id.
+            nullable: Treat every column as nullable.
+        """
         return {
             identity: Binding(f"{variable}[{place}]", can_be_null or nullable, variable, place)
             for identity, (place, can_be_null) in places.items()
@@ -124,7 +136,10 @@ class Pipeline:
     def materialize(
         self, node: logical.Plan, scope: Scope, needed: Iterable[int]
     ) -> tuple[str, dict[int, tuple[int, bool]]]:
-        """Emit code that collects all rows of `node` in a list; return (the list's name, its row layout)."""
+        """Emit code that collects all rows of `node` in a list, which spills to disk if it grows too large.
+
+        Return (the list's name, {column id: (index in the row, whether it can be NULL)}).
+        """
         function = self.function
         rows = self.module.fresh("rows")
         wanted = frozenset(needed) & produced_columns(node)
@@ -154,8 +169,11 @@ class Pipeline:
         """Generate a new function, and return (its name, the source of its outer-column arguments).
 
         Args:
+            hint: Prefix of the function's name.
+            kind: "plain" for an ordinary function, "rows" for a generator of row batches, or "value" for a generator
+                that returns one value.
             nodes: Plan trees. The outer columns that they reference become parameters of the function.
-            build: Emits the body. For a value function, it returns the source of the result.
+            build: Emits the body. If the function returns a value, `build` returns the source of that value.
             extra: Names of further parameters, placed between `state` and the outer columns.
         """
         outer = sorted([identity for identity in references(nodes) if identity in scope])
@@ -184,7 +202,10 @@ class Pipeline:
         return f"{name}({', '.join(['state', *arguments])})"
 
     def consume_batches(self, call: str, variable: str, body: Callable[[], None]) -> None:
-        """Emit a loop that assigns each row of the rows function `call` to `variable` and runs `body`'s code."""
+        """Emit a loop that assigns each row from `call` to `variable`; `body` emits the code inside the loop.
+
+        `call` is the source of a call to a generated function that yields batches of rows.
+        """
         function = self.function
         if function.kind == "plain":
             with function.block(f"for {variable} in {call}:"):

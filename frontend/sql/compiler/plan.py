@@ -54,7 +54,8 @@ class CompiledPlan:
     Attributes:
         inline: Whether the plan does a small, fixed amount of work. If so, call `run_inline`; otherwise call `run`.
         run_inline: Takes the state and returns all result rows.
-        run: Takes the state and yields batches of rows. An empty batch is a yield point; a `Sleep` requests a pause.
+        run: Takes the state and yields batches of rows. It yields an empty batch to let other sessions run, and a
+            `Sleep` to request a pause.
         columns: The result columns.
         source: The generated Python source, for inspection.
         statement: The physical plan, for EXPLAIN.
@@ -294,7 +295,10 @@ class PlanCompiler:
     # ── nodes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def produce(self, pipe: Pipeline, node: logical.Plan, scope: Scope, needed: Needed, consume: Consume) -> None:
-        """Emit the code of `node` by calling the producer for its type."""
+        """Emit the code that generates the rows of `node`, dispatching on the node's type.
+
+        `consume` is called to emit the code that handles each row.
+        """
         producer = PRODUCERS.get(type(node))
         if producer is None:
             raise unsupported(f"plan node {type(node).__name__}")
@@ -314,7 +318,8 @@ class PlanCompiler:
     def instrumented(self, pipe: Pipeline, node: logical.Plan, consume: Consume) -> Iterator[Consume]:
         """Surround a node's code with row counting and timing for EXPLAIN ANALYZE.
 
-        The context manager's value is `consume`, wrapped to count each row and exclude the consumer's time.
+        `consume` is the callback that emits the parent node's code for one row. The context manager's value is a
+        wrapper of it that counts the row and excludes the parent's time.
         """
         if not self.instrument:
             yield consume
@@ -333,7 +338,10 @@ class PlanCompiler:
         function.line(f"{instrument}.end({clock}())")
 
     def frame_slot(self, pipe: Pipeline, initial: str = "None") -> tuple[int, str]:
-        """Allocate a frame slot, and return (its number, the source that accesses it in this function)."""
+        """Allocate a variable that lasts for one execution of the plan, initialized by the source `initial`.
+
+        Return (its index in `ExecutionState.frame`, the source that accesses it in this function).
+        """
         slot = self.module.slot(initial)
         return slot, f"{pipe.function.need('frame')}[{slot}]"
 

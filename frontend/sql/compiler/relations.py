@@ -85,7 +85,7 @@ def produce_project(pipe: Pipeline, node: logical.Project, scope: Scope, needed:
 
 
 def produce_one_row(pipe: Pipeline, node: logical.OneRow, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Emit the consumer's code once, for a SELECT without FROM."""
+    """Emit the input of a SELECT without FROM: a single row without columns, which needs no loop."""
     consume(scope)
 
 
@@ -192,7 +192,7 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
         [place for column, place in zip(node.columns, node.positions, strict=True) if column.id in needed]
     )
     reading = (
-        f"{module.bind(Reading, 'Reading')}(({''.join(conditions)}), {module.bind(wanted, 'wanted')}, "
+        f"{module.bind(Reading, 'VirtualScanRequest')}(({''.join(conditions)}), {module.bind(wanted, 'wanted')}, "
         f"{node.path.reverse})"
     )
     batch = module.fresh("c")
@@ -234,7 +234,7 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
 
     def written(codes: Sequence[str]) -> str:
         source = f"{name}({', '.join([*lead, *codes])})"
-        return f"(yield from {module.bind(values.waiting, 'waiting')}({source}))" if implementation.blocking else source
+        return f"(yield from {module.bind(values.waiting, 'run_blocking')}({source}))" if implementation.blocking else source
 
     if not call.strict:
         rows = written([argument.code for argument in arguments])
@@ -276,7 +276,7 @@ def produce_function_scan(
             )
             names[node.columns[0].id] = Binding(row, not never_null)
     else:
-        zipped = module.bind(operators.side_by_side, "side_by_side")
+        zipped = module.bind(operators.side_by_side, "zip_function_rows")
         spread = "(" + "".join([f"{width if spreads[at] else 0}, " for at, width in enumerate(widths)]) + ")"
         source = f"{zipped}(({', '.join(calls)},), {spread}, {node.ordinality})"
         for place, column in enumerate(node.columns):
@@ -340,7 +340,7 @@ def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Neede
         build = partial(_recursive if cte.recursive_step is not None else _common_rows, cte)
         name, arguments = pipe.sub_function("with", "rows", cte, scope, build)
         pipe.plans.tables[cte.id] = slot
-        made = f"{module.bind(CommonRows, 'CommonRows')}({', '.join([name, str(module.new_account()), *arguments])})"
+        made = f"{module.bind(CommonRows, 'CteRows')}({', '.join([name, str(module.new_account()), *arguments])})"
         function.line(f"{here} = {made}" if arguments else f"if {here} is None: {here} = {made}")
         scope[cte.id] = _new_version(pipe)
         if cte.modifies:

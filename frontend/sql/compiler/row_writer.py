@@ -206,7 +206,10 @@ class RowWriter:
         return found
 
     def scanner(self, index_oid: int | None) -> Scanner:
-        """Return a function that computes the writes for a batch of a few hundred stored rows.
+        """Return a function that computes the writes of an index build or table rewrite for a batch of rows.
+
+        The function takes (transaction, a few hundred stored (key, row) pairs, context) and returns the writes in row
+        order.
 
         Args:
             index_oid: The index being built; None for a table rewrite, which writes the rows and all index entries.
@@ -216,9 +219,9 @@ class RowWriter:
         return module.execute(f"writer of {self.table.name}")["scanned"]  # type: ignore[no-any-return]
 
     def items_maker(self, index_oid: int) -> Callable[..., list[bytes]]:
-        """Return a function from (row, row key, context) to the row's entry keys in an inverted index.
+        """Return a function from (row, row key, context) to the row's entry keys in an inverted (GIN) index.
 
-        The value of each entry is the row key's suffix.
+        The value to store in each entry is the row key without its table prefix.
         """
         module = Module(plain=True)
         _WriterSource(self, module).write_items(index_oid)

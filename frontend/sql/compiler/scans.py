@@ -335,7 +335,7 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
         items = f"{flattened}({pipe.code(path.many_array, scope)})"
     if path.convert is not None:
         items = _converted(pipe, key_conversions.equal_keys, path.convert, items)
-    fitting = module.bind(key_ranges.fitting, "fitting")
+    fitting = module.bind(key_ranges.fitting, "distinct_lookup_values")
     key = module.bind(hash_key(column.type), "hash_key") if hash_key(column.type) is not None else "None"
     item = module.fresh("i")
     items = f"{fitting}({items}, {column.type}, {key})"

@@ -207,7 +207,7 @@ def _of_column(node: ast.Constraint, column: str) -> ast.Constraint:
 def define_identity(
     environment: DdlEnvironment, table: Table, column: Column, node: ast.Constraint
 ) -> tuple[Column, Sequence]:
-    """Return the column marked GENERATED … AS IDENTITY, and the new sequence that it owns."""
+    """Return the column marked GENERATED … AS IDENTITY, and the new sequence that supplies its values."""
     if column.type not in _IDENTITY_TYPES:
         raise SqlError("22023", "identity column type must be smallint, integer, or bigint")
     sequence = owned_sequence(environment, table, column.name, column.number, column.type, node.sequence)

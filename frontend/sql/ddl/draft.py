@@ -138,7 +138,7 @@ def _names_of(item: CatalogObject | None) -> dict[bytes, int]:
 
 
 def storage_key(storage_id: int) -> bytes:
-    """Return the storage key that records which table a storage id was allocated to."""
+    """Return the key that records which table a storage id (the key prefix of its rows) was allocated to."""
     return _STORAGE_PREFIX + _U32.pack(storage_id)
 
 
@@ -186,16 +186,16 @@ class IdentifierAllocator:
         return self._last_oid
 
     def storage_id(self, transaction: Transaction) -> int:
-        """Return a storage id that has never been used by any table."""
+        """Return a storage id (the number that prefixes a table's keys) that has never been used by any table."""
         self._last_storage_id = max(self._last_storage_id, _newest(transaction, _STORAGE_PREFIX))
         self._last_storage_id = self._after(self._last_storage_id, FIRST_USER_STORAGE_ID)
         return self._last_storage_id
 
     def type_number(self, transaction: Transaction) -> int:
-        """Return a type number that has never been used. Raise 54000 if the numbers are exhausted.
+        """Return an unused type number, from which a user-defined type's OID is built. Raise 54000 if none is left.
 
-        All nodes allocate from the same series, without a stride: there are only four million numbers, and CREATE TYPE
-        is rare.
+        Numbers are never reused. Unlike OIDs, they are not partitioned among the nodes: there are only four million,
+        and CREATE TYPE is rare.
         """
         self._last_type = max(self._last_type, _newest(transaction, _TYPE_PREFIX)) + 1
         if self._last_type > type_oids.NUMBER_MAX:
@@ -270,7 +270,7 @@ def _mentions(value: object, catalog: Catalog, text: str) -> bool:
 
 
 class DraftMark(NamedTuple):
-    """A saved state of a draft, to which `CatalogDraft.restore` can return."""
+    """A saved state of a transaction's uncommitted catalog changes, to which `CatalogDraft.restore` can return."""
 
     catalog: Catalog
     changes: frozenset[int]
@@ -295,7 +295,7 @@ class CatalogDraft:
         self._over = (catalog, catalog, catalog)
 
     def over(self, newest: Catalog) -> Catalog:
-        """Return the newer catalog `newest` with this transaction's changes applied. The draft is unchanged."""
+        """Return the newer catalog `newest` with this transaction's uncommitted DDL applied. `self` is unchanged."""
         if newest is self._base:
             return self.catalog
         mine, base, merged = self._over
@@ -306,7 +306,7 @@ class CatalogDraft:
         return merged
 
     def move(self, newest: Catalog) -> None:
-        """Rebase the draft on a newer catalog, so that the transaction sees DDL committed by others.
+        """Reapply this transaction's uncommitted DDL to a newer catalog, so that it sees DDL committed by others.
 
         The other transactions must not have changed any object that this one has changed.
         """
@@ -314,7 +314,7 @@ class CatalogDraft:
         self._base = newest
 
     def elsewhere(self, catalog: Catalog) -> CatalogDraft:
-        """Return a draft of another database's catalog that writes to the same transaction."""
+        """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""
         return CatalogDraft(catalog, self._transaction, self._allocator)
 
     # ── identifiers ────────────────────────────────────────────────────────────────────────────────────────────────
@@ -339,7 +339,7 @@ class CatalogDraft:
         return oid
 
     def new_storage_id(self, table_oid: int) -> int:
-        """Allocate a storage id for a new table, or for the rewritten rows of an existing table."""
+        """Allocate a storage id (the key prefix of rows) for a new table, or for an existing one being rewritten."""
         if is_temporary(table_oid):
             return self._allocator.temporary_storage_id()
         storage_id = self._allocator.storage_id(self._transaction)
@@ -422,11 +422,14 @@ class CatalogDraft:
     # ── savepoints ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def mark(self) -> DraftMark:
-        """Return the draft's current state, for a savepoint. This is cheap because catalogs are immutable."""
+        """Return the state of the transaction's catalog changes, for `restore` on ROLLBACK TO SAVEPOINT.
+
+        This is cheap because catalogs are immutable.
+        """
         return DraftMark(self.catalog, frozenset(self._transaction.catalog_changes), self._base)
 
     def restore(self, mark: DraftMark) -> None:
-        """Return the draft to a saved state.
+        """Undo the in-memory catalog changes made since `mark` was taken.
 
         The session must also call `Transaction.rollback_to`, which undoes the catalog rows.
         """

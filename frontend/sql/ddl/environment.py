@@ -47,7 +47,10 @@ def as_generator(function: Callable[Parameters, Result]) -> Callable[Parameters,
 
 
 class QueryRun(NamedTuple):
-    """A running query: its output columns, and its rows in batches. An empty batch is a yield point."""
+    """A running query: its output columns, and its rows in batches.
+
+    An empty batch marks a point at which the caller should let other sessions run.
+    """
 
     columns: Sequence[logical.Column]
     batches: Iterator[Batch]
@@ -68,7 +71,7 @@ class DdlEnvironment(Protocol):
 
     @property
     def context(self) -> Context:
-        """Return the evaluation context. Its `catalog` is `draft.catalog`."""
+        """Return the context for evaluating expressions. Its catalog includes this transaction's uncommitted DDL."""
 
     @property
     def catalogs(self) -> Catalogs:
@@ -82,7 +85,7 @@ class DdlEnvironment(Protocol):
         """Check whether the transaction has pending deferred constraint checks on rows of the table."""
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
-        """Bind, plan and run a query (or EXECUTE) against the current `draft.catalog`, for CREATE TABLE AS.
+        """Bind, plan and run a query (or EXECUTE) for CREATE TABLE AS. It sees the transaction's uncommitted DDL.
 
         Args:
             stored: Treat the query as the stored query of a view, run by the view's owner.

@@ -116,11 +116,11 @@ def _volatility(expression: logical.Expression) -> str:
 def bind_default(
     environment: DdlEnvironment, node: ast.Expression, column: Column, source: Column | None = None
 ) -> BoundText:
-    """Bind a DEFAULT expression for the column.
+    """Bind a DEFAULT expression for the column, and return it in the form that the catalog stores.
 
     Args:
-        source: The column before a type change. If given, `node` is its stored default and is bound under
-            `STORED_PATH`.
+        source: The column before a type change. If given, `node` is its stored default, whose names are already
+            qualified, and is bound with only pg_catalog in the search path.
     """
     path = None if source is None else STORED_PATH
     bound = _bind(environment, node, "DEFAULT", target=(column.name, column.type, column.typmod), search_path=path)

@@ -57,7 +57,11 @@ def submit(environment: DdlEnvironment, table: Table, index: Index, command: str
 
 
 def defer(environment: DdlEnvironment, job: Job, node: int) -> None:
-    """Mark a newly submitted job as pending on `node`. The transaction must commit without further work."""
+    """Postpone a new index build until the transactions that are writing its table have ended.
+
+    Until the node with ID `node` starts the job, the index is neither maintained nor read, so it conflicts with no
+    writer. The calling transaction must commit without further work.
+    """
     draft, transaction = environment.draft, environment.transaction
     draft.put(msgspec.structs.replace(draft.catalog.index(job.index), immediate=False))
     # Plans for the table stay valid. Other DDL on it still conflicts, on the table's catalog record.

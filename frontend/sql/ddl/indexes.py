@@ -128,7 +128,7 @@ def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
 
 
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
-    """Add the index to the table, put both records into the draft, and return the updated table."""
+    """Add the index to the table, write both catalog records in this transaction, and return the updated table."""
     changed = msgspec.structs.replace(
         table, indexes=(*table.indexes, index.oid), next_index_id=max(table.next_index_id, index.index_id + 1)
     )

@@ -193,7 +193,10 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
 
 
 def all_codes(kind: AclKind, *, is_grant: bool) -> frozenset[str]:
-    """Return the privilege codes of ALL PRIVILEGES. GRANT ALL omits HISTORY; REVOKE ALL includes it."""
+    """Return the one-letter ACL codes that ALL PRIVILEGES stands for on this kind of object.
+
+    GRANT ALL omits Boreal's own HISTORY privilege, and REVOKE ALL includes it.
+    """
     return frozenset((ALL_PRIVILEGES if is_grant else GRANTABLE_PRIVILEGES)[kind])
 
 

@@ -79,7 +79,7 @@ values after them.
 
 
 class StoredPosition(NamedTuple):
-    """A sequence's state row.
+    """The durable state of a sequence, stored as one row that nodes overwrite to reserve blocks of values.
 
     Attributes:
         last: The last reserved value.
@@ -100,7 +100,7 @@ class ValueBlock(NamedTuple):
 
 
 class ValueRun(NamedTuple):
-    """A run of `length` values starting at `first`, handed to a forked worker.
+    """`length` consecutive sequence values starting at `first`, handed to a forked worker for its nextval calls.
 
     `mark` records the sequence's state at that time, to determine later whether unused values can be returned.
     """
@@ -112,7 +112,10 @@ class ValueRun(NamedTuple):
 
 
 class Used(NamedTuple):
-    """A forked worker's use of its last run of a sequence: the last value issued, and how many are left."""
+    """A forked worker's report on the last batch of sequence values that it was given.
+
+    `value` is the last one that it issued, `left` is the number unused, and `mark` is copied from the `ValueRun`.
+    """
 
     oid: int
     value: int
@@ -125,12 +128,12 @@ _decode = msgspec.msgpack.Decoder(StoredPosition).decode
 
 
 def state_key(oid: int, generation: int) -> bytes:
-    """Return the storage key of a sequence's state row."""
+    """Return the key of the row that records a sequence's last reserved value. RESTART changes `generation`."""
     return _PREFIX + _KEY.pack(oid, generation)
 
 
 def state_row(sequence: Sequence, last: int, is_called: bool) -> tuple[bytes, bytes]:
-    """Return (key, value) of the state row for a sequence that continues from `last`."""
+    """Return (key, value) of the row that stores a sequence's state, set so that it continues from `last`."""
     return state_key(sequence.oid, sequence.generation), _encode(StoredPosition(last, is_called))
 
 
@@ -158,7 +161,10 @@ class Node(Protocol):
 
 
 class Waiting(Protocol):
-    """The task of the statement that requests values (`frontend.offload.tasks.TaskRunner`)."""
+    """The interface for suspending a statement while nextval waits for values to be reserved.
+
+    `frontend.offload.tasks.TaskRunner` implements it.
+    """
 
     def wait_for_wake(self, seconds: float) -> None:
         """Suspend the statement until `wake` is called, or for at most `seconds`."""
@@ -167,11 +173,11 @@ class Waiting(Protocol):
 
 
 class SequenceState:
-    """This node's state for one generation of a sequence.
+    """This node's state for one generation of a sequence. RESTART begins a new generation.
 
-    The node's *run* consists of the newest values that it has reserved without an intervening reservation by another
-    node or a setval. While the state row is the one that ends the run, only this node knows the sequence's exact
-    position.
+    Nodes reserve blocks of values by overwriting the sequence's state row. This node's *run* consists of the newest
+    values that it has reserved without an intervening reservation by another node or a setval. While the state row is
+    the one that ends the run, only this node knows the sequence's exact position.
 
     Attributes:
         definition: The sequence's catalog record, as seen by the session that used the sequence last.
@@ -231,7 +237,11 @@ class SequenceState:
 
     @property
     def position(self) -> StoredPosition:
-        """Return the sequence's position: exact during this node's run, otherwise the last reserved value."""
+        """Return the sequence's last_value and is_called, as far as this node knows them.
+
+        They are exact if this node made the latest reservation of values. Otherwise the last reserved value is
+        reported, which may not have been issued yet.
+        """
         self._refresh()
         if self._row_ts != self._own_ts:
             return self._stored
@@ -296,7 +306,7 @@ class SequenceState:
         return value
 
     def next_run(self, count: int, task: Waiting) -> ValueRun:
-        """Return a run of at least one and at most `count` consecutive values."""
+        """Take at least one and at most `count` consecutive values, suspending `task` if none is reserved yet."""
         first = self.next_value(task)
         increment = self.definition.increment
         more = min(count - 1, self._left)
@@ -309,7 +319,10 @@ class SequenceState:
         return self._next, self._left, self._stored.epoch, _options(self.definition)
 
     def take_back(self, count: int, mark: tuple[Any, ...]) -> None:
-        """Take back the last `count` values of a run. They are lost if the sequence has changed since `mark`."""
+        """Make the last `count` values from `next_run` available again, because they were not used.
+
+        They are lost if the sequence has changed since that call, whose result supplied `mark`.
+        """
         self._refresh()
         if self._mark() == mark:
             self._next -= count * self.definition.increment
@@ -387,9 +400,10 @@ class SequenceState:
         self._write(make, done)
 
     def release_unused(self, done: Callable[[], None]) -> None:
-        """Release the unused values, so that other nodes continue right after the last value issued.
+        """Release the values that this node reserved but did not issue, to avoid a gap, and then call `done`.
 
-        This has an effect only if the state row still ends this node's run. No values may be requested afterwards.
+        This has no effect if another node has reserved values or called setval since. No values may be requested
+        afterwards.
         """
         self._in_flight = True
 
@@ -421,7 +435,10 @@ def _first_position(definition: Sequence) -> StoredPosition:
 
 
 def following(definition: Sequence, position: StoredPosition, count: int) -> ValueBlock | None:
-    """Return up to `count` values after `position`, within the sequence's bounds, or None if it is exhausted."""
+    """Return the next block of up to `count` values after `position`, or None if the sequence is exhausted.
+
+    A block takes only a share of the values that remain before the sequence's bound. A CYCLE sequence wraps around.
+    """
     increment, low, high = definition.increment, definition.minimum, definition.maximum
     first = position.last + increment if position.is_called else position.last
     if not low <= first <= high:
@@ -492,7 +509,7 @@ class SequenceAllocator:
         return SessionSequences(self, task)
 
     def state(self, definition: Sequence) -> SequenceState:
-        """Return the state of the sequence's current generation, loading it on first use."""
+        """Return this node's allocation state for the sequence, loading it on first use or after a RESTART."""
         key = (definition.oid, definition.generation)
         state = self._states.get(key)
         if state is None:
@@ -534,7 +551,7 @@ class SequenceAllocator:
 
 
 class TemporarySequence:
-    """One generation of a temporary sequence, with the same methods as `SequenceState`.
+    """The state of a temporary sequence since its creation or last RESTART, with the methods of `SequenceState`.
 
     Only the owning session uses it, so its position is kept in memory and needs no reservations.
 
@@ -553,7 +570,7 @@ class TemporarySequence:
         return self.next_run(1, task).first
 
     def next_run(self, count: int, task: Waiting) -> ValueRun:
-        """Return a run of at least one and at most `count` consecutive values."""
+        """Take at least one and at most `count` consecutive values. This never waits."""
         definition = self.definition
         block = following(definition, self.position, count)
         if block is None:
@@ -562,7 +579,10 @@ class TemporarySequence:
         return ValueRun(*block, definition.increment, (self.position, definition))
 
     def take_back(self, count: int, mark: tuple[Any, ...]) -> None:
-        """Take back the last `count` values of a run, unless the sequence has changed since `mark`."""
+        """Make the last `count` values from `next_run` available again, because they were not used.
+
+        They are lost if the sequence has changed since that call, whose result supplied `mark`.
+        """
         if mark == (self.position, self.definition):
             self.position = StoredPosition(self.position.last - count * self.definition.increment, True)
 
@@ -593,7 +613,7 @@ class SessionSequences:
         self._temporary: dict[tuple[int, int], TemporarySequence] = {}
 
     def state(self, definition: Sequence) -> SequenceState | TemporarySequence:
-        """Return the state of the sequence's current generation."""
+        """Return the object that issues the sequence's values: per session if it is temporary, else per node."""
         if not is_temporary(definition.oid):
             return self._allocator.state(definition)
         key = (definition.oid, definition.generation)
@@ -604,7 +624,10 @@ class SessionSequences:
         return state
 
     def forget_dropped(self, catalog: Catalog) -> None:
-        """Discard the states of dropped temporary sequences if there are many. Called when a transaction ends."""
+        """Discard the states of dropped temporary sequences once more than `TEMPORARY_STATES_MAX` states are kept.
+
+        Called when a transaction ends.
+        """
         if len(self._temporary) > TEMPORARY_STATES_MAX:
             self._temporary = {key: state for key, state in self._temporary.items() if key[0] in catalog.objects}
 

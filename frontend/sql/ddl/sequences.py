@@ -68,7 +68,7 @@ def regclass_literal(environment: DdlEnvironment, relation: Relation) -> str:
 
 
 def next_value_expression(environment: DdlEnvironment, sequence: Sequence) -> str:
-    """Return the canonical text of a serial column's default."""
+    """Return the nextval(…) call that the catalog stores as a serial column's default."""
     return f"nextval({regclass_literal(environment, sequence)})"
 
 
@@ -234,15 +234,16 @@ def owned_sequence(
 
 
 def new_generation(environment: DdlEnvironment) -> int:
-    """Return a sequence generation that has never been used, even by a transaction that rolled back.
+    """Return a new generation number, which gives a restarted sequence a fresh row for its stored state.
 
-    The state row of a rolled-back generation would still exist.
+    The number has never been used, even by a transaction that rolled back, because that generation's row would still
+    exist.
     """
     return environment.transaction.next_row_id()
 
 
 def restarted(environment: DdlEnvironment, sequence: Sequence) -> Sequence:
-    """Return the sequence restarted from its START value, in a new generation."""
+    """Return the sequence record restarted from its START value. A new generation number resets its stored state."""
     return msgspec.structs.replace(
         sequence, generation=new_generation(environment), first=sequence.start, first_is_called=False
     )
@@ -287,9 +288,10 @@ def alter_sequence(environment: DdlEnvironment, node: ast.AlterSequence) -> str:
 
 
 def altered(environment: DdlEnvironment, sequence: Sequence, options: Items[ast.SequenceOption]) -> Sequence:
-    """Return the sequence with the options applied.
+    """Return the sequence record with the options applied.
 
-    RESTART begins a new generation; otherwise the sequence continues from its current position.
+    RESTART assigns a new generation number, which resets the stored state. Otherwise the sequence continues from its
+    current position.
     """
     changed = _with_options(environment, sequence, options, new=False)
     if any(option.name == "restart" for option in options):

@@ -84,7 +84,10 @@ class SortedWrites:
         self._run = []
 
     def write(self, *, is_last: bool = True) -> Iterator[None]:
-        """Flush the buffered writes in key order. Yield periodically so that other sessions can run.
+        """Add the buffered writes to the transaction in key order. Yield periodically so that other sessions can run.
+
+        Args:
+            is_last: No more writes will follow, so these keys need not be remembered for duplicate detection.
 
         Raises:
             DuplicateKey: A key has already been written.

@@ -48,7 +48,7 @@ _kind = itemgetter(2)
 
 
 def table_writer(environment: DdlEnvironment, table: Table) -> RowWriter:
-    """Return a writer for rows of the table as the draft defines it."""
+    """Return a writer for rows of the table, as defined after this transaction's uncommitted DDL."""
     binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
     return RowWriter(bind_write_target(binding, table, new_row_ids(Query(binding), table)))
 
@@ -225,10 +225,10 @@ def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row
 
 
 def in_new_storage(environment: DdlEnvironment, table: Table, *, only_moves: bool = False) -> Table:
-    """Return the table with new, empty storage, for `rewrite_rows` to fill.
+    """Return the table record with a new storage id (key prefix) that has no rows, for `rewrite_rows` to fill.
 
     CDC consumers treat the rewritten rows as the rows they already have. If this transaction has changed some rows of
-    the table, the table gets a new generation instead.
+    the table, `Table.generation` is incremented instead, which tells them that the contents were replaced.
 
     Args:
         only_moves: PostgreSQL would not rewrite the table for this operation, so an index whose build failed stays
@@ -245,7 +245,8 @@ def in_new_storage(environment: DdlEnvironment, table: Table, *, only_moves: boo
 def under_primary_key(environment: DdlEnvironment, table: Table) -> tuple[Table] | tuple[Table, Index]:
     """Return the catalog records that store a table's rows under its primary key, if it has one.
 
-    The table must have new, empty storage. The caller puts the records into the draft.
+    The result is (table, primary key index), or only (table,) if the index does not change. The table must have new,
+    empty storage. The caller writes the records with `CatalogDraft.put`.
     """
     if table.primary_key is None or table.row_key:
         return (table,)

@@ -39,9 +39,9 @@ def qualify_view(query: ast.Select, environment: DdlEnvironment) -> list[int]:
 
 
 def qualify_expression(expression: ast.Expression, environment: DdlEnvironment, spelling: Spelling) -> list[int]:
-    """Qualify the subqueries of an expression in place, and return the OIDs of the user relations named.
+    """Qualify the names in an expression's subqueries in place. Return the OIDs of the user relations named.
 
-    `spelling` must come from binding this same tree object.
+    `spelling` records how the binder resolved each name, and must come from binding this same tree object.
     """
     writer = _Qualifier(environment, spelling)
     writer.inside(expression, ())

@@ -17,11 +17,11 @@ _BATCH_ROWS = 512
 
 
 class CommonRows:
-    """One evaluation of a WITH query.
+    """The rows of one evaluation of a WITH query, computed on demand and cached for all scans of it.
 
     Args:
         function: The query's generated function, which takes the state and `arguments`; None if the rows are complete.
-        account: Memory accounting id for `ExecutionState.keep`.
+        account: The id under which the execution state tracks the memory of the cached rows.
         arguments: Values of the outer columns that the query references.
     """
 
@@ -42,19 +42,28 @@ class CommonRows:
         return made
 
     def all(self, state: ExecutionState) -> list[Any]:
-        """Return all rows without yielding, for an inline plan."""
+        """Return all rows of the WITH query, running it on the first call.
+
+        This is only for small plans, which are compiled to ordinary functions instead of generators.
+        """
         if self._function is not None:
             self._rows, self._function = self._function(state, *self._arguments), None
         return self._rows
 
     def complete(self, state: ExecutionState) -> Iterator[Any]:
-        """Run the query to completion, yielding only empty batches and signals such as `Sleep`."""
+        """Run the WITH query to completion and cache its rows, without passing them to the caller.
+
+        Yields empty batches, so that other sessions can run, and the query's requests to the session, such as `Sleep`.
+        """
         while self._function is not None:
             batch = yield from self._advance(state)
             yield [] if type(batch) is list else batch
 
     def batches(self, state: ExecutionState) -> Iterator[Any]:
-        """Yield all rows in batches, interleaved with the query's signals, such as `Sleep`."""
+        """Yield all rows of the WITH query in lists, computing those that are not cached yet.
+
+        An item that is not a list is a request to the session, such as `Sleep`, which the caller must pass on.
+        """
         place = 0
         while True:
             rows = self._rows

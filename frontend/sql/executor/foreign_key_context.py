@@ -21,7 +21,7 @@ def action_context(
     """Return the CONTEXT text for an error raised in a foreign key action.
 
     Args:
-        action: "c", "n" or "d", as in `Constraint.on_update`.
+        action: "c" (CASCADE), "n" (SET NULL) or "d" (SET DEFAULT).
         assigned: Attribute numbers of the columns that the action sets; None if it deletes rows.
     """
     parent = catalog.table(constraint.foreign_table)

@@ -47,8 +47,9 @@ class OperatorClass(NamedTuple):
     """A GIN operator class, specialized for the type of the indexed values.
 
     Attributes:
-        items: Extracts the items of an indexed value.
-        wants: For each operator, a function from the other operand to the required `Groups`.
+        items: Extracts the items (the GIN keys) of an indexed value.
+        wants: For each operator, a function from the other operand to a list of item sets. A matching row has at least
+            one item of each set. A result of None means that any row may match.
     """
 
     items: Callable[[Any], Items]
@@ -255,10 +256,11 @@ class Reader(Protocol):
 
 
 class Search:
-    """Finds the candidate rows for a set of conditions in an inverted index.
+    """Finds the candidate rows for a set of conditions in an inverted index. The caller must recheck them.
 
     Args:
-        wants: For each condition, (number of the index's key part, function from the operand to `Groups`).
+        wants: For each condition, (0-based index column, function from the operand to a list of item sets). A matching
+            row has at least one item of each set.
     """
 
     def __init__(self, storage: int, index_id: int, wants: Sequence[tuple[int, Callable[[Any], Groups]]]) -> None:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from frontend.sql.executor.state import ExecutionState
 
 __all__ = [
-    "Gathered", "chain", "finish_gathered", "finish_hypothetical", "finish_ordered_set", "spill_groups", "spill_states",
+    "AggregateInput", "chain", "finish_gathered", "finish_hypothetical", "finish_ordered_set", "spill_groups", "spill_states",
 ]  # fmt: skip
 
 EMPTY: list[Any] = []

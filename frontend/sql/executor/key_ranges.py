@@ -188,7 +188,11 @@ def _leading_key(columns: Sequence[KeyColumn], values: Sequence[Any]) -> bytes:
 def prefix_range_maker(
     key_prefix: bytes, columns: Sequence[KeyColumn], equal_count: int, text: str
 ) -> Callable[[tuple[Any, ...], Any, Any], Range | None]:
-    """Return a function like `range_maker`'s for the strings that start with `text` (LIKE 'text%')."""
+    """Return a function that gives the key range [start, end) of the strings that start with `text`.
+
+    This serves LIKE 'text%' on the column after the first `equal_count`. The function takes the tuple of values for
+    those leading columns, and two bounds that it ignores so that it can be called like `range_maker`'s result.
+    """
     make_base = key_maker(key_prefix, columns[:equal_count])
     column = columns[equal_count]
     marker = b"\x02" if column.nullable else b""

@@ -18,8 +18,8 @@ from frontend.transaction.visibility import Reader
 
 __all__ = [
     "NULL_HIGH", "NULL_LOW", "Descending", "Stop", "flattened", "perf_counter", "quantified_rows",
-    "remember", "remember_keyed", "row_count", "row_key_maker", "row_version", "run_to_end", "side_by_side", "single",
-    "spread_rows", "zip_longest",
+    "remember", "remember_keyed", "row_count", "row_key_maker", "row_version", "run_to_end", "single",
+    "spread_rows", "zip_function_rows", "zip_longest",
 ]  # fmt: skip
 
 MEMO_ENTRIES_MAX = 10_000

@@ -112,12 +112,15 @@ _hint_cache = _HintCache()
 def row_finder(
     table: Table, index: Index, column: keys.KeyColumn, decode: Callable[[bytes], Row], *, is_joined: bool
 ) -> Finder:
-    """Return a `Finder` for a table whose single-integer primary key is a separate index.
+    """Return a lookup function for a table whose single-integer primary key is a separate index.
+
+    The function takes (transaction, key value) and returns (row key, row), or None if there is no such row. It tries a
+    cached row id first, which saves the index read if the row has the key value.
 
     Args:
         column: Encoding of the integer in the index.
         decode: Decodes a stored row to a list.
-        is_joined: Whether the keys come from other rows, so that `Reader.get_joined` is used.
+        is_joined: Whether the key values come from other rows, as in a join, so that the rows found are worth caching.
     """
     storage, place = table.storage, index.key[0].number - 1
     entries_at, rows_at = keys.prefix(storage, index.index_id), keys.prefix(storage, 0)

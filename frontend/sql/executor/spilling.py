@@ -1,8 +1,8 @@
 """Lists, sets and dicts that spill to disk when a statement's data exceeds `work_mem`.
 
     generated code      rows.append(row)        if key not in seen        group = groups.get(key)
-    at each tick        if state.keep(…): rows = yield from spill_rows(state, rows)
-                                                 └─▶ the same rows in an object of the same kind, mostly in a file
+    at a yield point    if state.needs_spill(…): rows = yield from spill_rows(state, rows)
+                                                        └─▶ the same rows in an object of the same kind, mostly in a file
 
 Each class is a subclass of the built-in type, whose own storage holds the most recently added or requested elements.
 The generated code is therefore the same for data in memory and on disk, and returns the same results in the same order.
@@ -43,7 +43,7 @@ Yields = Generator[list[Any], None, Any]
 
 
 def rows_per_chunk(rows: list[Any]) -> int:
-    """Return the number of rows per chunk, estimated from the size of the last row."""
+    """Return how many of these rows to write to disk as one chunk, estimated from the size of the last row."""
     return max(1, min(CHUNK_ROWS_MAX, CHUNK_BYTES // (size_of(rows[-1]) + 1)))
 
 

@@ -208,10 +208,10 @@ def more_than_one_row() -> SqlError:
 
 
 def waiting(steps: Generator[float, None, Any] | None) -> Generator[Any, None, Any]:
-    """Run a blocking function (`ScalarImplementation.blocking`), and return its result.
+    """Run an SQL function that can wait, such as pg_sleep, and return its result. Call with `yield from`.
 
-    Each wait time that the function yields is passed on as a `Sleep`. `steps` is None if a strict function had a NULL
-    argument.
+    `steps` is the function's generator. Each wait time that it yields, in seconds, is passed on to the session as a
+    `Sleep`. If a strict function had a NULL argument, `steps` is None and so is the result.
     """
     if steps is None:
         return None

@@ -33,8 +33,8 @@ class WindowCallPlan:
     Attributes:
         arguments: Indexes of the call's arguments among the values collected for each row.
         filter: Index of the FILTER condition's value, or -1 if there is none.
-        skips_null: As in the aggregate's registry entry.
-        context: As in the aggregate's registry entry.
+        skips_null: Whether the aggregate ignores rows that have a NULL argument.
+        context: Whether `create` takes the session context as an argument.
     """
 
     function: WindowFunction | None

@@ -31,9 +31,12 @@ _COUNTING = ("row_number", "rank", "dense_rank")
 def compute_on_disk(
     plan: WindowPlan, state: ExecutionState, rows: Iterable[Any], values_of: Callable[[list[Any]], Yields]
 ) -> Yields:
-    """Compute the same result as `windows.compute` for spilled rows that are already in window order.
+    """Compute window calls over rows that were spilled to disk, one partition at a time.
+
+    Return a list, which may itself be spilled, of (the row's other columns, the calls' results) in window order.
 
     Args:
+        rows: Tuples of (partition key, order key, other columns, arguments, order value), sorted by the order key.
         values_of: Computes the calls' results for a partition in memory.
 
     Raises:

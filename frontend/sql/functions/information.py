@@ -431,7 +431,7 @@ def setval(context: Context, sequence: int, value: int, is_called: bool = True) 
 
 @scalar("pg_sleep(float8)", blocking=True)
 def pg_sleep(seconds: float) -> Generator[float, None, str]:
-    """Yield the number of seconds for the executor to wait (see `ScalarImplementation.blocking`)."""
+    """Implement pg_sleep: yield `seconds`, for which the executor pauses the statement, and return "" (void)."""
     if seconds > 0:  # Also false for NaN.
         yield seconds
     return ""

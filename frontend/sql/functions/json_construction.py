@@ -218,7 +218,13 @@ def _repeated_key(key: str, binary: bool) -> SqlError:
 def build_array(
     types: tuple[int, ...], binary: bool, absent: bool, unique: bool, context: Context, *arguments: Any
 ) -> str:
-    """Implement JSON_ARRAY(value, …). `binary` and `absent` are as for `build_object`."""
+    """Implement JSON_ARRAY(value, …).
+
+    Args:
+        binary: Return jsonb instead of json.
+        absent: Omit NULL values (ABSENT ON NULL).
+        unique: Ignored, because arrays have no keys.
+    """
     values = zip(arguments, types, strict=True)
     items = [to_json_text(value, oid, context) for value, oid in values if value is not None or not absent]
     result = "[" + ", ".join(items) + "]"

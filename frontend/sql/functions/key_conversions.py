@@ -84,12 +84,18 @@ OF_PATTERNS: dict[str, Conversion] = {"~~": _like, "^@": _starting_with, "~": _r
 
 
 def lowest_key(convert: Conversion, context: Context, value: Any) -> Any:
-    """Return the lower bound of a key range, or None (an empty range) if `value` is NULL."""
+    """Convert `value` to the key column's type, as the lower bound of an index scan for `key >= value`.
+
+    Return None, meaning that no row matches, if `value` is NULL.
+    """
     return None if value is None else convert(context, value)[0]
 
 
 def highest_key(convert: Conversion, context: Context, value: Any) -> Any:
-    """Return the upper bound of a key range: `UNBOUNDED` if there is none, None (empty range) for NULL."""
+    """Convert `value` to the key column's type, as the upper bound of an index scan for `key <= value`.
+
+    Return `UNBOUNDED` if there is no such bound, or None, meaning that no row matches, if `value` is NULL.
+    """
     if value is None:
         return None
     found = convert(context, value)[-1]
@@ -97,5 +103,8 @@ def highest_key(convert: Conversion, context: Context, value: Any) -> Any:
 
 
 def equal_keys(convert: Conversion, context: Context, values: Iterable[Any] | None) -> list[Any]:
-    """Return the keys that may equal one of the values."""
+    """Convert `values` to the key column's type, as the keys to look up for `key = ANY (values)`.
+
+    NULLs are skipped. The result can include keys that do not match, so the condition must be rechecked on each row.
+    """
     return [key for value in values or () if value is not None for key in convert(context, value)]

@@ -91,7 +91,7 @@ def square_root(number: Decimal, scale: int) -> Decimal:
 
 
 def variance(count: int, total: Decimal, squares: Decimal, *, sample: bool, root: bool) -> Decimal | None:
-    """Return the variance from N, ΣX and ΣX² with PostgreSQL's scale, or None if N is too small.
+    """Return the variance from N, ΣX and ΣX² with PostgreSQL's scale, or None if N is 0 (or 1 for a sample).
 
     `sample` selects the sample rather than the population variance, and `root` selects the standard deviation.
     """

@@ -117,9 +117,9 @@ class _Shape(NamedTuple):
 
 
 def read(text: str) -> LongValues | None:
-    """Convert a long VALUES list into a one-row template and columns.
+    """Convert a long VALUES list into a one-row statement template and the values of each column.
 
-    Return None if the text has no list that this fast path can handle.
+    This avoids parsing every row. Return None if the text has no such list, in which case it must be parsed normally.
     """
     beginning = _BEGINNING.search(text, 0, BEGINNING_MAX)
     if beginning is None:

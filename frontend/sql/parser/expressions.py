@@ -438,7 +438,10 @@ class ExpressionParser(JsonParser):
         raise self.error()
 
     def literal(self, kind: str, index: int, position: int) -> Expression:
-        """Consume a string or number. Return a `Parameter` if the literal is lifted, else a `Constant`."""
+        """Consume a string or number and return it as a `Constant`.
+
+        Return a `Parameter` instead if the literal is one of those that were extracted for plan caching.
+        """
         self.index = index + 1
         self.type = self.types[index + 1]
         if self.lifting:

@@ -61,11 +61,13 @@ BIGINT_MAX = 2**63 - 1
 
 
 def fingerprint(text: str) -> tuple[str, list[Literal] | None]:
-    """Return the plan cache key of a statement and the values of its literals.
+    """Return (plan cache key, values of the literals) for a statement.
 
-    Returns:
-        (key, values). A value is an int (i4, i8), a Decimal (numeric) or a str (string). If the text cannot be lifted
-            or is longer than `LIFTED_CHARACTERS_MAX`, values is None and the key is the text itself.
+    The key is the text with each string and number literal replaced by a marker, so that statements that differ only in
+    their literals share a plan. A value is an int, a Decimal or a str.
+
+    If the text is longer than `LIFTED_CHARACTERS_MAX`, or has syntax in which a quote could be misread (such as
+    comments, dollar signs or backslashes), the key is the text itself and the values are None.
     """
     if len(text) > LIFTED_CHARACTERS_MAX:
         return text, None
@@ -123,9 +125,9 @@ _KINDS: dict[str, LiftedKind] = {"\0i": "i4", "\0l": "i8", "\0n": "numeric"}
 
 
 def literals_of(text: str) -> list[tuple[int, int, LiftedKind]] | None:
-    """Return (start, end, kind) for each literal that `fingerprint` lifts, with 0-based offsets.
+    """Return (start, end, type) for each literal that the plan cache key replaces, with 0-based offsets.
 
-    Return None if the text cannot be lifted.
+    Return None if the text's literals cannot be extracted, for example because it has comments or dollar signs.
     """
     if fingerprint(text)[1] is None:
         return None

@@ -162,7 +162,8 @@ class FunctionParser(TypeParser):
     def expression_or_ordinal(self) -> Expression:
         """Parse an ORDER BY or GROUP BY item.
 
-        A bare literal, possibly with signs and parentheses, is the ordinal of an output column and is never lifted.
+        A bare literal, possibly with signs and parentheses, is the ordinal of an output column. It is therefore never
+        replaced by a parameter for plan caching.
         """
         if not self.lifting or not self._is_ordinal():
             return self.expression()

@@ -41,12 +41,12 @@ def shown(sql: str) -> str:
 
 
 def normalized(sql: str, key: str) -> str:
-    """Format a statement for statistics, with $1, $2, ... in place of the literals that were lifted.
+    """Format a statement for statistics, with $1, $2, ... in place of the literals that `key` omits.
 
     If the statement may contain a secret, all literals and comments are redacted instead.
 
     Args:
-        key: The key that `fingerprint` returned for `sql`.
+        key: The statement's plan cache key from `fingerprint`: its text with markers in place of literals.
     """
     if _may_contain_secret(sql):
         return _truncate("".join(_tokens(sql, keeps_literals=False)))

@@ -50,8 +50,8 @@ class Parsed(msgspec.Struct):
     Attributes:
         source: The statement's text, without the semicolon and surrounding white space.
         position: 1-based offset of `source` in the whole text.
-        lifted: Kinds of the literals that `fingerprint` lifted, in order. None if lifting was not requested or the text
-            cannot be lifted.
+        lifted: Types of the literals that `fingerprint` extracts for plan caching, in order. None if extraction was not
+            requested or is not possible for this text.
         fixed: Sorted 0-based indexes into `lifted` (and into `fingerprint`'s values) of the literals that remain
             constants in the tree. A plan built from the tree is valid only for the same values of these literals.
     """
@@ -157,7 +157,8 @@ def parse(text: str, *, lift: bool = False) -> list[Parsed]:
     """Parse all statements of `text`. Return an empty list if it has none.
 
     Args:
-        lift: Represent the literals that `fingerprint(text)` lifts as `Parameter` nodes with `lifted` set.
+        lift: Represent the literals that `fingerprint(text)` extracts as `Parameter` nodes, so that the plan can be
+            reused with other values.
 
     Raises:
         SqlError: 42601 for a syntax error, 0A000 for unsupported syntax, or one of the few other errors that

@@ -152,7 +152,7 @@ class TypeParser(TokenStream, ABC):
         return TypeName(names, self.modifiers(), position=position)
 
     def modifiers(self) -> list[Expression]:
-        """Parse optional type modifiers in parentheses. Their literals are never lifted."""
+        """Parse optional type modifiers in parentheses. Their literals are never replaced by parameters."""
         if self.type != "(":
             return []
         self.advance()

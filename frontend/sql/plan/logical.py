@@ -75,7 +75,10 @@ class Constant(Expression):
 
 @plan_node
 class ParameterRef(Expression):
-    """The parameter `$number` (1-based), or a lifted literal. Its value is already decoded as `type`."""
+    """The parameter `$number` (1-based), or a literal that was replaced by a parameter for plan caching.
+
+    Its value is already decoded as `type`.
+    """
 
     number: int
 
@@ -823,9 +826,9 @@ class MergeAction:
     """One WHEN MATCHED or WHEN NOT MATCHED clause of MERGE.
 
     Attributes:
-        assignments: As in `Update`.
-        records: Values computed once per row, before `assignments`.
-        values: As in `Insert`.
+        assignments: For UPDATE, (attribute number, new value) for each assigned column.
+        records: (column, subquery) for each multi-column sub-SELECT, evaluated once per row before `assignments`.
+        values: For INSERT, `values[n - 1]` computes attribute n. It is None for dropped and generated columns.
         existing_policies: Row-level security checks on the existing row.
         policies: Row-level security checks on the written row.
     """

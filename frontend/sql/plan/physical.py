@@ -187,7 +187,7 @@ class HashLookup(Plan):
         input: A plan without outer references.
         keys: The lookup keys, as expressions over the input.
         values: The values to look up, as expressions over outer columns.
-        key_types: As in `HashJoin`.
+        key_types: For each key, the OID of the type by which both the key and its value are hashed.
     """
 
     input: Plan

@@ -149,7 +149,8 @@ class Snapshot(NamedTuple):
 
     Attributes:
         catalog: The catalog that the statement was bound against.
-        is_past: True if the client chose the snapshot with AS OF. Otherwise it was current when the transaction began.
+        is_historical: True if the client chose the snapshot with AS OF. Otherwise it was current when the transaction
+            began.
         last_known: Looks up an object by OID, and returns its current state or its state when it was dropped.
     """
 
@@ -161,9 +162,11 @@ class Snapshot(NamedTuple):
 def history_denial(
     asking: Principal, required: Iterable[RequiredPrivileges], functions: frozenset[int], snapshot: Snapshot
 ) -> SqlError | None:
-    """Return the 42501 error if a role may not run a statement at `snapshot`, or None if it may.
+    """Return the 42501 error if a role may not read the old data at `snapshot`, or None if it may.
 
-    The caller must already have checked the current privileges with `denial_message`.
+    The check covers AS OF reads, and relations that were redefined after the snapshot. In general the role needs the
+    HISTORY privilege, or must already have had the required privileges at the snapshot. The caller must have checked
+    the current privileges with `denial_message`.
     """
     if asking.is_superuser or (not snapshot.is_past and snapshot.catalog.version == asking.catalog.version):
         return None

@@ -61,7 +61,7 @@ class SelectivityEstimator(Protocol):
     probes: Probes
 
     def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
-        """Return the table's usable indexes, as the module-level function `shapes` does."""
+        """Return the keys of the table's primary key and valid ordered indexes, or with `inverted` its GIN indexes."""
 
     def equal(self, key: logical.Expression, value: logical.Expression | None) -> float:
         """Estimate the fraction of rows in which `key` equals `value`, or is NULL if `value` is None."""

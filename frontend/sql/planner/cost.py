@@ -112,7 +112,10 @@ class Estimates(SelectivityEstimator):
         self._costs: dict[int, tuple[Cost, logical.Plan]] = {}
 
     def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
-        """Return the table's usable indexes, cached per scan."""
+        """Return the keys of the table's primary key and valid ordered indexes, or with `inverted` its GIN indexes.
+
+        The result is cached per scan.
+        """
         known = self._shapes.get((id(scan), inverted))
         if known is None:
             known = self._shapes[id(scan), inverted] = shapes(scan, self.catalog, inverted=inverted), scan
@@ -121,7 +124,10 @@ class Estimates(SelectivityEstimator):
     # ── columns ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def learn(self, plan: object) -> None:
-        """Record the origin of every column in a plan, including those of its subqueries."""
+        """Record the table column or expression that each column of a plan comes from, for later estimates.
+
+        This includes the columns of the plan's subqueries.
+        """
         origins = self._origins
         for item in walk.walk(plan):
             if isinstance(item, logical.Scan):

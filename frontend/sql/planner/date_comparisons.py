@@ -26,7 +26,10 @@ _WITHIN_A_DAY = {"<": "<=", "<=": "<=", ">": ">", ">=": ">"}
 
 
 def by_date(expression: logical.Expression) -> logical.Expression:
-    """Rewrite a comparison of a date with a constant timestamp. Return other expressions unchanged."""
+    """Rewrite a comparison of a date with a constant timestamp as a comparison of two dates.
+
+    The result is faster and can use an index on the date. Other expressions are returned unchanged.
+    """
     if (
         not isinstance(expression, logical.Call)
         or expression.operator not in _FLIPPED

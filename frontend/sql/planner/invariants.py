@@ -19,7 +19,12 @@ from frontend.sql.planner.leakproof import may_leak
 
 
 def check(bound: logical.Plan, planned: logical.Plan) -> None:
-    """Raise AssertionError, which the client sees as XX000, if `planned` has lost a property of `bound`."""
+    """Check that planning has preserved the outer references, volatile calls and security barriers of `bound`.
+
+    Raises AssertionError, which the client sees as XX000, if `planned` uses a column that is not available, duplicates
+    a volatile call or uses it as a lookup key, or evaluates an expression that could leak a row before a security
+    barrier.
+    """
     _check_outer_references(bound, planned)
     _check_volatility(bound, planned)
     for node in walk.walk(bound):

@@ -114,7 +114,11 @@ class JoinPlanner(Estimates):
 
     @abstractmethod
     def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
-        """Plan a node to run once per outer row, with `conditions` pushed in, or return None."""
+        """Plan a node to run once per outer row, with `conditions` pushed in.
+
+        Return None if a pushed condition could raise an error on rows that the node would have dropped, or if the
+        statement's limit on replanning has been reached.
+        """
 
     @abstractmethod
     def with_path(
@@ -130,7 +134,7 @@ class JoinPlanner(Estimates):
     def looked_up(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
-        """Return the virtual scan with a lookup key, or None if the conditions provide none."""
+        """Turn a scan of a system relation into a lookup by one column, or return None if no condition allows it."""
 
     # ── order ──────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -42,7 +42,10 @@ def _leakproof_functions() -> frozenset[int]:
 
 
 def is_leakproof(condition: logical.Expression) -> bool:
-    """Check whether the condition may be evaluated for rows that the statement must not see."""
+    """Check whether a condition can neither raise an error nor reveal its operands except through its result.
+
+    Such a condition may be evaluated on rows that row-level security or a security barrier view hides.
+    """
     return not any(map(may_leak, walk.walk(condition)))
 
 

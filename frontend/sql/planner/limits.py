@@ -30,10 +30,10 @@ _IGNORE_FRAME = ("row_number(", "rank(", "dense_rank(", "lag(", "lead(")
 
 
 def row_count(terms: Sequence[logical.Expression | None]) -> logical.Expression | None:
-    """Build an expression that sums row counts and cannot fail.
+    """Build an expression that sums row counts, such as LIMIT and OFFSET, and cannot fail.
 
     Terms that are None are omitted. A NULL value counts as all rows and a negative value as zero. Return None if a term
-    cannot safely be evaluated twice.
+    reads data or has side effects, and so must not be evaluated twice.
     """
     if not is_known_at_start(tuple(terms)):
         return None
@@ -60,9 +60,10 @@ def _arithmetic(operator: str, left: logical.Expression, right: logical.Expressi
 
 
 def first_rows(node: logical.Plan, keys: Sequence[logical.SortKey], count: logical.Expression) -> logical.Plan | None:
-    """Return a reduced plan that includes the first `count` rows of `node` ordered by `keys`, or None.
+    """Push a row limit down into `node`, or return None if it cannot be pushed down.
 
-    Without keys, any `count` rows are sufficient.
+    The new plan still includes the first `count` rows of `node` ordered by `keys`, and may have more. Without keys, any
+    `count` rows are sufficient.
     """
     if isinstance(node, logical.Project):
         computed = dict(zip([column.id for column in node.columns], node.expressions, strict=True))

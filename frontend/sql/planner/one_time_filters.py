@@ -20,7 +20,7 @@ def is_one_time(condition: logical.Expression) -> bool:
 
 
 def with_one_time_filters(plan: logical.Plan) -> logical.Plan:
-    """Lift the one-time conditions of a physical plan above the scans and joins that they can skip."""
+    """Move conditions that are the same for all rows above scans and joins, which are skipped unless they hold."""
     return walk.rewrite_plans(plan, _lifted, subqueries=True)
 
 

@@ -80,7 +80,8 @@ def plan(
 
     Args:
         catalog: Supplies the indexes. With None, only primary keys are used.
-        probes: Supplies known properties of run-time values, and records further ones that could affect the plan.
+        probes: Supplies known properties of the parameter values, such as `$1 IS NULL`, and records further ones that
+            could affect the plan. With None, the plan is the same for all values.
     """
     planner = Planner(catalog, statistics or NoStatistics(), probes)
     rewritten = statement.plan
@@ -208,7 +209,8 @@ class Planner(JoinPlanner):
     def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
         """Plan a node to run once per outer row, with `conditions` pushed in and no hash lookups.
 
-        Return None if that is unsafe or the statement has exceeded `REPLANNED_MAX`.
+        Return None if a pushed condition could raise an error on rows that the node would have dropped, or if the
+        statement has already replanned `REPLANNED_MAX` nodes.
         """
         self._replanned += 1
         if self._replanned > REPLANNED_MAX:
@@ -443,7 +445,7 @@ class Planner(JoinPlanner):
     def looked_up(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
-        """Return the virtual scan with a lookup key, or None if the conditions provide none."""
+        """Turn a scan of a system relation into a lookup by one column, or return None if no condition allows it."""
         path = virtual_key(scan, conditions)
         if path is None or path.key is None:
             return None

@@ -32,7 +32,10 @@ _ASSIGNS_TRANSACTION_ID = ("txid_current(", "pg_current_xact_id(")
 
 
 class Probe(NamedTuple):
-    """A property of some run-time values. `subject` distinguishes probes that have the same arguments."""
+    """A check of run-time values, such as whether `$1 IS NULL`, whose outcome selects among cached plans.
+
+    It is evaluated at the start of each execution. `subject` distinguishes probes that have the same arguments.
+    """
 
     subject: Hashable
     arguments: tuple[logical.Expression, ...]
@@ -43,7 +46,10 @@ Classify = Callable[..., Hashable]
 
 
 class Probes:
-    """The probes of one planning run.
+    """The checks of run-time values ("probes"), such as whether `$1 IS NULL`, that one planning run uses.
+
+    If the outcome of a probe is unknown, the planner records the probe and continues with a default. The recorded
+    probes are evaluated when the statement starts, and their outcomes select a plan that was made for them.
 
     Args:
         outcomes: The outcomes of the probes that earlier runs recorded.

@@ -42,7 +42,7 @@ FALSE = logical.Constant(type=oids.BOOL, value=False)
 
 
 def rewrite(plan: logical.Plan) -> logical.Plan:
-    """Apply all rewrites in order, including to the subquery plans inside expressions."""
+    """Apply constant folding, CTE inlining, subquery pull-up and filter pushdown to a plan and its subqueries."""
     plan = _rewrite_subqueries(plan)
     plan = walk.rewrite_plans(plan, _simplify_node)
     plan = walk.rewrite_plans(plan, _inline_with)

@@ -19,7 +19,11 @@ from frontend.types import oids
 
 
 def fold_optional_filters(plan: logical.Plan, probes: Probes) -> logical.Plan:
-    """Replace the column-free parts of the plan's conditions by their probed values, where known."""
+    """Simplify conditions such as `$1 IS NULL OR owner = $1` for particular parameter values.
+
+    Each part that refers to no column is replaced by its value, if `probes` knows that value for every run of this
+    plan.
+    """
 
     def in_node(node: logical.Plan) -> logical.Plan:
         if not isinstance(node, logical.Filter | logical.Join) or node.condition is None:
@@ -56,7 +60,10 @@ def _folded(condition: logical.Expression, probes: Probes) -> logical.Expression
 
 
 def match_index_expressions(plan: logical.Plan, indexed: Iterable[logical.Expression], probes: Probes) -> logical.Plan:
-    """Replace expressions by the matching ones in `indexed`, where probes show that their values agree."""
+    """Replace expressions by the index expressions in `indexed` that they equal for these parameter values.
+
+    For example, `doc ->> $1` becomes `doc ->> 'kind'` if `probes` knows that $1 is 'kind' in every run of this plan.
+    """
     patterns = [item for item in indexed if any(isinstance(part, logical.Constant) for part in walk.walk(item))]
     if not patterns:
         return plan

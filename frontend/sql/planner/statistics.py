@@ -151,7 +151,11 @@ class Statistics:
         )
 
     def is_due(self, table: Table) -> bool:
-        """Check whether a table has changed enough since its last analysis to need auto-analyze."""
+        """Check whether a table should be analyzed automatically.
+
+        It should if it has at least `ANALYZED_ROWS_MIN` rows, and either has never been analyzed or more than the
+        fraction `CHANGED_SHARE` of its rows have changed since.
+        """
         rows, changes = self._view.row_count(table.storage)
         if rows < ANALYZED_ROWS_MIN:
             return False
@@ -197,7 +201,7 @@ class Statistics:
         return known[1]
 
     def check_row_count_drift(self) -> None:
-        """Invalidate cached plans if any table's row count has changed by more than `DRIFT` since planning."""
+        """Invalidate cached plans if a table has grown or shrunk by more than the factor `DRIFT` since planning."""
         for storage, planned in self._planned_rows.items():
             now = max(float(self._view.row_count(storage).rows), FEW_ROWS)
             before = max(planned, FEW_ROWS)

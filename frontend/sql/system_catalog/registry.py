@@ -105,14 +105,16 @@ class _RowCache:
 
 
 class VirtualRelation:
-    """One system relation.
+    """One system relation, whose rows are computed on demand.
 
     Attributes:
         oid, schema, schema_oid, name: The same as in PostgreSQL.
         columns: (name, type OID, typmod) of each column. Attribute numbers start at 1.
         row_type: OID of the relation's row type; 0 for relations in sys.
         not_null: For each column, whether pg_attribute reports it as NOT NULL.
-        conditioned, order, lookup_keys: See `frontend.sql.plan.virtual_relations`.
+        conditioned: Indexes of the columns whose query conditions are pushed down to `batches`.
+        order: Index of the column by which `batches` orders the rows, or -1 if there is none.
+        lookup_keys: Indexes of the columns by which `lookup` finds rows without computing all of them.
     """
 
     __slots__ = (
@@ -289,9 +291,11 @@ def rows_by_object(
     """Register a function that computes the rows for given objects, so a lookup need not compute all rows.
 
     Args:
-        keys: The columns that hold the name or OID of the object that a row describes; see `_objects_for`.
+        names: The system relations in `schema` whose rows the function computes.
+        keys: The columns that hold the name or OID of the object that a row describes.
         by_search_path: The rows also depend on the search path, as the text of expressions does.
-        overlay: See `rows_of`.
+        overlay: Updates a cached row with values that change independently of the catalog, such as row counts. It must
+            not change columns that are used for lookups.
     """
 
     def register(function: ObjectRowsFunction) -> ObjectRowsFunction:

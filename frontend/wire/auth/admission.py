@@ -181,9 +181,11 @@ class Admission:
     # ── without a secret ───────────────────────────────────────────────────────────────────────────────────────────
 
     def is_peer(self, rule: AccessRule, user_id: int, user: str) -> bool:
-        """Check whether a process with uid `user_id` may log in as the role `user` without a password.
+        """Check whether peer authentication lets a process with uid `user_id` log in as the role `user`.
 
-        A matching name is not enough for a superuser role, because `admin` is an ordinary account on many machines.
+        Root and the server's own user may log in as any role. Any other user's name must equal `user`, or map to it if
+        the rule has a user name map. A superuser role requires a map, because `admin` is an ordinary account on many
+        machines.
         """
         if user_id in (0, os.geteuid()):
             return True

@@ -34,7 +34,7 @@ CONTEXT_CHARACTERS_MAX = 100
 
 
 class CopyMarker(Enum):
-    """Fields that are neither text nor NULL."""
+    """Special values of a decoded COPY field. `DEFAULT` requests the column's default value."""
 
     DEFAULT = "default"
 

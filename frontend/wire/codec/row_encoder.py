@@ -116,9 +116,10 @@ _GLOBALS: dict[str, object] = {
 
 
 def column_kind(type_oid: int, format_code: int, has_encoder: bool) -> str:
-    """Return the name of the code template for a column.
+    """Return the name of the code template that the generated row encoder uses for a column.
 
-    Types with a template of their own never call their output function.
+    Common types have a specialized template, such as "string" or "integer_text". All others get "function", which calls
+    the type's output function.
 
     Raises:
         ValueError: The type needs an output function and `has_encoder` is False.
@@ -156,7 +157,8 @@ def compile_tuple_encoder(columns: Sequence[tuple[int, int, int, ValueEncoder | 
     After the column count, each column is `n` for NULL, or `t` or `b` followed by the length and the value.
 
     Args:
-        columns: For each column, its index in the row followed by the same three items as in `compile_row_encoder`.
+        columns: For each column, (index in the row, type OID, 0 for text or 1 for binary, output function). The
+            function may be None for types with a template of their own (see `column_kind`).
     """
     kinds = tuple([column_kind(oid, format_code, encoder is not None) for _, oid, format_code, encoder in columns])
     encoders = [encoder for (*_, encoder), kind in zip(columns, kinds, strict=True) if kind == "function"]

@@ -79,7 +79,7 @@ class Node:
         else:
             self.view = StorageView(path)
         self.adjudicator = Adjudicator()
-        self.foresee = self.adjudicator.foresee
+        self.predict_conflict = self.adjudicator.foresee
         self.identifiers = IdentifierAllocator(0)
         self._ids = itertools.count(1 << 20)
         self.sequences = SequenceAllocator(self)

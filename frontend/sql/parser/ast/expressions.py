@@ -45,7 +45,7 @@ class Constant(Expression):
 
 
 class Parameter(Expression):
-    """A `$number` parameter, or a literal that `fingerprint()` lifted into a parameter.
+    """A `$number` parameter, or a literal that was replaced by a parameter ("lifted") for plan caching.
 
     `lifted` is None for the client's own `$n`. Otherwise `number` is the 1-based index among the statement's lifted
     literals, and the binder must treat the parameter like that literal: "string" has type unknown and is resolved from

@@ -87,7 +87,10 @@ class AlterRoleSetting(Statement):
 
 
 class CreatePolicy(Statement):
-    """CREATE POLICY. `command` uses the codes of `storage.catalog.objects.Policy`. Empty `roles` means PUBLIC."""
+    """CREATE POLICY. Empty `roles` means PUBLIC.
+
+    `command` is "r" (SELECT), "a" (INSERT), "w" (UPDATE), "d" (DELETE) or "*" (ALL).
+    """
 
     name: str
     relation: RelationName
